@@ -16,7 +16,7 @@ at_end() {
 mkdir "$MEDIUM" "$DATA"
 mount -t tmpfs -o size=64m dfs-test "$MEDIUM"
 truncate -s 1G "$MEDIUM/image"
-mke2fs -q -t ext4 -O ^has_journal "$MEDIUM/image"
+mke2fs -q -t ext4 "$MEDIUM/image"
 mount -o loop,errors=continue "$MEDIUM/image" "$DATA" 2>/dev/null || { echo "needs loop devices"; exit 0; }
 
 PORT=$(free_port)
@@ -53,7 +53,11 @@ wait "$master" || status=$?
 grep '^dfs-master: ' "$WORK/first" | tee "$WORK/line"
 grep -qE 'No space left|Input/output error' "$WORK/line" || fail "the line does not say why"
 
-rm "$MEDIUM/filler"
+# The disk that works is a copy of what the other one has taken. The old mount is of no use: ext4 answers EIO to whoever reads a block that
+# it could not write (Linux 7.3), and somebody's mount namespace may keep it alive.
+umount -l "$DATA"
+cp --sparse=always "$MEDIUM/image" "$WORK/image"
+mount -o loop "$WORK/image" "$DATA" || fail "the copy of the disk cannot be mounted"
 start "$WORK/second"
 for ((i = 1; i <= count; i++)); do echo "d$i"; done | sort >"$WORK/wanted"
 dfs ls / | sort >"$WORK/there"
