@@ -38,7 +38,7 @@ pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
                 chunk: record.chunk.get(),
                 chunk_offset: record.chunk_offset,
                 epoch: record.epoch.get(),
-                record_end: record.chunk_end(),
+                record_end: record.record_end,
             },
         );
     }
@@ -102,6 +102,7 @@ mod tests {
             chunk: ChunkId(chunk),
             epoch: Epoch(1),
             chunk_offset,
+            record_end: chunk_offset + len as u64,
         }
     }
 

@@ -577,7 +577,7 @@ impl Core {
         if inode.sent.front().is_some_and(|record| record.run <= inode.target) {
             let chunks = &self.chunks;
             let synced = |record: &Record| {
-                chunks.get(&record.chunk).is_some_and(|chunk| chunk.synced >= record.chunk_end())
+                chunks.get(&record.chunk).is_some_and(|chunk| chunk.synced >= record.record_end)
             };
             count = inode.sent.iter().take(COMMIT_RECORDS).take_while(|record| synced(record)).count();
         }

@@ -37,7 +37,7 @@ impl Core {
 
     /// Sends records while chunks have room, asks for syncs and for chunks.
     pub(super) fn dispatch(&mut self, now: Duration) {
-        let mut blocked = 0;
+        let (mut blocked, first) = (0, self.actions.len());
         while blocked < BLOCKED_MAX.min(self.line.len()) && self.unacked < WINDOW_ALL {
             let Some(ino) = self.line.pop_front() else { break };
             let sent = self.send_one(ino, now);
@@ -53,6 +53,7 @@ impl Core {
             let inodes = &self.inodes;
             self.line.retain(|ino| inodes.contains_key(ino));
         }
+        self.pack(first);
         self.request_syncs(now);
         self.prepare_commits(now);
         self.request_chunks(now);
@@ -75,6 +76,7 @@ impl Core {
         let record = Record {
             run: run.no,
             offset: run.offset,
+            record_end: chunk.end + run.bytes.len() as u64,
             bytes: run.bytes,
             since: run.since,
             chunk: id,

@@ -24,6 +24,8 @@ pub struct Record {
     pub epoch: Epoch,
     /// Where it begins in the chunk.
     pub chunk_offset: u64,
+    /// Where in the chunk the daemons' record ends that has it: behind its own end if it is a piece of a pack.
+    pub record_end: u64,
 }
 
 impl Record {

@@ -31,6 +31,7 @@ mod dispatch;
 pub(crate) mod driver;
 pub mod extents;
 pub mod inode;
+mod pack;
 mod prepared;
 mod room;
 #[cfg(test)]

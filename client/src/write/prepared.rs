@@ -113,7 +113,7 @@ impl Inode {
         let on_its_way = chunks.get(&first.chunk).filter(|chunk| chunk.burst.is_some());
         let goes = |record: &Record| {
             record.chunk == first.chunk
-                && on_its_way.is_some_and(|chunk| chunk.sync_sent >= record.chunk_end())
+                && on_its_way.is_some_and(|chunk| chunk.sync_sent >= record.record_end)
         };
         if count <= COMMIT_RECORDS && self.sent.iter().take(count).all(goes) { count } else { 0 }
     }

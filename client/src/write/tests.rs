@@ -235,6 +235,41 @@ fn attributes_that_are_refused_are_reported_and_the_bytes_go_without_them() {
 }
 
 #[test]
+fn gathered_files_share_a_record_whose_end_their_commits_name() {
+    let mut world = World::new(1 << 20, 1 << 20);
+    for ino in 1..=3 {
+        world.write(ino, 0, 100);
+        world.follow(ino);
+    }
+    world.tick(50);
+    world.deliver_alloc();
+    let sent: Vec<_> = world.appends.iter().map(|sent| (sent.payload.len(), sent.ino, sent.sync)).collect();
+    assert_eq!(sent, [(300, 0, true)]);
+    world.deliver_append(0);
+    let slices = world.commits.iter().flat_map(|(_, _, commit)| &commit.slices);
+    let named: Vec<_> = slices.map(|slice| (slice.chunk_offset, slice.record_end)).collect();
+    assert_eq!(named, [(0, 300), (100, 300), (200, 300)]);
+    world.settle();
+    assert_eq!(world.committed, world.written);
+}
+
+#[test]
+fn short_writes_here_and_there_share_records_and_long_ones_keep_their_own() {
+    let mut world = World::new(8 << 20, 8 << 20);
+    for nth in 0..22 {
+        world.write(1, nth * 8192, 4096);
+    }
+    world.write(1, 1 << 20, 100_000);
+    world.write(1, 2 << 20, 10);
+    world.flush(1);
+    world.deliver_alloc();
+    let sent: Vec<_> = world.appends.iter().map(|sent| (sent.payload.len(), sent.file_offset)).collect();
+    assert_eq!(sent, [(16 * 4096, 0), (6 * 4096, 0), (100_000, 1 << 20), (10, 2 << 20)]);
+    world.settle();
+    assert_eq!(world.committed, world.written);
+}
+
+#[test]
 fn closing_a_small_file_takes_one_append_and_one_commit() {
     let mut world = World::new(1 << 20, 1 << 20);
     world.write(1, 0, 100);

@@ -8,13 +8,15 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{RECORD_MAX, ROOMY_BYTES};
 use dfs_proto::v1::{self, AppendReply, ChunkAccess, Failure, Replica, Timestamp};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 #[derive(Default)]
 pub struct ModelChunk {
     /// The replicas, the first one first.
     pub replicas: Vec<(String, Vec<u8>)>,
+    /// Where its records end.
+    pub ends: BTreeSet<u64>,
     /// Up to where files use it.
     pub committed: u64,
     /// Something that was sent was lost.
@@ -140,7 +142,8 @@ impl World {
         for action in self.core.take_actions() {
             match action {
                 Action::Append { address, request } => {
-                    let chunk = &self.chunks[&request.chunk];
+                    let chunk = self.chunks.get_mut(&request.chunk).unwrap();
+                    chunk.ends.insert(request.offset + request.payload.len() as u64);
                     let forwarded = !request.forward.is_empty();
                     assert!(!forwarded || address == chunk.replicas[0].0);
                     match self.appends.last_mut() {
@@ -220,7 +223,8 @@ impl World {
         for slice in slices {
             let (from, to) = (slice.file_offset as usize, (slice.file_offset + slice.length) as usize);
             let data = self.chunks[&slice.chunk].held(slice.chunk_offset, slice.length);
-            assert!(slice.record_end >= slice.chunk_offset + slice.length);
+            let end = self.chunks[&slice.chunk].ends.range(slice.chunk_offset + slice.length..).next();
+            assert_eq!(Some(&slice.record_end), end, "a replica is cut only between two records");
             file.resize(file.len().max(to), 0);
             let newer = file[from..to].iter().zip(data).all(|(old, new)| old <= new);
             assert!(newer, "an older write came back");

@@ -1,0 +1,93 @@
+//! Packs: short pieces that go to one chunk at the same time travel, and lie on the disks, as one record. Pure.
+//!
+//! What a record costs a daemon hardly depends on its length while that is short, so small files that are gathered, and writes here and there
+//! in one file, share that. A replica has a record whole or not at all, and is cut only between two: so a commit names the end of the pack,
+//! wherever in it its own bytes are.
+
+use super::Action;
+use super::core::Core;
+use dfs_proto::v1::AppendRequest;
+use dfs_proto::{ChunkId, InodeNo};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The longest piece that is packed: the copy of a longer one costs more than its record.
+const PIECE_MAX: usize = 32 << 10;
+/// The longest pack. All of it is lost to a replica in which its header is damaged, and daemons take longer records for parts of a stream,
+/// which they do not keep in memory.
+const PACK_MAX: usize = 64 << 10;
+
+/// Appends that follow each other in a chunk.
+struct Pack {
+    /// Where the first one stands among the actions.
+    at: usize,
+    others: Vec<AppendRequest>,
+    len: usize,
+}
+
+impl Core {
+    /// Joins the short appends among the actions from `first` on. No commit has named their records yet, and none of them asks for a sync.
+    pub(super) fn pack(&mut self, first: usize) {
+        if self.actions.len() < first + 2 {
+            return;
+        }
+        let mut open: BTreeMap<ChunkId, Pack> = BTreeMap::new();
+        for action in self.actions.split_off(first) {
+            let Action::Append { address, request } = action else {
+                self.actions.push(action);
+                continue;
+            };
+            let (chunk, len) = (ChunkId(request.chunk), request.payload.len());
+            let is_packed = len <= PIECE_MAX && self.has_room_for_packs(chunk);
+            if let Some(pack) = open.get_mut(&chunk).filter(|pack| is_packed && pack.len + len <= PACK_MAX) {
+                pack.len += len;
+                pack.others.push(request);
+                continue;
+            }
+            if let Some(before) = open.remove(&chunk) {
+                self.join(&before);
+            }
+            if is_packed {
+                open.insert(chunk, Pack { at: self.actions.len(), others: Vec::new(), len });
+            }
+            self.actions.push(Action::Append { address, request });
+        }
+        for pack in open.values() {
+            self.join(pack);
+        }
+    }
+
+    /// A daemon that is nearly full would refuse a pack of which it could take some pieces.
+    fn has_room_for_packs(&self, chunk: ChunkId) -> bool {
+        let pool = self.chunks.get(&chunk).and_then(|chunk| self.pools.get(&chunk.policy));
+        pool.is_some_and(|pool| pool.tight.is_none())
+    }
+
+    /// Makes one request of a pack's.
+    fn join(&mut self, pack: &Pack) {
+        if pack.others.is_empty() {
+            return;
+        }
+        let Some(Action::Append { request, .. }) = self.actions.get_mut(pack.at) else { return };
+        let pieces = || std::iter::once(&*request).chain(&pack.others);
+        let owners: BTreeSet<InodeNo> = pieces().map(|piece| InodeNo(piece.ino)).collect();
+        let payload = pieces().map(|piece| &piece.payload[..]).collect::<Vec<_>>().concat();
+        // It is no range of one file.
+        (request.ino, request.file_offset, request.payload) = (0, 0, payload.into());
+        let (chunk, range) = (ChunkId(request.chunk), request.offset..request.offset + pack.len as u64);
+        for ino in owners {
+            self.note_pack(ino, chunk, &range);
+        }
+    }
+
+    /// What an inode has sent to this range of a chunk is in one record.
+    fn note_pack(&mut self, ino: InodeNo, chunk: ChunkId, range: &Range<u64>) {
+        let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        let latest_first = inode.sent.iter_mut().rev().filter(|record| record.chunk == chunk);
+        for record in latest_first.take_while(|record| record.chunk_offset >= range.start) {
+            if record.chunk_offset < range.end {
+                record.record_end = range.end;
+            }
+        }
+    }
+}
