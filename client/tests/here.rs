@@ -26,6 +26,18 @@ async fn read(client: &Client) -> Vec<u8> {
     all
 }
 
+/// Reads 4 KiB here and there, twice all over the file.
+async fn read_at_random(client: &Client, data: &[u8]) {
+    let attr = client.lookup(&root(), ROOT, b"f").await.expect("there");
+    let file = client.open(&root(), InodeNo(attr.ino), READ).await.expect("open");
+    let pages = data.len() / 4096;
+    for at in (0..2 * pages).map(|nth| nth * 769 % pages * 4096) {
+        let part = client.read(&file, at as u64, 4096).await.expect("read");
+        assert!(part == data[at..at + 4096], "at {at}");
+    }
+    client.release(file).await.expect("closed");
+}
+
 /// The chunk files below a data directory, of chunks with even numbers or with odd ones.
 fn chunk_files(cluster: &Cluster, daemon: usize, odd: bool) -> Vec<PathBuf> {
     let chunks = cluster.dir.path().join(format!("chunkd-{daemon}/chunks"));
@@ -61,6 +73,10 @@ async fn sealed_chunks_here_are_read_without_their_daemons_and_damage_is_the_dae
     let near = cluster.client_with(|config| config.readahead = 0).await;
     assert!(read(&reads).await == data && read(&near).await == data);
     assert!(near.reads_here() >= 4, "{}", near.reads_here());
+    // Without a cache of its own every read goes to a file, and soon to one that was prefetched.
+    let scattered = cluster.client_with(|config| config.read_cache = 0).await;
+    read_at_random(&scattered, &data).await;
+    assert!(scattered.reads_here() > 1000, "{}", scattered.reads_here());
 
     // A flipped byte in one replica of every chunk: some are read here, some are not.
     for path in chunk_files(&cluster, 0, false).into_iter().chain(chunk_files(&cluster, 1, true)) {
@@ -71,4 +87,5 @@ async fn sealed_chunks_here_are_read_without_their_daemons_and_damage_is_the_dae
     }
     let afresh = cluster.client_with(|config| config.readahead = 0).await;
     assert!(read(&afresh).await == data);
+    read_at_random(&scattered, &data).await;
 }

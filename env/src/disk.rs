@@ -2,7 +2,10 @@
 
 use std::fs;
 use std::io;
+use std::mem::MaybeUninit;
 use std::ops::Range;
+use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,6 +16,9 @@ use std::time::Duration;
 pub enum OpenMode {
     /// Must exist; reads only.
     Read,
+    /// As `Read`, but neither this nor a read waits for the medium: they fail, mostly with `WouldBlock`, for what is not in the
+    /// system's memory.
+    ReadCached,
     /// Must exist; reads and writes.
     Write,
     /// Must not exist; reads and writes.
@@ -108,6 +114,11 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Has the system bring a range into its memory, as far as it does that. Returns when the medium has been asked for all of it.
+    fn prefetch(&self, _range: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Adds exactly `length` bytes at `offset` to a buffer; `UnexpectedEof` when the file ends before, and then the buffer
     /// is as it was.
     fn append_exact_at(&self, buffer: &mut Vec<u8>, length: usize, offset: u64) -> io::Result<()> {
@@ -138,10 +149,11 @@ impl Disk for RealDisk {
         options.read(true);
         match mode {
             OpenMode::Read => &mut options,
+            OpenMode::ReadCached => return Ok(Arc::new(RealFile::open_cached(path)?)),
             OpenMode::Write => options.write(true),
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
-        Ok(Arc::new(RealFile(options.open(path)?)))
+        Ok(Arc::new(RealFile { file: options.open(path)?, waits: true }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -169,9 +181,8 @@ impl Disk for RealDisk {
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        use std::os::unix::ffi::OsStrExt;
         let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
-        let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
+        let mut stat = MaybeUninit::<libc::statvfs>::uninit();
         // SAFETY: `path` ends with a zero byte and `stat` has room for the answer; both outlive the call.
         if unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) } != 0 {
             return Err(io::Error::last_os_error());
@@ -198,18 +209,87 @@ impl Disk for RealDisk {
 
 /// IOV_MAX: the most parts that the kernel takes in one call.
 const PARTS_MAX: usize = 1024;
+/// How much is prefetched with one call: the kernel may leave out what is beyond its default for readahead.
+const PREFETCH_STEP: usize = 128 << 10;
+/// The number of cachestat(2), which the C library does not know.
+const SYS_CACHESTAT: libc::c_long = 451;
 
-struct RealFile(fs::File);
+struct RealFile {
+    file: fs::File,
+    /// Whether reads may wait for the medium.
+    waits: bool,
+}
 
 impl RealFile {
+    /// Opens a file whose whole path the kernel has in memory (openat2(2), Linux 5.12).
+    fn open_cached(path: &Path) -> io::Result<Self> {
+        let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
+        // struct open_how: flags, mode, resolve.
+        let how = [u64::from((libc::O_RDONLY | libc::O_CLOEXEC).cast_unsigned()), 0, libc::RESOLVE_CACHED];
+        // SAFETY: `path` ends with a zero byte and `how` is as long as is said; both outlive the call.
+        let opened = unsafe {
+            libc::syscall(libc::SYS_openat2, libc::AT_FDCWD, path.as_ptr(), how.as_ptr(), size_of_val(&how))
+        };
+        let fd = RawFd::try_from(opened).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error)?;
+        // SAFETY: the descriptor is new, and nobody else's.
+        Ok(Self { file: unsafe { fs::File::from_raw_fd(fd) }, waits: false })
+    }
+
+    /// Reads into the beginning of `room`; answers how many bytes.
+    fn read_into(&self, room: &mut [MaybeUninit<u8>], offset: u64) -> io::Result<usize> {
+        let part = libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() };
+        let at = libc::off_t::try_from(offset).map_err(io::Error::other)?;
+        // RWF_NOWAIT alone would begin to read what is missing, and may wait for the device's queue.
+        if !self.waits && !self.is_cached(offset, room.len() as u64)? {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        let flags = if self.waits { 0 } else { libc::RWF_NOWAIT };
+        loop {
+            // SAFETY: the kernel writes at most `room.len()` bytes to `room`.
+            let read = unsafe { libc::preadv2(self.file.as_raw_fd(), &raw const part, 1, at, flags) };
+            match usize::try_from(read).map_err(|_| io::Error::last_os_error()) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Whether every page of a range is in memory, or on its way there (cachestat(2), Linux 6.5; for who owns the file or may write it).
+    fn is_cached(&self, offset: u64, length: u64) -> io::Result<bool> {
+        // struct cachestat_range; struct cachestat, which begins with the pages that are there.
+        let (range, mut stat) = ([offset, length], [0_u64; 5]);
+        // SAFETY: both are as long as these structures, and outlive the call.
+        if unsafe {
+            libc::syscall(SYS_CACHESTAT, self.file.as_raw_fd(), range.as_ptr(), stat.as_mut_ptr(), 0)
+        } != 0
+        {
+            return Err(io::Error::last_os_error());
+        }
+        // SAFETY: the call takes no memory of ours.
+        let page = u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).map_err(io::Error::other)?;
+        Ok(stat[0] >= offset.saturating_add(length).div_ceil(page) - offset / page)
+    }
+
+    /// posix_fadvise(2).
+    fn advise(&self, range: Range<u64>, advice: libc::c_int) -> io::Result<()> {
+        let from = libc::off_t::try_from(range.start).map_err(io::Error::other)?;
+        // A length of zero would be the rest of the file.
+        let length = range.end.saturating_sub(range.start).max(1);
+        let length = libc::off_t::try_from(length).unwrap_or(libc::off_t::MAX - from);
+        // SAFETY: the call takes no memory of ours.
+        match unsafe { libc::posix_fadvise(self.file.as_raw_fd(), from, length, advice) } {
+            0 => Ok(()),
+            error => Err(io::Error::from_raw_os_error(error)),
+        }
+    }
+
     /// Writes at most PARTS_MAX parts.
     fn write_parts_at(&self, parts: &[io::IoSlice<'_>], offset: u64) -> io::Result<()> {
-        use std::os::fd::AsRawFd;
         let total: usize = parts.iter().map(|part| part.len()).sum();
         let count = libc::c_int::try_from(parts.len()).map_err(io::Error::other)?;
         let at = libc::off_t::try_from(offset).map_err(io::Error::other)?;
         // SAFETY: IoSlice has iovec's layout (its documentation says so), the slices live through the call.
-        let written = unsafe { libc::pwritev(self.0.as_raw_fd(), parts.as_ptr().cast(), count, at) };
+        let written = unsafe { libc::pwritev(self.file.as_raw_fd(), parts.as_ptr().cast(), count, at) };
         let mut written = match usize::try_from(written) {
             Ok(written) if written == total => return Ok(()),
             Ok(written) => written,
@@ -223,7 +303,7 @@ impl RealFile {
         for part in parts {
             let skip = written.min(part.len());
             written -= skip;
-            self.0.write_all_at(&part[skip..], at)?;
+            self.file.write_all_at(&part[skip..], at)?;
             at += (part.len() - skip) as u64;
         }
         Ok(())
@@ -232,27 +312,20 @@ impl RealFile {
 
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        loop {
-            match self.0.read_at(buffer, offset) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result,
-            }
-        }
+        // SAFETY: both have one layout, and the kernel writes nothing there but bytes.
+        let room = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
+        self.read_into(room, offset)
     }
 
     /// Into memory that was not zeroed before: for a long buffer jemalloc would ask the kernel for zeroed pages, and the
     /// page faults cost more than the read.
     fn append_exact_at(&self, buffer: &mut Vec<u8>, length: usize, offset: u64) -> io::Result<()> {
-        use std::os::fd::AsRawFd;
         let before = buffer.len();
         buffer.reserve(length);
         let mut done = 0;
         while done < length {
             let room = &mut buffer.spare_capacity_mut()[..length - done];
-            let at = libc::off_t::try_from(offset + done as u64).map_err(io::Error::other)?;
-            // SAFETY: the kernel writes at most `room.len()` bytes to memory that is the buffer's.
-            let read = unsafe { libc::pread(self.0.as_raw_fd(), room.as_mut_ptr().cast(), room.len(), at) };
-            let error = match usize::try_from(read) {
+            let error = match self.read_into(room, offset + done as u64) {
                 Ok(0) => io::ErrorKind::UnexpectedEof.into(),
                 Ok(read) => {
                     done += read;
@@ -260,18 +333,16 @@ impl DiskFile for RealFile {
                     unsafe { buffer.set_len(before + done) };
                     continue;
                 }
-                Err(_) => io::Error::last_os_error(),
+                Err(error) => error,
             };
-            if error.kind() != io::ErrorKind::Interrupted {
-                buffer.truncate(before);
-                return Err(error);
-            }
+            buffer.truncate(before);
+            return Err(error);
         }
         Ok(())
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        self.file.write_all_at(bytes, offset)
     }
 
     fn write_vectored_at(&self, parts: &[io::IoSlice<'_>], offset: u64) -> io::Result<()> {
@@ -284,28 +355,27 @@ impl DiskFile for RealFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.0.set_len(length)
+        self.file.set_len(length)
     }
 
     fn forget_cached(&self, range: Range<u64>) -> io::Result<()> {
-        use std::os::fd::AsRawFd;
-        let from = libc::off_t::try_from(range.start).map_err(io::Error::other)?;
-        // A length of zero would be the rest of the file.
-        let length = range.end.saturating_sub(range.start).max(1);
-        let length = libc::off_t::try_from(length).unwrap_or(libc::off_t::MAX - from);
-        // SAFETY: the call takes no memory of ours.
-        match unsafe { libc::posix_fadvise(self.0.as_raw_fd(), from, length, libc::POSIX_FADV_DONTNEED) } {
-            0 => Ok(()),
-            error => Err(io::Error::from_raw_os_error(error)),
-        }
+        self.advise(range, libc::POSIX_FADV_DONTNEED)
+    }
+
+    fn prefetch(&self, range: Range<u64>) -> io::Result<()> {
+        let step = |from: u64| from..range.end.min(from.saturating_add(PREFETCH_STEP as u64));
+        range
+            .clone()
+            .step_by(PREFETCH_STEP)
+            .try_for_each(|from| self.advise(step(from), libc::POSIX_FADV_WILLNEED))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 }
 
@@ -335,6 +405,29 @@ mod tests {
         assert_eq!(buffer, b"ab456");
         let short = file.append_exact_at(&mut buffer, 3, 8).expect_err("two are there");
         assert_eq!((short.kind(), &buffer[..]), (io::ErrorKind::UnexpectedEof, &b"ab456"[..]));
+    }
+
+    #[test]
+    fn what_is_in_memory_is_read_without_waiting() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("a");
+        assert!(RealDisk.open(&path, OpenMode::ReadCached).is_err());
+        let file = RealDisk.open(&path, OpenMode::CreateNew).expect("new");
+        file.write_all_at(b"0123456789", 0).expect("written");
+        file.prefetch(0..1 << 20).expect("also beyond the end");
+        let mut buffer = [0; 3];
+        let mut read =
+            |offset| RealDisk.open(&path, OpenMode::ReadCached)?.read_exact_at(&mut buffer, offset);
+        file.set_len(64 << 20).expect("longer");
+        assert!(read(32 << 20).is_err(), "nobody has read this hole");
+        match read(4) {
+            Ok(()) => assert_eq!(&buffer, b"456"),
+            // Not every kernel and file system can tell: tmpfs and overlayfs, say.
+            Err(error) => assert!(
+                matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::WouldBlock),
+                "{error}"
+            ),
+        }
     }
 
     #[test]

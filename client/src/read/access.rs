@@ -53,7 +53,8 @@ impl Accesses {
         self.cached(chunk).map(|access| access.length)
     }
 
-    fn cached(&self, chunk: ChunkId) -> Option<Arc<ChunkAccess>> {
+    /// Where a chunk lives, if that is known here.
+    pub(crate) fn cached(&self, chunk: ChunkId) -> Option<Arc<ChunkAccess>> {
         // Half a token's life: what begins with it ends before it does.
         let good = Duration::from_millis(TOKEN_TTL_MS / 2);
         let now = self.env.clock.boot();

@@ -47,6 +47,13 @@ impl Fetcher {
         self.next_id.load(Ordering::Relaxed) - 1
     }
 
+    /// As [`Fetcher::fetch`] if this machine has the bytes in its memory.
+    pub(crate) fn at_once(&self, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
+        let here = self.peers.here.as_ref()?;
+        let (_, files) = self.peers.nearest(chunk, &self.accesses.cached(chunk)?.replicas)?;
+        here.read_at_once(&files, chunk, from, len)
+    }
+
     /// As [`Fetcher::fetch`], but asks each replica that is known once, and gives up.
     ///
     /// # Errors

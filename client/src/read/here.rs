@@ -4,6 +4,7 @@
 //! chunk that is gone or not sealed yet, a disk that is slow. So it is asked as if nothing were here.
 
 use super::cache::Run;
+use super::prefetch::{Prefetches, SHORT};
 use dfs_chunkfile::read::covering;
 use dfs_chunkfile::{ChunkFile, Entry, Indexes, path_in};
 use dfs_env::disk::OpenMode;
@@ -41,40 +42,46 @@ pub(crate) enum Whereabouts {
     Here(Arc<Files>),
 }
 
-type IndexesHere = Indexes<(ChunkId, u64)>;
+/// A chunk, and the number of the daemon's files among which it is.
+type FileId = (ChunkId, u64);
+
+/// Bytes of the chunk that an index is of.
+fn length(index: &[Entry]) -> u64 {
+    index.last().map_or(0, Entry::end)
+}
+
+/// Verified bytes that cover `[from, from + len)`. None: the chunk ends before.
+fn read_run(records: ChunkFile<'_>, index: &[Entry], from: u64, len: usize) -> FsResult<Option<Run>> {
+    let end = from + len as u64;
+    if length(index) < end {
+        return Ok(None);
+    }
+    let piece = records.units(covering(index, from, end), from, end)?;
+    Ok(Some(Run { start: piece.start, bytes: piece.data }))
+}
 
 impl Files {
-    fn open(&self, disk: &dyn Disk, chunk: ChunkId) -> Option<Arc<dyn DiskFile>> {
+    fn open_sealed(&self, disk: &dyn Disk, chunk: ChunkId, mode: OpenMode) -> Option<Arc<dyn DiskFile>> {
         // Opened for each read: a file that is kept open takes room on the disk after it was deleted.
-        self.directories.iter().find_map(|data| disk.open(&path_in(data, chunk), OpenMode::Read).ok())
+        let file = self.directories.iter().find_map(|data| disk.open(&path_in(data, chunk), mode).ok())?;
+        // Always: the directory may have been given to another cluster, which has a chunk of this number, too.
+        let header = ChunkFile { file: &*file, chunk }.file_header().ok()?.ok()?;
+        (header.sealed && header.cluster[..] == self.cluster[..]).then_some(file)
     }
 
     /// As [`Here::read`]. Blocks.
     fn read(
         &self,
         disk: &dyn Disk,
-        indexes: &IndexesHere,
+        indexes: &Indexes<FileId>,
         chunk: ChunkId,
         from: u64,
         len: usize,
     ) -> FsResult<Option<Run>> {
-        let Some(file) = self.open(disk, chunk) else { return Ok(None) };
-        let records = ChunkFile { file: &*file, chunk };
-        // Always: the directory may have been given to another cluster, which has a chunk of this number, too.
-        match records.file_header() {
-            Ok(Ok(header)) if header.sealed && header.cluster[..] == self.cluster[..] => {}
-            _ => return Ok(None),
-        }
-        let (key, end) = ((chunk, self.number), from + len as u64);
-        let read = |index: &[Entry]| -> FsResult<Option<Run>> {
-            if index.last().map_or(0, Entry::end) < end {
-                return Ok(None);
-            }
-            let piece = records.units(covering(index, from, end), from, end)?;
-            Ok(Some(Run { start: piece.start, bytes: piece.data }))
-        };
+        let Some(file) = self.open_sealed(disk, chunk, OpenMode::Read) else { return Ok(None) };
+        let (records, key) = (ChunkFile { file: &*file, chunk }, (chunk, self.number));
         if let Some(index) = indexes.get(&key) {
-            match read(&index) {
+            match read_run(records, &index, from, len) {
                 // A repaired replica may have another index.
                 Err(error) if error.code == ErrorCode::ErrorCorrupt => indexes.forget(&key),
                 read => return read,
@@ -83,7 +90,7 @@ impl Files {
         let Ok(Ok(index)) = records.footer() else { return Ok(None) };
         let index = Arc::new(index);
         indexes.keep(key, Arc::clone(&index));
-        read(&index)
+        read_run(records, &index, from, len)
     }
 }
 
@@ -92,8 +99,11 @@ pub(crate) struct Here {
     env: Env,
     /// Tells this machine from others.
     machine: String,
-    indexes: Arc<IndexesHere>,
+    indexes: Arc<Indexes<FileId>>,
     places: Arc<Semaphore>,
+    prefetches: Prefetches<FileId>,
+    /// One file is prefetched at a time.
+    prefetcher: Arc<Semaphore>,
     reads: AtomicU64,
     /// How many daemons have told where their files are.
     told: AtomicU64,
@@ -106,6 +116,8 @@ impl Here {
             env,
             indexes: Arc::new(Indexes::new(ENTRIES_MAX)),
             places: Arc::new(Semaphore::new(READS_MAX)),
+            prefetches: Prefetches::new(),
+            prefetcher: Arc::new(Semaphore::new(1)),
             reads: AtomicU64::new(0),
             told: AtomicU64::new(0),
         }
@@ -142,15 +154,54 @@ impl Here {
         len: usize,
     ) -> FsResult<Option<Run>> {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else { return Ok(None) };
-        let (disk, indexes) = (Arc::clone(&self.env.disk), Arc::clone(&self.indexes));
+        let (disk, indexes, its) =
+            (Arc::clone(&self.env.disk), Arc::clone(&self.indexes), Arc::clone(&files));
         let read = self.env.blocking(move || {
-            let read = files.read(&*disk, &indexes, chunk, from, len);
+            let read = its.read(&*disk, &indexes, chunk, from, len);
             // Not before: whoever waits for this may have gone.
             drop(place);
             Ok(read)
         });
-        let run = read.await??;
-        self.reads.fetch_add(u64::from(run.is_some()), Ordering::Relaxed);
-        Ok(run)
+        let Some(run) = read.await?? else { return Ok(None) };
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        let id = (chunk, files.number);
+        if len <= SHORT
+            && let Some(index) = self.indexes.get(&id)
+            && self.prefetches.waited(id, length(&index), self.env.clock.boot())
+        {
+            self.prefetch(files, chunk);
+        }
+        Ok(Some(run))
+    }
+
+    /// The same of a few bytes of a file that was prefetched, on this thread and without waiting for a disk. None: they are not in memory;
+    /// or something is wrong, which [`Here::read`] finds again and tells.
+    pub(crate) fn read_at_once(&self, files: &Files, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
+        let id = (chunk, files.number);
+        if len > SHORT || !self.prefetches.has(&id) {
+            return None;
+        }
+        let index = self.indexes.get(&id)?;
+        let file = files.open_sealed(&*self.env.disk, chunk, OpenMode::ReadCached)?;
+        let run = read_run(ChunkFile { file: &*file, chunk }, &index, from, len).ok()??;
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        Some(run)
+    }
+
+    /// Has a chunk's file brought into memory, unless another one is being brought: then the next read asks again.
+    fn prefetch(&self, files: Arc<Files>, chunk: ChunkId) {
+        let Ok(turn) = Arc::clone(&self.prefetcher).try_acquire_owned() else { return };
+        self.prefetches.begun((chunk, files.number), self.env.clock.boot());
+        let (env, disk) = (self.env.clone(), Arc::clone(&self.env.disk));
+        let bring = move || {
+            let _turn = turn;
+            let file = files.open_sealed(&*disk, chunk, OpenMode::Read);
+            file.map_or(Ok(()), |file| file.prefetch(0..file.len()?))
+        };
+        tokio::spawn(async move {
+            if let Err(error) = env.blocking(bring).await {
+                tracing::warn!(%chunk, %error, "a file on this machine could not be prefetched");
+            }
+        });
     }
 }

@@ -19,6 +19,7 @@ pub mod layout;
 pub(crate) mod neighbours;
 pub(crate) mod pace;
 pub(crate) mod peers;
+mod prefetch;
 pub(crate) mod rows;
 
 pub use ahead::ReadState;
@@ -308,6 +309,9 @@ impl Reader {
             _ => None,
         };
         if let Some(part) = single {
+            if !whole && let Some(bytes) = self.at_once(&part) {
+                return Ok(bytes);
+            }
             // Without a copy: a slice of the run that came from the network.
             let ticket = self.begin(&part);
             self.read_ahead(ino, ahead);
@@ -360,6 +364,11 @@ impl Reader {
         }
         data.resize(len, 0);
         Ok(data.freeze())
+    }
+
+    /// A part's bytes from a chunk file in this machine's memory. They are not kept a second time.
+    fn at_once(&self, part: &Part) -> Option<Bytes> {
+        self.fetcher.at_once(part.place.chunk, part.from, part.len)?.part(part.from, part.len)
     }
 
     /// Looks for a part's bytes, and has them fetched if they are neither here nor on their way.
