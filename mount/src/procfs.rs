@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 /// Threads whose status is kept open, at most.
 const KEPT: usize = 64;
@@ -208,6 +209,41 @@ pub fn dying(thread: u32) -> bool {
 #[must_use]
 pub fn leaving(thread: u32) -> Option<Leaving> {
     parse_leaving(&status(thread)?, || read(&File::open(format!("/proc/{thread}/stat")).ok()?).ok())
+}
+
+/// How the kernel's functions begin in which a thread waits for a locked page, since Linux 5.16 and before.
+const PAGE_WAITS: [&str; 4] = ["folio_wait_bit", "__folio_lock", "wait_on_page_bit", "__lock_page"];
+
+/// What a thread does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Doing {
+    /// It has a processor or waits for one, and has had one for so long, if the kernel counts that.
+    Runs { ran: Option<Duration> },
+    /// It waits until a page of a file is unlocked.
+    WaitsForPage,
+    /// It waits for something else, or is gone.
+    Other,
+}
+
+/// What a thread does now. Nothing that is read for it waits for the thread.
+#[must_use]
+pub fn doing(thread: u32) -> Doing {
+    let says = |what: &str| std::fs::read_to_string(format!("/proc/{thread}/{what}")).ok();
+    let is_about_pages = |function: &str| PAGE_WAITS.iter().any(|name| function.starts_with(name));
+    // Before its state and after it: it may be woken, or fall asleep, in between.
+    let waits_in = says("wchan").unwrap_or_default();
+    match status(thread).and_then(|status| field(&status, "State:")?.chars().next()) {
+        Some('R') => {
+            let nanos = says("schedstat").and_then(|text| text.split_ascii_whitespace().next()?.parse().ok());
+            Doing::Runs { ran: nanos.map(Duration::from_nanos) }
+        }
+        Some('D')
+            if [waits_in, says("wchan").unwrap_or_default()].iter().any(|name| is_about_pages(name)) =>
+        {
+            Doing::WaitsForPage
+        }
+        _ => Doing::Other,
+    }
 }
 
 /// The number of the thread that calls this.

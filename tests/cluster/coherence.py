@@ -321,6 +321,19 @@ class Truth(Base):
     def test_an_append_that_fails_cuts_nothing(self):
         self.fails_and_cuts_nothing(os.O_APPEND, lambda fd, page: os.writev(fd, [page]))
 
+    def test_a_direct_write_from_a_bad_address_cuts_nothing(self):
+        fd = os.open(self.at(0, "f"), os.O_RDWR | os.O_CREAT | os.O_DIRECT)
+        self.addCleanup(os.close, fd)
+        self.assertEqual(os.writev(fd, [mmap.mmap(-1, 4096)]), 4096)
+        with open(self.at(1, "f"), "ab") as file:
+            file.write(b"b" * 5000)
+        libc = ctypes.CDLL(None, use_errno=True)
+        written = libc.pwrite(fd, ctypes.c_void_p(4096), ctypes.c_size_t(4096), ctypes.c_long(4096))
+        self.assertEqual((written, ctypes.get_errno()), (-1, errno.EFAULT))
+        self.assertEqual(read(self.at(1, "f")), bytes(4096) + b"b" * 5000)
+        os.ftruncate(fd, 10)
+        self.assertEqual(read(self.at(1, "f")), bytes(10))
+
     def test_an_asynchronous_append_that_fails_cuts_nothing(self):
         with open(self.at(0, "other"), "wb") as file:
             try:
@@ -397,7 +410,14 @@ class Races(Base):
 
     def test_who_follows_a_file_never_reads_zeroes(self):
         """A kernel that hears of a new end too early shows what its old last page has behind the old one."""
-        seconds = 6
+        self.followed(adders=[0, 1, 1], followers=[0, 0, 1], pause=0.01, seconds=6)
+
+    def test_several_who_follow_a_file_without_a_pause_read_no_zeroes(self):
+        """Who is told a new end clears the rest of its page when he gets to it, also what was appended since."""
+        self.followed(adders=[0], followers=[0] * 4, pause=0, seconds=2)
+
+    def followed(self, adders, followers, pause, seconds):
+        """Programs on these mounts append to a file, and others read it to its end again and again."""
         open(self.at(0, "log"), "wb").close()
 
         def add(mount, end):
@@ -414,13 +434,13 @@ class Races(Base):
                 if b"\0" in data:
                     raise AssertionError(f"mount {mount} has {data.count(0)} zeroes at {seen + data.index(0)}")
                 if not data:
-                    time.sleep(0.01)
+                    time.sleep(pause)
                 seen += len(data)
             return seen
-        works = [(add, 0), (add, 1), (add, 1), (follow, 0), (follow, 0), (follow, 1)]
+        works = [(add, mount) for mount in adders] + [(follow, mount) for mount in followers]
         end = time.monotonic() + seconds
         done = processes(lambda work, mount: work(mount, end), works)
-        self.assertEqual(done[3:], [os.stat(self.at(0, "log")).st_size] * 3)
+        self.assertEqual(done[len(adders):], [os.stat(self.at(0, "log")).st_size] * len(followers))
 
     def test_one_directory_for_all(self):
         seconds = SECONDS

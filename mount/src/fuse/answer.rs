@@ -189,6 +189,7 @@ impl Answer<ReplyEntry> {
             Ok(shown) => {
                 let ino = InodeNo(attr.ino);
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
+                fs.tells_end(&attr, self.thread);
                 let (ttl, attr_ttl) = (fs.as_kernel_can(ttl), attr_ttl(&attr));
                 fs.inodes.told(&attr, ttl, attr_ttl);
                 let generation = Generation(attr.generation);
@@ -237,6 +238,7 @@ impl Answer<ReplyAttr> {
     fn attr_for(&self, fs: &Shared, attr: &Attr, ttl: Duration) {
         match fs.shown(attr) {
             Ok(shown) => {
+                fs.tells_end(attr, self.thread);
                 fs.inodes.attr_told(attr, ttl);
                 self.send(|reply| reply.attr(&ttl, &shown));
             }

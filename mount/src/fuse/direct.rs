@@ -15,6 +15,8 @@
 //! the program's own wish, to take back what it could not write whole. `/proc` tells, if it waits in ftruncate(2). Where that cannot be
 //! known, or io_uring asks, it hears EINTR, and may ask again; the kernel does not listen. From the write to what follows it the kernel
 //! holds the inode's lock: no other write of a program gets in between.
+//!
+//! A write from a bad address fails before it comes here. Its size is known by the system call that its program is in.
 
 use super::answer::Caller;
 use super::files::{File, WriteTo};
@@ -25,6 +27,16 @@ use dfs_proto::FsResult;
 use dfs_proto::v1::{Attr, ErrorCode};
 use fuser::{Errno, ReplyWrite, WriteFlags};
 use std::sync::{Arc, Mutex, PoisonError};
+
+/// The system calls that may end with a size of the kernel's.
+const WRITES: &[libc::c_long] = &[
+    libc::SYS_write,
+    libc::SYS_writev,
+    libc::SYS_pwrite64,
+    libc::SYS_pwritev,
+    libc::SYS_pwritev2,
+    libc::SYS_io_submit,
+];
 
 /// Where the last write through an open file began, and its error, if it was a direct one that failed.
 #[derive(Default)]
@@ -102,10 +114,12 @@ impl Shared {
         if caller.is_killed() {
             return Err(ErrorCode::ErrorInterrupted.into());
         }
-        if !file.is_direct()
-            || !file.refusal.may_be_kernels(size)
-            || in_call(caller.thread, &[libc::SYS_ftruncate]).await
-        {
+        let is_kernels = if file.is_direct() && file.refusal.may_be_kernels(size) {
+            !in_call(caller.thread, &[libc::SYS_ftruncate]).await
+        } else {
+            file.writes_directly && in_call(caller.thread, WRITES).await
+        };
+        if !is_kernels {
             return Ok(None);
         }
         let attr = self.client.getattr(file.open.ino).await?;

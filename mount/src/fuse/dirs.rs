@@ -348,7 +348,7 @@ impl Shared {
                 self.inodes.looked_up(ino, entry.kind() == Kind::Dir, thread);
                 self.inodes.listed(ino, dir.ino, &entry.name);
             }
-            let attr = if L::PLUS { self.entry_attr(dir, entry) } else { None };
+            let attr = if L::PLUS { self.entry_attr(dir, entry, thread) } else { None };
             let added = self.line(entry, attr.as_ref()).map(|line| {
                 let full = reply.add(&line);
                 if full && L::PLUS {
@@ -383,15 +383,17 @@ impl Shared {
 
     /// The attributes to list an entry with, and how long the name and they may be believed: as long as the client does. What
     /// it does not believe any more is shown and looked up again when it is used.
-    fn entry_attr(&self, dir: &Dir, entry: &DirEntry) -> Option<(Attr, Duration)> {
+    fn entry_attr(&self, dir: &Dir, entry: &DirEntry, thread: u32) -> Option<(Attr, Duration)> {
         match self.client.cached_lookup(dir.ino, &entry.name) {
             Some(Ok((attr, left))) if attr.ino == entry.ino => {
                 let left = if self.is_guess(&attr) { Duration::ZERO } else { self.as_kernel_can(left) };
+                self.tells_end(&attr, thread);
                 self.inodes.told(&attr, left, left);
                 Some((attr, left))
             }
             _ => entry.attr.map(|attr| {
                 let attr = self.client.listed(attr);
+                self.tells_end(&attr, thread);
                 self.inodes.attr_shown(&attr);
                 (attr, Duration::ZERO)
             }),

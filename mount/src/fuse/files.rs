@@ -4,13 +4,14 @@ use super::answer::{Answer, Caller, bad_handle};
 use super::closing::{ClosedWith, Lockers};
 use super::convert::open_flags;
 use super::direct::{Refusal, WriteReply};
+use super::ends::Outgrown;
 use super::state::Shared;
 use crate::killable::{Patience, Refuse};
 use bytes::Bytes;
 use dfs_client::leases::Term;
 use dfs_client::{Closing, OpenFile, Privileges, SeekKind};
 use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
-use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
+use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::{
     Errno, FileHandle, FopenFlags, Generation, ReplyCreate, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen,
@@ -19,13 +20,10 @@ use fuser::{
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The most one copy_file_range answers for; the kernel takes 32 bits and asks again for the rest.
 const COPY_MAX: u64 = 1 << 31;
-
-/// How long whoever asks for the length of a file waits until the kernel may hear of it.
-const END_SETTLED: Duration = Duration::from_secs(1);
 
 /// How often a read begins again because its lease was wanted elsewhere.
 const READS: usize = 4;
@@ -35,6 +33,8 @@ pub struct File {
     pub open: Arc<OpenFile>,
     /// Opened with O_APPEND: what programs write goes to the end of the file as it is then.
     append: bool,
+    /// Opened with O_APPEND or O_DIRECT.
+    pub writes_directly: bool,
     pub lockers: Lockers,
     /// Of the last direct write through it.
     pub refusal: Refusal,
@@ -51,37 +51,6 @@ struct Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.fs.requests.end(self.ino, self.id);
-    }
-}
-
-/// A file to which a program adds something, as long as this lives: see [`super::requests::Requests::outgrows`].
-struct Outgrown {
-    fs: Arc<Shared>,
-    ino: InodeNo,
-}
-
-impl Outgrown {
-    fn new(fs: &Arc<Shared>, ino: InodeNo) -> Self {
-        fs.requests.outgrows(ino);
-        Self { fs: Arc::clone(fs), ino }
-    }
-}
-
-impl Drop for Outgrown {
-    fn drop(&mut self) {
-        self.fs.requests.has_dropped(self.ino);
-    }
-}
-
-/// A file whose lease was waited for because of an answer. It is to live until that is given: from then on others may have the lease.
-pub struct Settled {
-    fs: Arc<Shared>,
-    pub ino: InodeNo,
-}
-
-impl Drop for Settled {
-    fn drop(&mut self) {
-        self.fs.client.has_read(self.ino);
     }
 }
 
@@ -188,7 +157,8 @@ impl Shared {
         };
         let (lockers, refusal) = (Lockers::default(), Refusal::default());
         let closed_with = ClosedWith::default();
-        (self.files.insert(File { open, append, lockers, refusal, closed_with }), how)
+        let writes_directly = append || flags & libc::O_DIRECT != 0;
+        (self.files.insert(File { open, append, writes_directly, lockers, refusal, closed_with }), how)
     }
 
     /// Closes a file that nobody will use: its open was answered EINTR.
@@ -366,34 +336,6 @@ impl Shared {
         self.drop_pages_of(ino, range).await;
     }
 
-    /// Before the kernel is told of a file that programs here have open. Whoever reads up to its end, or seeks there, goes by the last answer
-    /// that the kernel took in, be it another program's: under a lease it has none from before the last write elsewhere. None: that was
-    /// not to be seen to.
-    pub async fn settle_end(self: &Arc<Self>, ino: InodeNo) -> Option<Settled> {
-        if !self.client.is_open(ino) {
-            return None;
-        }
-        // One for all turns: to drop it is to give up the lease, also for the read that is waited for.
-        let (began, settled) = (Instant::now(), Settled { fs: Arc::clone(self), ino });
-        loop {
-            self.client.read_lease(ino).await;
-            let Ok(attr) = self.client.getattr(ino).await else { return Some(settled) };
-            let ended = self.requests.next_end();
-            let left = END_SETTLED.saturating_sub(began.elapsed());
-            if left.is_zero() || !self.ends_too_early(&attr) {
-                return Some(settled);
-            }
-            let _in_time = tokio::time::timeout(left, ended).await;
-        }
-    }
-
-    /// Whether the kernel would hear of a new end of a file too early, see [`super::requests::Requests::has_no_end`].
-    pub fn ends_too_early(&self, attr: &Attr) -> bool {
-        let (ino, end) = (InodeNo(attr.ino), attr.size);
-        // What the kernel does not know it has no pages of. The requests have one lock for all files: they are asked last.
-        self.inodes.size_told(ino).is_some_and(|told| told != end) && self.requests.has_no_end(ino, end)
-    }
-
     async fn drop_pages_of(self: &Arc<Self>, ino: InodeNo, range: Range<u64>) {
         if let Ok(node) = self.inodes.node(ino) {
             self.requests.pages_dropped(ino);
@@ -429,6 +371,14 @@ impl Shared {
             let mark = || self.inodes.is_read(ino).then(|| Outgrown::new(self, ino));
             self.client.append_marked(&file.open, data, privileges, mark).await?
         };
+        if self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.inodes.changed(ino, 0) {
+            // Answers with the old end that the kernel has not begun to take in count no more.
+            self.forget_attr(ino);
+        }
+        if self.hearers.has(ino) {
+            until_it_is_gone.get_or_insert_with(|| Outgrown::new(self, ino));
+            self.outwait_hearers(ino).await;
+        }
         if self.inodes.has_read_pages(ino) {
             // The kernel has dropped its pages where it thought that the bytes go, and before they went. Others may have read the old end
             // of the file since: in their page there are zeroes behind it.

@@ -91,7 +91,7 @@ impl Shared {
     }
 
     /// The kernel is to ask for an inode's attributes before it believes any: they have changed in a way that it does not know of.
-    fn forget_attr(&self, ino: InodeNo) {
+    pub(super) fn forget_attr(&self, ino: InodeNo) {
         if let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) {
             self.inodes.attr_dropped(ino);
             self.told(kernel.forget_attr(node));

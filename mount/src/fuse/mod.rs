@@ -7,6 +7,7 @@ mod closing;
 mod convert;
 mod direct;
 mod dirs;
+mod ends;
 mod files;
 mod forget;
 mod handles;
@@ -96,8 +97,8 @@ impl Filesystem for Dfs {
                 Ok(attr) => fs.settle_end(InodeNo(attr.ino)).await,
                 Err(_) => None,
             };
-            if let Some(settled) = &settled {
-                found = client.getattr(settled.ino).await;
+            if let Some((attr, _)) = &settled {
+                found = attr.clone();
             }
             match &found {
                 Ok(attr)
@@ -109,7 +110,8 @@ impl Filesystem for Dfs {
                 Err(_) => fs.renames.end(caller.thread),
             }
             let ino = found.as_ref().ok().map(|attr| InodeNo(attr.ino));
-            match client.looked_up(parent, &child) {
+            let may_be_told = |attr: &Attr| !fs.ends_too_early(attr);
+            match client.looked_up(parent, &child).filter(|(attr, _)| attr.as_ref().is_none_or(may_be_told)) {
                 Some(known) => answer.known(&fs, known),
                 // Overtaken by a change of our own: right now, but not to be believed any longer.
                 None => answer.entry(&fs, found, Duration::ZERO),
@@ -133,17 +135,22 @@ impl Filesystem for Dfs {
     ) {
         let (ino, fs) = (self.inode(node), &self.0);
         fs.inodes.attr_asked(ino, request.pid());
+        fs.hearers.asks(request.pid());
         // The kernel asks for the directory's before almost every change in it.
         if let Some((attr, left)) = fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.ends_too_early(attr))
             && let Ok(shown) = fs.shown(&attr)
         {
             let ttl = if fs.is_guess(&attr) { Duration::ZERO } else { left };
+            fs.tells_end(&attr, request.pid());
             fs.inodes.attr_told(&attr, ttl);
             return reply.attr(&ttl, &shown);
         }
         fs.serve(request, reply, Patience::Killed, move |fs, answer| async move {
-            let _settled = fs.settle_end(ino).await;
-            match fs.client.getattr(ino).await {
+            let (attr, _settled) = match fs.settle_end(ino).await {
+                Some((attr, settled)) => (attr, Some(settled)),
+                None => (fs.client.getattr(ino).await, None),
+            };
+            match attr {
                 Ok(attr) => answer.attr(&fs, &attr),
                 Err(error) => answer.fail(&error),
             }
@@ -388,6 +395,7 @@ impl Filesystem for Dfs {
         let direct = owner.is_some() && (file.is_direct() || flags.0 & libc::O_DIRECT != 0);
         if !direct {
             self.0.inodes.reads_pages(file.open.ino);
+            self.0.hearers.asks(request.pid());
         }
         let id = request.unique().0;
         self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
@@ -411,6 +419,7 @@ impl Filesystem for Dfs {
         _owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        self.0.hearers.asks(request.pid());
         // It grows, perhaps.
         self.0.inodes.attr_dropped(self.inode(node));
         let to = WriteTo { handle, offset, write_flags, open_flags: flags.0 };

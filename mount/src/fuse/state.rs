@@ -3,6 +3,7 @@
 use super::answer::{Answer, Caller, at_once};
 use super::convert::{lock_end, lock_type};
 use super::dirs::Dir;
+use super::ends::Hearers;
 use super::files::File;
 use super::forget::{Forgetter, NAME_TTL};
 use super::handles::Handles;
@@ -63,6 +64,7 @@ pub struct Shared {
     pub labels: bool,
     /// Writes that wait for something.
     pub requests: Requests,
+    pub hearers: Hearers,
     pub renames: Renames,
     /// Set once the mount is there.
     pub kernel: OnceLock<Kernel>,
@@ -85,6 +87,7 @@ impl Dfs {
             runtime,
             labels: procfs::has_selinux(),
             requests: Requests::default(),
+            hearers: Hearers::default(),
             renames: Renames::default(),
             kernel: OnceLock::new(),
         }))

@@ -1,0 +1,212 @@
+//! When the kernel may hear that a file has grown, so that whoever follows it reads no zeroes.
+//!
+//! * Its last page has zeroes behind the end that the file had when it was read: that page is dropped before the kernel hears of another end.
+//! * The thread that was told a new end clears the rest of the page with that end, whenever it gets to it, and waits for a read of the
+//!   page to do so (`fuse_change_attributes` in fs/fuse/inode.c). It would clear what was appended since: an append waits for such *hearers*,
+//!   and drops the page after them.
+
+use super::requests::PAGE;
+use super::state::Shared;
+use crate::procfs::{self, Doing};
+use dfs_proto::v1::Attr;
+use dfs_proto::{FsResult, InodeNo};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// How long whoever asks for the length of a file waits until the kernel may hear of it.
+const END_SETTLED: Duration = Duration::from_secs(1);
+
+/// How long after he was told a hearer is waited for.
+const HEARD: Duration = Duration::from_millis(500);
+/// A hearer who has had a processor for so long is done.
+const RAN: Duration = Duration::from_millis(1);
+/// How often it is looked what a hearer does.
+const PAUSE: Duration = Duration::from_millis(1);
+/// Hearers that are remembered.
+const HEARERS_MAX: usize = 64;
+
+/// A file to which a program adds something, as long as this lives: see [`super::requests::Requests::outgrows`].
+pub struct Outgrown {
+    fs: Arc<Shared>,
+    ino: InodeNo,
+}
+
+impl Outgrown {
+    pub fn new(fs: &Arc<Shared>, ino: InodeNo) -> Self {
+        fs.requests.outgrows(ino);
+        Self { fs: Arc::clone(fs), ino }
+    }
+}
+
+impl Drop for Outgrown {
+    fn drop(&mut self) {
+        self.fs.requests.has_dropped(self.ino);
+    }
+}
+
+/// A file whose lease was waited for because of an answer. It is to live until that is given: from then on others may have the lease.
+pub struct Settled {
+    fs: Arc<Shared>,
+    ino: InodeNo,
+}
+
+impl Drop for Settled {
+    fn drop(&mut self) {
+        self.fs.client.has_read(self.ino);
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Hearer {
+    ino: InodeNo,
+    thread: u32,
+    told: Instant,
+}
+
+/// Threads that were told a new end of an open file, and may not be done with it.
+#[derive(Default)]
+pub struct Hearers {
+    /// The latest first.
+    all: Mutex<VecDeque<Hearer>>,
+    /// One of them is done.
+    done: Notify,
+}
+
+impl Hearers {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Hearer>> {
+        // Every change is a single step: a poisoned list is whole.
+        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        while all.back().is_some_and(|hearer| hearer.told.elapsed() > HEARD) {
+            all.pop_back();
+        }
+        all
+    }
+
+    fn add(&self, ino: InodeNo, thread: u32) {
+        let mut all = self.lock();
+        all.retain(|other| (other.ino, other.thread) != (ino, thread));
+        all.truncate(HEARERS_MAX - 1);
+        all.push_front(Hearer { ino, thread, told: Instant::now() });
+    }
+
+    /// Whether a file has any.
+    pub fn has(&self, ino: InodeNo) -> bool {
+        self.lock().iter().any(|hearer| hearer.ino == ino)
+    }
+
+    fn of(&self, ino: InodeNo) -> Vec<Hearer> {
+        self.lock().iter().filter(|hearer| hearer.ino == ino).copied().collect()
+    }
+
+    /// A thread asks for something: it is done with what it was told before.
+    pub fn asks(&self, thread: u32) {
+        self.remove(|hearer| hearer.thread == thread);
+    }
+
+    fn remove(&self, is_done: impl Fn(&Hearer) -> bool) {
+        let mut all = self.lock();
+        let before = all.len();
+        all.retain(|hearer| !is_done(hearer));
+        if all.len() < before {
+            drop(all);
+            self.done.notify_waiters();
+        }
+    }
+}
+
+impl Shared {
+    /// Before the kernel is told of a file that programs here have open. Whoever reads up to its end, or seeks there, goes by the last answer
+    /// that the kernel took in, be it another program's: under a lease it has none from before the last write elsewhere. Answers the
+    /// attributes to tell: newer ones may have an end that comes too early. None: that was not to be seen to.
+    pub async fn settle_end(self: &Arc<Self>, ino: InodeNo) -> Option<(FsResult<Attr>, Settled)> {
+        if !self.client.is_open(ino) {
+            return None;
+        }
+        // One for all turns: to drop it is to give up the lease, also for the read that is waited for.
+        let settled = Settled { fs: Arc::clone(self), ino };
+        // From when the lease is here: to get it may take longer than that.
+        let mut began = None;
+        loop {
+            self.client.read_lease(ino).await;
+            let attr = self.client.getattr(ino).await;
+            let ended = self.requests.next_end();
+            let left = END_SETTLED.saturating_sub(began.get_or_insert_with(Instant::now).elapsed());
+            if left.is_zero() || !attr.as_ref().is_ok_and(|attr| self.ends_too_early(attr)) {
+                return Some((attr, settled));
+            }
+            let _in_time = tokio::time::timeout(left, ended).await;
+        }
+    }
+
+    /// Whether the kernel would hear of a new end of a file too early, see [`super::requests::Requests::has_no_end`].
+    pub fn ends_too_early(&self, attr: &Attr) -> bool {
+        let (ino, end) = (InodeNo(attr.ino), attr.size);
+        // What the kernel does not know it has no pages of. The requests have one lock for all files: they are asked last.
+        self.inodes.size_told(ino).is_some_and(|told| told != end) && self.requests.has_no_end(ino, end)
+    }
+
+    /// A thread is about to be told attributes; to be called before that is noted of the inode. Threads of other pid namespaces have no
+    /// number here, and cannot be waited for.
+    pub fn tells_end(&self, attr: &Attr, thread: u32) {
+        let ino = InodeNo(attr.ino);
+        // Of several who are told the same, any may be the first to take it in.
+        let is_new = || self.inodes.size_told(ino) != Some(attr.size) || self.hearers.has(ino);
+        let has_pages =
+            || self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.client.is_open(ino);
+        if thread != 0 && !attr.size.is_multiple_of(PAGE) && is_new() && has_pages() {
+            self.hearers.add(ino, thread);
+        }
+    }
+
+    /// Waits until those who were told a new end of a file so far have cleared its page, for [`HEARD`] at most.
+    pub async fn outwait_hearers(&self, ino: InodeNo) {
+        // Each with how long he had run when he was first seen running.
+        let mut awaited: Vec<_> = self.hearers.of(ino).into_iter().map(|hearer| (hearer, None)).collect();
+        loop {
+            let done = self.hearers.done.notified();
+            let left = self.hearers.of(ino);
+            awaited.retain_mut(|(hearer, ran_before)| {
+                let goes_on = left.contains(hearer) && may_still_clear(hearer, ran_before);
+                if !goes_on {
+                    self.hearers.remove(|other| other == hearer);
+                }
+                goes_on
+            });
+            if awaited.is_empty() {
+                return;
+            }
+            let _in_time = tokio::time::timeout(PAUSE, done).await;
+        }
+    }
+}
+
+/// Whether a hearer may not be done, by what he does now.
+fn may_still_clear(hearer: &Hearer, ran_before: &mut Option<Duration>) -> bool {
+    match procfs::doing(hearer.thread) {
+        Doing::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,
+        Doing::Runs { ran: None } => hearer.told.elapsed() < 10 * RAN,
+        Doing::WaitsForPage => true,
+        Doing::Other => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hearer_is_done_when_he_asks_again_or_was_told_long_ago() {
+        let (hearers, ino) = (Hearers::default(), InodeNo(3));
+        let threads = || hearers.of(ino).iter().map(|hearer| hearer.thread).collect::<Vec<_>>();
+        // However long this test has no processor.
+        let told = Instant::now() + 1000 * HEARD;
+        hearers.lock().extend([3, 2, 1].map(|thread| Hearer { ino, thread, told }));
+        hearers.asks(2);
+        assert!(hearers.has(ino) && !hearers.has(InodeNo(4)));
+        assert_eq!(threads(), [3, 1]);
+        hearers.lock().back_mut().unwrap().told = Instant::now().checked_sub(2 * HEARD).unwrap();
+        assert_eq!(threads(), [3]);
+    }
+}
