@@ -437,16 +437,18 @@ fn files_that_nobody_waits_for_are_stored_with_one_sync() {
     assert!(world.set_times(3));
     assert_eq!((world.appends.len(), world.core.is_idle()), (0, false));
     world.tick(50);
-    assert_eq!(world.appends.iter().map(|request| request.sync).collect::<Vec<_>>(), [false, false, true]);
+    let sent =
+        |world: &World| world.appends.iter().map(|sent| (sent.payload.len(), sent.sync)).collect::<Vec<_>>();
+    assert_eq!(sent(&world), [(30, true)]);
     world.store();
     // Whoever cannot wait takes the others along; too many do not wait for a tick.
     close(&mut world, 1);
     world.write(2, 0, 10);
     world.flush(2);
-    assert_eq!(world.appends.iter().map(|request| request.sync).collect::<Vec<_>>(), [false, true]);
+    assert_eq!(sent(&world), [(20, true)]);
     world.store();
     (0..64).for_each(|ino| close(&mut world, ino));
-    assert_eq!(world.appends.len(), 64);
+    assert_eq!(sent(&world), [(640, true)]);
     world.settle();
 }
 
@@ -657,8 +659,8 @@ fn writes_all_over_a_file_share_a_sync_and_a_commit() {
     world.flush(1);
     world.deliver_alloc();
     let synced: Vec<bool> = world.appends.iter().map(|request| request.sync).collect();
-    assert!(synced.len() == 100 && synced[99] && !synced[..99].contains(&true), "{synced:?}");
-    for _ in 0..100 {
+    assert_eq!(synced, [false, false, false, false, false, false, true], "sixteen in a pack");
+    for _ in 0..7 {
         world.deliver_append(0);
     }
     assert_eq!((world.commits.len(), world.commits[0].2.slices.len()), (1, 100));
