@@ -189,9 +189,8 @@ impl Answer<ReplyEntry> {
             Ok(shown) => {
                 let ino = InodeNo(attr.ino);
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
-                fs.tells_end(&attr, self.thread);
                 let (ttl, attr_ttl) = (fs.as_kernel_can(ttl), attr_ttl(&attr));
-                fs.inodes.told(&attr, ttl, attr_ttl);
+                fs.tells_entry(self.thread, &attr, ttl, attr_ttl);
                 let generation = Generation(attr.generation);
                 if !self.send(|reply| reply.entry_with_ttls(&attr_ttl, &ttl, &shown, generation)) {
                     fs.inodes.forget(ino, 1);
@@ -238,8 +237,7 @@ impl Answer<ReplyAttr> {
     fn attr_for(&self, fs: &Shared, attr: &Attr, ttl: Duration) {
         match fs.shown(attr) {
             Ok(shown) => {
-                fs.tells_end(attr, self.thread);
-                fs.inodes.attr_told(attr, ttl);
+                fs.tells_attr(self.thread, attr, ttl);
                 self.send(|reply| reply.attr(&ttl, &shown));
             }
             Err(error) => self.fail(&error),

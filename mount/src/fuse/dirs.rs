@@ -387,14 +387,12 @@ impl Shared {
         match self.client.cached_lookup(dir.ino, &entry.name) {
             Some(Ok((attr, left))) if attr.ino == entry.ino => {
                 let left = if self.is_guess(&attr) { Duration::ZERO } else { self.as_kernel_can(left) };
-                self.tells_end(&attr, thread);
-                self.inodes.told(&attr, left, left);
+                self.tells_entry(thread, &attr, left, left);
                 Some((attr, left))
             }
             _ => entry.attr.map(|attr| {
                 let attr = self.client.listed(attr);
-                self.tells_end(&attr, thread);
-                self.inodes.attr_shown(&attr);
+                self.shows_attr(thread, &attr);
                 (attr, Duration::ZERO)
             }),
         }

@@ -147,15 +147,33 @@ impl Shared {
         self.inodes.size_told(ino).is_some_and(|told| told != end) && self.requests.has_no_end(ino, end)
     }
 
-    /// A thread is about to be told attributes; to be called before that is noted of the inode. Threads of other pid namespaces have no
-    /// number here, and cannot be waited for.
-    pub fn tells_end(&self, attr: &Attr, thread: u32) {
+    /// A thread is about to be told a name and its attributes, which the kernel may believe for so long.
+    pub fn tells_entry(&self, thread: u32, attr: &Attr, name_ttl: Duration, attr_ttl: Duration) {
+        self.tells_end(thread, attr);
+        self.inodes.told(attr, name_ttl, attr_ttl);
+    }
+
+    /// A thread is about to be told attributes alone, which the kernel may believe for so long.
+    pub fn tells_attr(&self, thread: u32, attr: &Attr, ttl: Duration) {
+        self.tells_end(thread, attr);
+        self.inodes.attr_told(attr, ttl);
+    }
+
+    /// A thread is about to be shown attributes that the kernel must not believe.
+    pub fn shows_attr(&self, thread: u32, attr: &Attr) {
+        self.tells_end(thread, attr);
+        self.inodes.attr_shown(attr);
+    }
+
+    /// Before the length is noted of the inode. Threads of other pid namespaces have no number here, and cannot be waited for.
+    fn tells_end(&self, thread: u32, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         // Of several who are told the same, any may be the first to take it in.
         let is_new = || self.inodes.size_told(ino) != Some(attr.size) || self.hearers.has(ino);
         let has_pages =
             || self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.client.is_open(ino);
-        if thread != 0 && !attr.size.is_multiple_of(PAGE) && is_new() && has_pages() {
+        // The hearers have one lock for all files: they are asked last.
+        if thread != 0 && !attr.size.is_multiple_of(PAGE) && has_pages() && is_new() {
             self.hearers.add(ino, thread);
         }
     }

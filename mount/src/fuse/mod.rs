@@ -141,8 +141,7 @@ impl Filesystem for Dfs {
             && let Ok(shown) = fs.shown(&attr)
         {
             let ttl = if fs.is_guess(&attr) { Duration::ZERO } else { left };
-            fs.tells_end(&attr, request.pid());
-            fs.inodes.attr_told(&attr, ttl);
+            fs.tells_attr(request.pid(), &attr, ttl);
             return reply.attr(&ttl, &shown);
         }
         fs.serve(request, reply, Patience::Killed, move |fs, answer| async move {
