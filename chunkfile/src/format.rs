@@ -142,6 +142,12 @@ impl Entry {
     }
 }
 
+/// Bytes of the chunk that an index is of.
+#[must_use]
+pub fn chunk_length(index: &[Entry]) -> u64 {
+    index.last().map_or(0, Entry::end)
+}
+
 /// Reads numbers one after the other; the caller has checked the length.
 struct Fields<'a>(&'a [u8]);
 
@@ -330,7 +336,7 @@ pub fn encode_footer(
     out.extend(FORMAT_VERSION.to_le_bytes());
     out.extend(epoch.get().to_le_bytes());
     out.extend(chunk.get().to_le_bytes());
-    out.extend(index.last().map_or(0, Entry::end).to_le_bytes());
+    out.extend(chunk_length(index).to_le_bytes());
     out.extend(index_position.to_le_bytes());
     out.extend((index.len() as u64).to_le_bytes());
     out.extend(digest.to_le_bytes());

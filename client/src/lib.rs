@@ -20,4 +20,5 @@ pub use config::ClientConfig;
 pub use dfs_proto::v1::{self, Attr, Cred};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 pub use master::{Defaults, Master};
+pub use read::ReadsHere;
 pub use vfs::{Client, Closing, Entry, Kernel, OpenFile, OpenFlags, Privileges, SeekKind};

@@ -3,8 +3,10 @@
 mod support;
 
 use dfs_client::{Client, InodeNo, OpenFlags, Privileges, v1};
+use dfs_env::Disk;
+use dfs_env::disk::{OpenMode, RealDisk};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use support::{Cluster, ROOT, Shape, new, root};
 
 const READ: OpenFlags =
@@ -38,6 +40,13 @@ async fn read_at_random(client: &Client, data: &[u8]) {
     client.release(file).await.expect("closed");
 }
 
+/// Whether the file system of a directory can read without waiting for its disk: tmpfs and overlayfs, say, refuse.
+fn tells_what_is_in_memory(dir: &Path) -> bool {
+    let path = dir.join("just written");
+    std::fs::write(&path, b"x").expect("written");
+    RealDisk.open(&path, OpenMode::ReadCached).and_then(|file| file.read_exact_at(&mut [0], 0)).is_ok()
+}
+
 /// The chunk files below a data directory, of chunks with even numbers or with odd ones.
 fn chunk_files(cluster: &Cluster, daemon: usize, odd: bool) -> Vec<PathBuf> {
     let chunks = cluster.dir.path().join(format!("chunkd-{daemon}/chunks"));
@@ -67,16 +76,18 @@ async fn sealed_chunks_here_are_read_without_their_daemons_and_damage_is_the_dae
     writer.release(file).await.expect("closed");
 
     let asks = cluster.client_with(|config| config.local_reads = false).await;
-    assert!(read(&asks).await == data && asks.reads_here() == 0);
+    assert!(read(&asks).await == data && asks.reads_here().all == 0);
     let reads = cluster.client().await;
     // Without what is read ahead at once, while no daemon has told where its files are.
     let near = cluster.client_with(|config| config.readahead = 0).await;
     assert!(read(&reads).await == data && read(&near).await == data);
-    assert!(near.reads_here() >= 4, "{}", near.reads_here());
+    assert!(near.reads_here().all >= 4, "{:?}", near.reads_here());
     // Without a cache of its own every read goes to a file, and soon to one that was prefetched.
     let scattered = cluster.client_with(|config| config.read_cache = 0).await;
     read_at_random(&scattered, &data).await;
-    assert!(scattered.reads_here() > 1000, "{}", scattered.reads_here());
+    let counted = scattered.reads_here();
+    assert!(counted.all > 1000, "{counted:?}");
+    assert!(counted.at_once > 0 || !tells_what_is_in_memory(cluster.dir.path()), "{counted:?}");
 
     // A flipped byte in one replica of every chunk: some are read here, some are not.
     for path in chunk_files(&cluster, 0, false).into_iter().chain(chunk_files(&cluster, 1, true)) {

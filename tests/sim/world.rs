@@ -291,7 +291,7 @@ fn start_client(
             progress.told_early += client.told_early();
             progress.noted += client.noted();
             progress.sent_again += client.sent_again();
-            progress.reads_here += client.reads_here();
+            progress.reads_here += client.reads_here().all;
             let (dir, changes) = workload.name_changes();
             progress.acknowledged.insert(dir, changes);
             progress.models.push((name, workload.into_model()));

@@ -20,7 +20,7 @@
 use super::Shared;
 use super::dirs::DataDir;
 use super::durable::{self, Held, failed};
-use super::format::Entry;
+use super::format::{Entry, chunk_length};
 use super::queue::Jobs;
 use super::recovery::{self, Condition, Found};
 use crate::lock;
@@ -362,7 +362,7 @@ impl Chunk {
     fn read_index(&self, file: &dyn DiskFile, length: u64) -> FsResult<Vec<Entry>> {
         let io = |error| self.unreadable(0, &error);
         let cause = match self.records_of(file).footer().map_err(io)? {
-            Ok(index) if index.last().map_or(0, Entry::end) == length => return Ok(index),
+            Ok(index) if chunk_length(&index) == length => return Ok(index),
             Ok(_) => "it is for another length".to_owned(),
             Err(error) => error.to_string(),
         };

@@ -3,7 +3,7 @@
 use super::durable::{self, failed};
 use super::file::{Chunk, Phase, State};
 use super::format::{
-    CHUNK_HEADER_AT, Entry, FILE_HEADER, FileHeader, Record, RecordKind, digest, encode_footer,
+    CHUNK_HEADER_AT, Entry, FILE_HEADER, FileHeader, Record, RecordKind, chunk_length, digest, encode_footer,
 };
 use super::recovery;
 use crate::lock;
@@ -141,7 +141,7 @@ impl Chunk {
     fn cut(&self, state: &mut State, file: &dyn DiskFile, epoch: Epoch, length: u64) -> FsResult<()> {
         let mut index = lock(&self.index).clone();
         index.truncate(index.partition_point(|entry| entry.end() <= length));
-        if index.last().map_or(0, Entry::end) != length {
+        if chunk_length(&index) != length {
             let text = format_args!("{length} is inside a record");
             return Err(self.error(ErrorCode::ErrorConflict, text));
         }

@@ -347,7 +347,7 @@ impl DataPlane {
 
     /// How often bytes were read from this machine's disks, without a daemon.
     #[must_use]
-    pub fn reads_here(&self) -> u64 {
+    pub fn reads_here(&self) -> crate::ReadsHere {
         self.reader.reads_here()
     }
 

@@ -3,8 +3,10 @@
 //! A sealed file never changes, and is verified here as the daemon would. Whatever is not as it should be is the daemon's business: a
 //! chunk that is gone or not sealed yet, a disk that is slow. So it is asked as if nothing were here.
 
+use super::SHORT;
 use super::cache::Run;
-use super::prefetch::{Prefetches, SHORT};
+use super::prefetch::Prefetches;
+use dfs_chunkfile::format::chunk_length;
 use dfs_chunkfile::read::covering;
 use dfs_chunkfile::{ChunkFile, Entry, Indexes, path_in};
 use dfs_env::disk::OpenMode;
@@ -45,15 +47,10 @@ pub(crate) enum Whereabouts {
 /// A chunk, and the number of the daemon's files among which it is.
 type FileId = (ChunkId, u64);
 
-/// Bytes of the chunk that an index is of.
-fn length(index: &[Entry]) -> u64 {
-    index.last().map_or(0, Entry::end)
-}
-
 /// Verified bytes that cover `[from, from + len)`. None: the chunk ends before.
 fn read_run(records: ChunkFile<'_>, index: &[Entry], from: u64, len: usize) -> FsResult<Option<Run>> {
     let end = from + len as u64;
-    if length(index) < end {
+    if chunk_length(index) < end {
         return Ok(None);
     }
     let piece = records.units(covering(index, from, end), from, end)?;
@@ -94,6 +91,15 @@ impl Files {
     }
 }
 
+/// How often bytes came from chunk files of this machine, without a daemon.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadsHere {
+    /// From its disks or its memory.
+    pub all: u64,
+    /// From its memory, on the thread that asked.
+    pub at_once: u64,
+}
+
 /// Reads from this machine's disks.
 pub(crate) struct Here {
     env: Env,
@@ -105,6 +111,8 @@ pub(crate) struct Here {
     /// One file is prefetched at a time.
     prefetcher: Arc<Semaphore>,
     reads: AtomicU64,
+    /// Those of them that waited for nothing.
+    reads_at_once: AtomicU64,
     /// How many daemons have told where their files are.
     told: AtomicU64,
 }
@@ -119,6 +127,7 @@ impl Here {
             prefetches: Prefetches::new(),
             prefetcher: Arc::new(Semaphore::new(1)),
             reads: AtomicU64::new(0),
+            reads_at_once: AtomicU64::new(0),
             told: AtomicU64::new(0),
         }
     }
@@ -136,9 +145,11 @@ impl Here {
         }))
     }
 
-    /// How often bytes came from here.
-    pub(crate) fn reads(&self) -> u64 {
-        self.reads.load(Ordering::Relaxed)
+    pub(crate) fn reads(&self) -> ReadsHere {
+        ReadsHere {
+            all: self.reads.load(Ordering::Relaxed),
+            at_once: self.reads_at_once.load(Ordering::Relaxed),
+        }
     }
 
     /// Verified bytes that cover `[from, from + len)` of a chunk. None: its daemon is to be asked. Whether and when a disk answers is
@@ -167,7 +178,7 @@ impl Here {
         let id = (chunk, files.number);
         if len <= SHORT
             && let Some(index) = self.indexes.get(&id)
-            && self.prefetches.waited(id, length(&index), self.env.clock.boot())
+            && self.prefetches.waited(id, chunk_length(&index), self.env.clock.boot())
         {
             self.prefetch(files, chunk);
         }
@@ -185,6 +196,7 @@ impl Here {
         let file = files.open_sealed(&*self.env.disk, chunk, OpenMode::ReadCached)?;
         let run = read_run(ChunkFile { file: &*file, chunk }, &index, from, len).ok()??;
         self.reads.fetch_add(1, Ordering::Relaxed);
+        self.reads_at_once.fetch_add(1, Ordering::Relaxed);
         Some(run)
     }
 

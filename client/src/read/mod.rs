@@ -23,6 +23,7 @@ mod prefetch;
 pub(crate) mod rows;
 
 pub use ahead::ReadState;
+pub use here::ReadsHere;
 
 use crate::data::DataConfig;
 use crate::leases::Leases;
@@ -51,6 +52,8 @@ use tokio::runtime::Handle;
 
 /// The version of a file whose attributes need not be those that its bytes are of.
 pub const ANY_VERSION: u64 = u64::MAX;
+/// Reads up to this long cost more for being asked than for their bytes: what lies around them may be worth fetching, too.
+const SHORT: usize = 64 << 10;
 /// Parts of one read that are fetched at the same time.
 const PARTS_AT_ONCE: usize = 64;
 /// Slices asked for at once for a read here and there, but for one of so many.
@@ -147,8 +150,8 @@ impl Reader {
         self.fetcher.peers()
     }
 
-    pub(crate) fn reads_here(&self) -> u64 {
-        self.fetcher.peers().here.as_ref().map_or(0, here::Here::reads)
+    pub(crate) fn reads_here(&self) -> ReadsHere {
+        self.fetcher.peers().here.as_ref().map(here::Here::reads).unwrap_or_default()
     }
 
     pub(crate) fn reads_asked(&self) -> u64 {
@@ -309,11 +312,9 @@ impl Reader {
             _ => None,
         };
         if let Some(part) = single {
-            if !whole && let Some(bytes) = self.at_once(&part) {
-                return Ok(bytes);
-            }
             // Without a copy: a slice of the run that came from the network.
-            let ticket = self.begin(&part);
+            let here = self.cached(&part).or_else(|| if whole { None } else { self.at_once(&part) });
+            let ticket = here.map_or_else(|| self.send_for(&part), Ticket::Here);
             self.read_ahead(ino, ahead);
             return self.finish(&part, ticket).await;
         }
@@ -371,11 +372,17 @@ impl Reader {
         self.fetcher.at_once(part.place.chunk, part.from, part.len)?.part(part.from, part.len)
     }
 
+    fn cached(&self, part: &Part) -> Option<Bytes> {
+        self.blocks.get(part.place.chunk, part.from, part.len)
+    }
+
     /// Looks for a part's bytes, and has them fetched if they are neither here nor on their way.
     fn begin(&self, part: &Part) -> Ticket {
-        if let Some(bytes) = self.blocks.get(part.place.chunk, part.from, part.len) {
-            return Ticket::Here(bytes);
-        }
+        self.cached(part).map_or_else(|| self.send_for(part), Ticket::Here)
+    }
+
+    /// Has a part's bytes fetched, unless they are on their way.
+    fn send_for(&self, part: &Part) -> Ticket {
         let (place, from, len) = (part.place, part.fetch_from, part.fetch_len);
         let covers = (part.from, part.len);
         // What lies beside it is of use only if it is kept.

@@ -3,6 +3,7 @@
 //! Files that were written one after the other lie so in a chunk, and are mostly read that way: a whole *region* then takes one fetch in
 //! place of one for each of them.
 
+use super::SHORT;
 use dfs_proto::ChunkId;
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -10,8 +11,6 @@ use std::sync::{Mutex, PoisonError};
 
 /// Chunks are divided into regions of so many bytes.
 const REGION: u64 = 256 << 10;
-/// Pieces beyond this length are fetched as they are.
-const SMALL: usize = 64 << 10;
 /// Regions that are remembered. Few: who reads at random all over a chunk rarely meets one of them again.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 
@@ -43,7 +42,7 @@ impl Default for Neighbours {
 impl Neighbours {
     /// A piece `[from, from + len)` is to be fetched of a chunk that has `length` bytes. None: the piece alone.
     pub(crate) fn wide(&self, chunk: ChunkId, from: u64, len: usize, length: u64) -> Option<Wide> {
-        let end = from.checked_add(len as u64).filter(|end| len <= SMALL && *end <= length)?;
+        let end = from.checked_add(len as u64).filter(|end| len <= SHORT && *end <= length)?;
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let region = from / REGION;
         let range = |region: u64| region * REGION..((region + 1) * REGION).min(length);
@@ -98,7 +97,7 @@ mod tests {
         }
         assert!(wide < 50, "{wide}");
         for _ in 0..3 {
-            assert_eq!(neighbours.wide(CHUNK, 0, SMALL + 1, length), None);
+            assert_eq!(neighbours.wide(CHUNK, 0, SHORT + 1, length), None);
             assert_eq!(
                 neighbours.wide(CHUNK, length - 10, 20, length),
                 None,

@@ -9,9 +9,7 @@ use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Reads up to this long count.
-pub(super) const SHORT: usize = 64 << 10;
-/// A chunk is hot with a read for so many of its bytes,
+/// A chunk is hot with a short read for so many of its bytes,
 const BYTES_A_READ: u64 = 1 << 20;
 /// but so many at least,
 const READS_MIN: u64 = 16;

@@ -150,7 +150,7 @@ impl Client {
 
     /// How often bytes were read from this machine's disks, without a daemon.
     #[must_use]
-    pub fn reads_here(&self) -> u64 {
+    pub fn reads_here(&self) -> crate::ReadsHere {
         self.inner.data.reads_here()
     }
 
