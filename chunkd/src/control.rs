@@ -350,6 +350,7 @@ impl Control {
             Some(v1::order::Op::Gather(gather)) => gather.chunk,
             None => 0,
         };
+        let discards = matches!(&order.op, Some(v1::order::Op::Seal(seal)) if seal.length == 0);
         let done = match self.obey(order).await {
             Ok(settled) => v1::OrderDone {
                 id,
@@ -360,7 +361,10 @@ impl Control {
                 sealed: settled.sealed,
             },
             Err(error) => {
-                tracing::warn!(chunk, %error, "an order was not carried out");
+                // The master does not know whether anything was ever sent to a chunk of which nothing was committed.
+                if !(discards && error.code == ErrorCode::ErrorNoChunk) {
+                    tracing::warn!(chunk, %error, "an order was not carried out");
+                }
                 let length = self.store.held(ChunkId(chunk)).map_or(0, |held| held.length);
                 v1::OrderDone { id, failure: Some(error.into()), length, ..Default::default() }
             }

@@ -15,6 +15,8 @@
 //!    nobody: it is sealed as it stands in the state, to be dropped as any other.
 //! 4. Only then daemons cut what lies beyond. A crash anywhere before leaves a fenced chunk, resumed at 2.
 //!
+//! A chunk of which nothing is committed or prepared goes from 1 to 3: no daemon is waited for. What they were sent is cut all the same.
+//!
 //! Commits may be prepared of bytes beyond the committed length (`state/ops/prepared.rs`). Whoever was told that his are durable had them on
 //! every replica, so they are on each that answers, but for one that is damaged. They are kept if most of those that answer have them: the
 //! others cannot count then, and other files need them.
@@ -83,6 +85,9 @@ pub enum Action {
     Seal { epoch: Epoch, length: ByteLen, nodes: Vec<NodeId> },
     /// Order these daemons to cut and close their replica. Whether they do decides nothing.
     Cut { epoch: Epoch, length: ByteLen, nodes: Vec<NodeId> },
+    /// No byte of it counts: have these daemons cut off what they were sent, when there is time. The chunk is dropped only after a grace,
+    /// and a full cluster needs that room now.
+    Discard { nodes: Vec<NodeId> },
     /// No replica is long enough, or there was no room to make one longer: begin again after a while, or when a daemon
     /// reports.
     Park,
@@ -173,8 +178,7 @@ impl Sealing {
                 let (nodes, length) = (std::mem::take(nodes), *length);
                 self.step = Step::Ended;
                 if length == ByteLen(0) {
-                    // Nothing was committed: there is nothing to keep, and the chunk is dropped soon.
-                    return Action::Done;
+                    return Action::Discard { nodes };
                 }
                 Action::Cut { epoch: self.epoch(), length, nodes }
             }
@@ -384,7 +388,7 @@ mod tests {
         }
         let seal = sealing.on(Event::Answered(NodeId(3), ByteLen(0)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(2), length: ByteLen(0), nodes: nodes(&[3]) });
-        assert_eq!(sealing.on(Event::Sealed), Action::Done);
+        assert_eq!(sealing.on(Event::Sealed), Action::Discard { nodes: nodes(&[3]) });
     }
 
     #[test]
@@ -455,7 +459,7 @@ mod tests {
     fn a_chunk_without_committed_bytes_needs_no_daemon() {
         let (mut sealing, action) = Sealing::begin(chunk(Phase::Fenced, 2, 0), Vec::new(), Vec::new());
         assert_eq!(action, Action::Seal { epoch: Epoch(2), length: ByteLen(0), nodes: nodes(&[1, 2, 3]) });
-        assert_eq!(sealing.on(Event::Sealed), Action::Done);
+        assert_eq!(sealing.on(Event::Sealed), Action::Discard { nodes: nodes(&[1, 2, 3]) });
     }
 
     #[test]

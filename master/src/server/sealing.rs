@@ -166,6 +166,13 @@ async fn seal(term: &Term, id: ChunkId) -> Result<bool, Gone> {
                 cut(term, id, epoch, length, nodes).await;
                 return Ok(false);
             }
+            Action::Discard { nodes } => {
+                // Not in this lane: they were not asked before, and one that hangs would hold up other seals.
+                for node in nodes {
+                    term.jobs.add(Job::Mend { node, chunk: id }, false);
+                }
+                return Ok(false);
+            }
             Action::Park => {
                 tracing::warn!(chunk = %id, "not enough replicas have every byte: waiting for daemons, or for room");
                 return Ok(true);
@@ -344,7 +351,7 @@ async fn mend(term: &Term, node: NodeId, id: ChunkId) -> Result<After, Gone> {
         return Ok(After::Done);
     }
     let again = After::Another(Job::Mend { node, chunk: id });
-    let Some(_claim) = term.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else {
+    let Some(claim) = term.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else {
         return Ok(again);
     };
     let Some(chunk) = read(term, id) else { return Ok(After::Done) };
@@ -352,6 +359,12 @@ async fn mend(term: &Term, node: NodeId, id: ChunkId) -> Result<After, Gone> {
     match chunk.phase() {
         // Closed at the length that this state knows, it would lose what is kept.
         Phase::Sealed if chunk.live == 0 && super::space::is_kept(term, id) => return Ok(After::Done),
+        Phase::Sealed if listed && chunk.committed == 0 => {
+            // Nothing depends on the answer, and a daemon that hangs is not to keep the others from theirs.
+            drop(claim);
+            discard(term, node, &chunk).await;
+            return Ok(After::Done);
+        }
         Phase::Sealed => {}
         // Only sealed chunks are repaired, and whoever appends to it may have nothing to append for days.
         Phase::Open if listed && chunk.live > 0 => return Ok(seal_if_lacking(term, node, &chunk).await),
@@ -383,6 +396,17 @@ async fn mend(term: &Term, node: NodeId, id: ChunkId) -> Result<After, Gone> {
     }
     repairing::consider(term, id);
     Ok(After::Done)
+}
+
+/// Has a daemon cut off what it was sent of a sealed chunk without bytes, if anything. It is told once: what stays goes when the chunk is dropped.
+async fn discard(term: &Term, node: NodeId, chunk: &v1::ChunkState) {
+    let id = ChunkId(chunk.chunk);
+    match cut_one(term, id, Epoch(chunk.epoch), ByteLen(0), node).await {
+        Ok(_) => term.repairs.is_there(id, node),
+        Err(error) => {
+            tracing::debug!(chunk = %id, node = repairing::hex(node), %error, "nothing was cut off");
+        }
+    }
 }
 
 /// An open chunk is to be sealed if a daemon lacks committed bytes of it, as it says now: what it reported may be older than the

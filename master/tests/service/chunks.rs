@@ -523,6 +523,26 @@ async fn the_cluster_is_full_when_no_room_is_away_and_none_is_about_to_come() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_chunk_of_which_nothing_was_committed_gives_its_room_back_before_it_is_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start_with(Config { session_ttl_ms: 60_000, ..config(dir.path()) }).await;
+    let mut writer = client(master.address()).await;
+    writer.stay_alive();
+    let daemons = daemons(master.address(), &[1, 2, 3]).await;
+    let chunk = alloc(&mut writer, 1).await[0].chunk;
+    // The third had no room for the first record.
+    daemons[..2].iter().for_each(|daemon| daemon.hold(chunk, 32 << 20));
+    let seal = SealChunk { chunk, failed: true, suspects: vec![3] };
+    assert_eq!(code(&writer.hold(hold::Op::SealChunk(seal)).await), ErrorCode::ErrorOk);
+    for daemon in &daemons[..2] {
+        eventually("what was sent is cut off", || async { daemon.sealed(chunk) == Some(0) }).await;
+    }
+    let status = status(master.address()).await;
+    assert_eq!((status.chunks, status.warnings), (1, Vec::new()), "the third lacks nothing");
+    master.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_goes_on_sealing() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
