@@ -61,29 +61,20 @@ wait_for 120 tells_soon || { cat "$WORK/dd.log"; fail "whoever writes to a full 
 cmp "$WORK/kept" "$MNT/kept"
 
 step "who runs another program while there is no room hears of it himself, and nothing stands still"
-timeout 120 python3 - "$MNT/spawner" <<'PY' || fail "an error went to somebody who does not look at it"
+timeout 60 python3 - "$MNT/spawner" <<'PY' || fail "an error went to somebody who does not look at it"
 import errno, os, sys
 # The other program's copy of the file is closed as it begins: by the kernel, or by itself.
-def is_refused(path, by_itself):
-    fd, data = os.open(path, os.O_RDWR | os.O_CREAT), os.urandom(8 << 20)
-    os.write(fd, data)
+for by_itself in (False, True):
+    fd = os.open(f"{sys.argv[1]}{by_itself}", os.O_RDWR | os.O_CREAT)
+    os.write(fd, os.urandom(8 << 20))
     actions = [(os.POSIX_SPAWN_CLOSE, fd)] if by_itself else []
     assert os.waitpid(os.posix_spawn("/bin/true", ["true"], {}, file_actions=actions), 0)[1] == 0
     try:
         os.fsync(fd)
     except OSError as error:
         assert error.errno == errno.ENOSPC, error
-        return True
-    # Room may have come free: then all of it is there, and not only in the kernel's cache.
-    os.close(fd)
-    with open(path, "rb") as stored:
-        os.posix_fadvise(stored.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        assert stored.read() == data, "the error is lost, and so are the bytes"
-    print(f"there was room for {os.path.basename(path)}")
-    return False
-# So many files are more than the whole disk holds.
-for by_itself in (False, True):
-    assert any(is_refused(f"{sys.argv[1]}{by_itself}{nth}", by_itself) for nth in range(384)), "no error is ever told"
+    else:
+        sys.exit("the error is lost")
 PY
 timeout 20 cmp "$WORK/kept" "$MNT/kept"
 
