@@ -3,6 +3,10 @@
 //! An export walks the keys in order; its cursor is the first key not read yet. Before a batch changes a key at or above
 //! the cursor, the value from the time the export began (the pre-image) is put aside; reading a piece takes what was put
 //! aside in place of what the store says. A key is put aside once, as only its first change hides its old value.
+//!
+//! Of a key that is absent nothing is put aside. The whole range from it to the next row is noted as a gap: whatever the store has there
+//! later is new, and is neither looked up when it is written nor read by the export. New inodes, and the names in new directories,
+//! follow each other, so that millions of them take a few gaps.
 
 use crate::state::{Kv, WriteSet, keys};
 use std::collections::BTreeMap;
@@ -22,8 +26,11 @@ pub struct Exports {
 
 struct Export {
     cursor: Vec<u8>,
-    /// Pre-images of keys at or above the cursor; None: there was no such key.
-    kept: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// Pre-images of keys at or above the cursor.
+    kept: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Ranges that had no rows when the export began, but for those in `kept`: the end, which is not in it, by the start. They do not
+    /// overlap, and none begins below the cursor.
+    gaps: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 /// What reading an export gives.
@@ -41,7 +48,7 @@ impl Exports {
 
     /// Begins an export of the state as it is now, under a number of its own.
     pub fn begin(&self, number: u64) {
-        self.active().insert(number, Export { cursor: keys::everything().0, kept: BTreeMap::new() });
+        self.active().insert(number, Export::new());
     }
 
     /// The same, with a row that is not exported as it is at that moment.
@@ -52,7 +59,7 @@ impl Exports {
         // Nothing is applied while it is locked.
         let mut active = self.active();
         let row = kv.get(key)?;
-        active.insert(number, Export { cursor: keys::everything().0, kept: BTreeMap::new() });
+        active.insert(number, Export::new());
         Ok(row)
     }
 
@@ -73,49 +80,111 @@ impl Exports {
     pub fn apply(&self, kv: &dyn Kv, writes: WriteSet) -> io::Result<()> {
         let mut active = self.active();
         for export in active.values_mut() {
-            let from = (Bound::Included(export.cursor.as_slice()), Bound::Unbounded);
-            for key in writes.range::<[u8], _>(from).map(|(key, _)| key.as_slice()) {
-                if !export.kept.contains_key(key) {
-                    export.kept.insert(key.to_vec(), kv.get(key)?);
-                }
+            for key in writes.keys() {
+                export.preserve(kv, key)?;
             }
         }
         kv.absorb(writes)
     }
 
-    /// The next rows of the export, about `max_bytes` of them.
+    /// The next rows of the export, about `max_bytes` of them and at most about twice as many.
     ///
     /// # Errors
-    /// When the store cannot be read.
+    /// When the store cannot be read; that ends the export.
     pub fn next(&self, kv: &dyn Kv, number: u64, max_bytes: usize) -> io::Result<Piece> {
         let mut active = self.active();
         let Some(export) = active.get_mut(&number) else {
             return Ok(Piece::Cancelled);
         };
-        let end = keys::everything().1;
-        let (mut rows, mut bytes, mut full) = (BTreeMap::new(), 0, false);
-        kv.scan(&export.cursor, &end, &mut |key, value| {
-            bytes += key.len() + value.len();
-            rows.insert(key.to_vec(), value.to_vec());
-            full = bytes >= max_bytes;
-            if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-        // The least key that this piece says nothing about.
-        let next = match rows.last_key_value() {
-            Some((last, _)) if full => [last.as_slice(), &[0]].concat(),
-            _ => end,
-        };
-        let later = export.kept.split_off(&next);
-        for (key, value) in std::mem::replace(&mut export.kept, later) {
-            match value {
-                Some(value) => rows.insert(key, value),
-                None => rows.remove(&key),
-            };
+        export.read(kv, max_bytes).inspect_err(|_| drop(active.remove(&number)))
+    }
+}
+
+/// The least key above this one.
+fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+impl Export {
+    fn new() -> Self {
+        Self { cursor: keys::everything().0, kept: BTreeMap::new(), gaps: BTreeMap::new() }
+    }
+
+    /// Notes what a key was, before it is changed.
+    fn preserve(&mut self, kv: &dyn Kv, key: &[u8]) -> io::Result<()> {
+        if key < self.cursor.as_slice() || self.is_in_a_gap(key) || self.kept.contains_key(key) {
+            return Ok(());
         }
-        let ended = export.cursor >= next;
-        export.cursor = next;
+        match kv.get(key)? {
+            Some(value) => drop(self.kept.insert(key.to_vec(), value)),
+            None => self.open_gap(kv, key)?,
+        }
+        Ok(())
+    }
+
+    fn is_in_a_gap(&self, key: &[u8]) -> bool {
+        let mut before = self.gaps.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        before.next_back().is_some_and(|(_, end)| key < end.as_slice())
+    }
+
+    /// Notes the gap from a key that is absent up to the next row. One that reaches the next gap becomes a part of it.
+    fn open_gap(&mut self, kv: &dyn Kv, key: &[u8]) -> io::Result<()> {
+        let mut later = self.gaps.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
+        let mut end = later.next().map_or_else(|| keys::everything().1, |(start, _)| start.clone());
+        kv.scan(key, &end.clone(), &mut |row, _| {
+            end = row.to_vec();
+            ControlFlow::Break(())
+        })?;
+        let end = self.gaps.remove(&end).unwrap_or(end);
+        self.gaps.insert(key.to_vec(), end);
+        Ok(())
+    }
+
+    fn read(&mut self, kv: &dyn Kv, max_bytes: usize) -> io::Result<Piece> {
+        if self.cursor >= keys::everything().1 {
+            return Ok(Piece::End);
+        }
+        let limit = self.end_of_kept(max_bytes);
+        let (mut rows, mut bytes) = (BTreeMap::new(), 0);
+        while bytes < max_bytes && self.cursor < limit {
+            let until = self.gaps.keys().next().map_or(&limit, |start| start.min(&limit)).clone();
+            let mut reached = None;
+            kv.scan(&self.cursor, &until, &mut |key, value| {
+                bytes += key.len() + value.len();
+                rows.insert(key.to_vec(), value.to_vec());
+                reached = (bytes >= max_bytes).then(|| successor(key));
+                if reached.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+            self.cursor = reached.unwrap_or(until);
+            // A gap counts like a row, so that a piece takes a bounded time.
+            bytes += self.cursor.len();
+            self.pass_gap(&limit);
+        }
+        let later = self.kept.split_off(&self.cursor);
+        rows.extend(std::mem::replace(&mut self.kept, later));
         // A piece may be empty although more follows: everything in it was new since the export began.
-        Ok(if ended { Piece::End } else { Piece::Rows(rows.into_iter().collect()) })
+        Ok(Piece::Rows(rows.into_iter().collect()))
+    }
+
+    /// The key below which about `max_bytes` of pre-images lie: rows that were removed fill a piece, too.
+    fn end_of_kept(&self, max_bytes: usize) -> Vec<u8> {
+        let mut bytes = 0;
+        let last = self.kept.iter().find(|(key, value)| {
+            bytes += key.len() + value.len();
+            bytes >= max_bytes
+        });
+        last.map_or_else(|| keys::everything().1, |(key, _)| successor(key))
+    }
+
+    /// Moves the cursor over the gap that begins at it, if one does, but not beyond `limit`.
+    fn pass_gap(&mut self, limit: &[u8]) {
+        let Some(end) = self.gaps.remove(&self.cursor) else { return };
+        if end.as_slice() > limit {
+            self.cursor = limit.to_vec();
+            self.gaps.insert(self.cursor.clone(), end);
+        } else {
+            self.cursor = end;
+        }
     }
 }
 
@@ -127,7 +196,8 @@ mod tests {
 
     fn some_writes() -> impl Strategy<Value = WriteSet> {
         prop::collection::btree_map(
-            (1_u8..4, 0_u8..20).prop_map(|(tag, key)| vec![tag, key]),
+            // Some keys are the successors of others; those of table 0 are not exported.
+            (0_u8..4, 0_u8..20, 0_usize..2).prop_map(|(tag, key, more)| [tag, key, 0][..2 + more].to_vec()),
             prop::option::of(prop::collection::vec(any::<u8>(), 0..4)),
             0..8,
         )
@@ -177,6 +247,54 @@ mod tests {
             exports.end(7);
             prop_assert!(exports.active().is_empty());
         }
+    }
+
+    fn numbered(tag: u8, numbers: impl IntoIterator<Item = u16>, value: Option<&[u8]>) -> WriteSet {
+        let key = |number: u16| [[tag].as_slice(), &number.to_be_bytes()].concat();
+        write_set(numbers.into_iter().map(|number| (key(number), value.map(<[u8]>::to_vec))))
+    }
+
+    fn pieces(exports: &Exports, kv: &MemKv, number: u64, max_bytes: usize) -> Vec<Rows> {
+        let next = || match exports.next(kv, number, max_bytes).unwrap() {
+            Piece::Rows(rows) => Some(rows),
+            Piece::End => None,
+            Piece::Cancelled => panic!("nobody cancelled it"),
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn rows_that_are_new_are_neither_remembered_one_by_one_nor_read() {
+        let (kv, exports) = (MemKv::new(), Exports::default());
+        for tag in [2, 3, 4] {
+            exports.apply(&kv, numbered(tag, 0..3, Some(b"old"))).unwrap();
+        }
+        let expected = rows(&kv);
+        exports.begin(1);
+        // In order as inodes are, and all over the place as names are.
+        for number in 0..5003_u16 {
+            let scattered = u16::try_from(u32::from(number + 1) * 1237 % 5003).unwrap();
+            exports.apply(&kv, numbered(2, [3 + number], Some(b"new"))).unwrap();
+            exports.apply(&kv, numbered(3, [3 + scattered], Some(b"new"))).unwrap();
+        }
+        let remembered = |export: &Export| (export.kept.len(), export.gaps.len());
+        assert_eq!(remembered(&exports.active()[&1]), (0, 2));
+        assert_eq!(pieces(&exports, &kv, 1, 100), [expected]);
+    }
+
+    #[test]
+    fn rows_that_were_removed_come_in_pieces_as_all_others() {
+        let (kv, exports) = (MemKv::new(), Exports::default());
+        exports.apply(&kv, numbered(2, 1..1000, Some(&[7; 97]))).unwrap();
+        let expected = rows(&kv);
+        exports.begin(1);
+        exports.apply(&kv, numbered(2, 1..1000, None)).unwrap();
+        // Its gap spans them all.
+        exports.apply(&kv, numbered(2, [0], Some(b"new"))).unwrap();
+        exports.apply(&kv, numbered(2, 500..1500, Some(b"new"))).unwrap();
+        let pieces = pieces(&exports, &kv, 1, 1000);
+        assert_eq!(pieces.iter().map(Vec::len).max(), Some(10));
+        assert_eq!(pieces.concat(), expected);
     }
 
     #[test]
