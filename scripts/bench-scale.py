@@ -16,6 +16,7 @@ HOME, MOUNT = f"{WORK}/home", f"{WORK}/mnt"
 IN_DIRECTORY = 10_000
 PROCESSES = 4
 LOOKUPS = 20_000
+SNAPSHOT_S = 1800
 
 
 def say(name, value, unit):
@@ -140,7 +141,12 @@ def on_disk():
 
 
 def snapshots():
-    """When each snapshot was begun and written, by the wall clock, in the order in which they were made."""
+    """When each snapshot was begun and written, by the wall clock, in the order in which they were made. Waits for one that is under way."""
+    deadline = time.monotonic() + SNAPSHOT_S
+    while re.findall("a snapshot (is begun|was written)", open(f"{HOME}/log/master-1.log").read())[-1:] == ["is begun"]:
+        if time.monotonic() > deadline:
+            sys.exit(f"bench-scale: a snapshot has not ended after {SNAPSHOT_S} s")
+        time.sleep(1)
     spans = []
     for line in open(f"{HOME}/log/master-1.log"):
         found = re.match(r"(\S+)Z .*a snapshot was written.*took_ms=(\d+)", line)

@@ -403,6 +403,7 @@ impl SnapshotBuilder {
         let (shared, number) = (Arc::clone(&self.shared), self.number);
         let begun = shared.env.clock.boot();
         let header = AppliedRow::of_snapshot(&self.meta, &shared.cluster);
+        tracing::info!(snapshot = %self.meta.snapshot_id, "a snapshot is begun");
         let name = format!("build-{number}");
         let env = shared.env.clone();
         let mut writer = {
