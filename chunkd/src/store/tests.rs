@@ -1,6 +1,6 @@
 //! Chunk files through their whole life, on a disk that loses power, flips bits and fails.
 
-use super::format::{Entry, FILE_HEADER, RECORD_HEADER};
+use super::format::{Entry, FILE_HEADER, RECORD_HEADER, chunk_length};
 use super::recovery::Condition;
 use super::test_disk::TestDisk;
 use super::*;
@@ -631,7 +631,7 @@ proptest! {
             disk.tamper(&path(), |bytes| bytes.truncate(cut));
             let store = open(&disk).await;
             let whole: Vec<_> = entries(&lengths).into_iter().filter(|entry| entry.end_position() <= cut as u64).collect();
-            let end = whole.last().map_or(0, Entry::end);
+            let end = chunk_length(&whole);
             if cut < FILE_HEADER {
                 assert_eq!((store.count(), disk.files().len()), (0, 0));
             } else {
