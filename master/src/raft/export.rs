@@ -100,11 +100,6 @@ impl Exports {
     }
 }
 
-/// The least key above this one.
-fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
-}
-
 impl Export {
     fn new() -> Self {
         Self { cursor: keys::everything().0, kept: BTreeMap::new(), gaps: BTreeMap::new() }
@@ -152,7 +147,7 @@ impl Export {
             kv.scan(&self.cursor, &until, &mut |key, value| {
                 bytes += key.len() + value.len();
                 rows.insert(key.to_vec(), value.to_vec());
-                reached = (bytes >= max_bytes).then(|| successor(key));
+                reached = (bytes >= max_bytes).then(|| keys::successor(key));
                 if reached.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
             self.cursor = reached.unwrap_or(until);
@@ -173,7 +168,7 @@ impl Export {
             bytes += key.len() + value.len();
             bytes >= max_bytes
         });
-        last.map_or_else(|| keys::everything().1, |(key, _)| successor(key))
+        last.map_or_else(|| keys::everything().1, |(key, _)| keys::successor(key))
     }
 
     /// Moves the cursor over the gap that begins at it, if one does, but not beyond `limit`.

@@ -76,6 +76,12 @@ fn key(tag: u8, numbers: &[u64], tail: &[u8]) -> Vec<u8> {
     key
 }
 
+/// The least key above this one.
+#[must_use]
+pub fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
 /// The least key above every key that begins with `prefix`.
 #[must_use]
 pub fn after(prefix: &[u8]) -> Vec<u8> {

@@ -297,7 +297,7 @@ pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<Inode
     let (mut from, to) = keys::table(tag::DENTRY);
     loop {
         let range = (from, to.clone());
-        let mut page =
+        let page =
             tx.collect(&range, PAGE, |key, value| Ok((key.to_vec(), decode::<v1::DentryRow>(key, value)?)))?;
         for (key, row) in &page {
             if row.kind() == Kind::Dir || inos.contains(&InodeNo(row.ino)) {
@@ -305,9 +305,8 @@ pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<Inode
                 entries.insert(InodeNo(row.ino), (InodeNo(number(key, 0)?), name));
             }
         }
-        let Some((mut last, _)) = page.pop() else { break };
-        last.push(0);
-        from = last;
+        let Some((last, _)) = page.last() else { break };
+        from = keys::successor(last);
     }
     let path_of = |ino: InodeNo| {
         let (mut names, mut at) = (Vec::new(), ino);
