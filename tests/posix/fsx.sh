@@ -26,7 +26,12 @@ sendfile = 2
 TOML
 up
 killer=
-at_end() { [[ -z $killer ]] || kill "$killer" 2>/dev/null || true; }
+# It is asked to end and waited for, not killed: a quickstart that it has begun would go on, and start the cluster again after --down.
+end_crashes() {
+    touch "$WORK/enough"
+    [[ -z $killer ]] || wait "$killer"
+}
+at_end() { end_crashes; }
 
 run() { # SEED
     timeout 900 fsx -q -f "$WORK/fsx.toml" -N "${FSX_OPERATIONS:-10000}" -S "$1" -P "$WORK" "$MNT/fsx.$1" \
@@ -46,7 +51,7 @@ step "${FSX_SEEDS:-4} seeds of ${FSX_OPERATIONS:-10000} operations: no differenc
 
 crashes() {
     local n=0 name
-    while sleep 2; do
+    while sleep 2 && [[ ! -e $WORK/enough ]]; do
         name=chunkd-$((n % 3 + 1))
         n=$((n + 1))
         crash "$name"
@@ -58,9 +63,6 @@ crashes() {
 crashes &
 killer=$!
 two_at_once $(seq 1 "${FSX_CRASHES:-2}")
-kill -0 "$killer" 2>/dev/null || fail "the chunk daemons could not be started again"
-kill "$killer"
-wait "$killer" 2>/dev/null || true
-killer=
-(($(cat "$WORK/crashes") > 0)) || fail "no chunk daemon was killed"
+end_crashes || fail "the chunk daemons could not be started again"
+[[ -s $WORK/crashes ]] || fail "no chunk daemon was killed"
 step "${FSX_CRASHES:-2} seeds again while chunk daemons were killed $(cat "$WORK/crashes") times: no difference"
