@@ -446,10 +446,11 @@ fn spawn_vital(
 /// Has a snapshot made whenever one is due and there is room for it.
 async fn take_snapshots(raft: Raft, shared: Arc<Shared>) {
     let (mut due, mut room) = (shared.snapshots_due(), shared.room.changes());
-    // One may have become due before this task began to listen.
-    due.mark_changed();
-    while due.changed().await.is_ok() {
-        if *due.borrow_and_update() == 0 {
+    let mut metrics = raft.metrics();
+    loop {
+        let newest = metrics.borrow().snapshot;
+        if *due.borrow_and_update() <= newest.map_or(0, |id| id.index) {
+            let Ok(()) = due.changed().await else { return };
             continue;
         }
         room.borrow_and_update();
@@ -462,6 +463,13 @@ async fn take_snapshots(raft: Raft, shared: Arc<Shared>) {
         if let Err(error) = raft.trigger().snapshot().await {
             tracing::debug!(%error, "no snapshot was made");
             return;
+        }
+        // Raft passes over a trigger while it writes a snapshot, so the next one may be too old. One that fails is not tried again until
+        // another is due.
+        tokio::select! {
+            biased;
+            _ = due.changed() => {}
+            _ = metrics.wait_for(|now| now.snapshot != newest) => {}
         }
     }
 }

@@ -284,6 +284,24 @@ async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_olde
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_becomes_due_while_another_is_written_follows_it() {
+    let home = tempfile::tempdir().unwrap();
+    let settings = RaftConfig { snapshot_every_entries: 1, ..alone(home.path()) };
+    let node = Node::start(Env::real(), settings).await.unwrap();
+    leads(&node).await;
+    init(&node).await;
+    for _ in 0..10 {
+        // A snapshot takes longer than an entry.
+        for id in 1..4 {
+            node.propose(register(id)).await.unwrap();
+        }
+        let last = node.status().last_log;
+        until("the last entry is in a snapshot", || node.status().snapshot >= last).await;
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_torn_log_tail_loses_nothing_acknowledged_and_damage_in_the_middle_is_refused() {
     let home = tempfile::tempdir().unwrap();
     let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
