@@ -17,6 +17,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Rows in key order.
 pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
+/// An export that has to remember more bytes than this is in a hurry: the longer it takes, the more they become.
+const PATIENT_BYTES: usize = 32 << 20;
+
+/// About what a pre-image takes in memory besides its key and value, and what a gap takes.
+const ENTRY_BYTES: usize = 128;
+
 /// The exports that are under way, and the gate that every change of the store goes through.
 #[derive(Default)]
 pub struct Exports {
@@ -24,13 +30,18 @@ pub struct Exports {
     active: Mutex<BTreeMap<u64, Export>>,
 }
 
+#[derive(Default)]
 struct Export {
     cursor: Vec<u8>,
     /// Pre-images of keys at or above the cursor.
     kept: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Of their keys and values.
+    kept_bytes: usize,
     /// Ranges that had no rows when the export began, but for those in `kept`: the end, which is not in it, by the start. They do not
     /// overlap, and none begins below the cursor.
     gaps: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The state has changed since [`Exports::should_give_way`] was last asked.
+    changed: bool,
 }
 
 /// What reading an export gives.
@@ -80,6 +91,7 @@ impl Exports {
     pub fn apply(&self, kv: &dyn Kv, writes: WriteSet) -> io::Result<()> {
         let mut active = self.active();
         for export in active.values_mut() {
+            export.changed = true;
             for key in writes.keys() {
                 export.preserve(kv, key)?;
             }
@@ -98,11 +110,22 @@ impl Exports {
         };
         export.read(kv, max_bytes).inspect_err(|_| drop(active.remove(&number)))
     }
+
+    /// Whether the state has changed since this was last asked, and the export remembers so little that it may take longer.
+    pub fn should_give_way(&self, number: u64) -> bool {
+        let mut active = self.active();
+        let Some(export) = active.get_mut(&number) else { return false };
+        std::mem::take(&mut export.changed) && export.remembered_bytes() <= PATIENT_BYTES
+    }
 }
 
 impl Export {
     fn new() -> Self {
-        Self { cursor: keys::everything().0, kept: BTreeMap::new(), gaps: BTreeMap::new() }
+        Self { cursor: keys::everything().0, ..Self::default() }
+    }
+
+    fn remembered_bytes(&self) -> usize {
+        self.kept_bytes + (self.kept.len() + self.gaps.len()) * ENTRY_BYTES
     }
 
     /// Notes what a key was, before it is changed.
@@ -111,7 +134,10 @@ impl Export {
             return Ok(());
         }
         match kv.get(key)? {
-            Some(value) => drop(self.kept.insert(key.to_vec(), value)),
+            Some(value) => {
+                self.kept_bytes += key.len() + value.len();
+                self.kept.insert(key.to_vec(), value);
+            }
             None => self.open_gap(kv, key)?,
         }
         Ok(())
@@ -156,7 +182,10 @@ impl Export {
             self.pass_gap(&limit);
         }
         let later = self.kept.split_off(&self.cursor);
-        rows.extend(std::mem::replace(&mut self.kept, later));
+        for (key, value) in std::mem::replace(&mut self.kept, later) {
+            self.kept_bytes -= key.len() + value.len();
+            rows.insert(key, value);
+        }
         // A piece may be empty although more follows: everything in it was new since the export began.
         Ok(Piece::Rows(rows.into_iter().collect()))
     }
@@ -239,6 +268,7 @@ mod tests {
                 }
             }
             prop_assert_eq!(seen, expected);
+            prop_assert_eq!(exports.active()[&7].remembered_bytes(), 0);
             exports.end(7);
             prop_assert!(exports.active().is_empty());
         }
@@ -290,6 +320,22 @@ mod tests {
         let pieces = pieces(&exports, &kv, 1, 1000);
         assert_eq!(pieces.iter().map(Vec::len).max(), Some(10));
         assert_eq!(pieces.concat(), expected);
+    }
+
+    #[test]
+    fn an_export_gives_way_to_changes_unless_it_has_much_to_remember() {
+        let (kv, exports) = (MemKv::new(), Exports::default());
+        exports.apply(&kv, numbered(2, 0..40, Some(&vec![7; PATIENT_BYTES / 32]))).unwrap();
+        exports.begin(1);
+        assert!(!exports.should_give_way(1), "nothing has changed");
+        exports.apply(&kv, numbered(2, 0..20, None)).unwrap();
+        assert!(exports.should_give_way(1));
+        assert!(!exports.should_give_way(1), "nothing has changed since");
+        exports.apply(&kv, numbered(2, 20..40, None)).unwrap();
+        assert!(!exports.should_give_way(1), "it remembers too much");
+        exports.next(&kv, 1, PATIENT_BYTES / 2).unwrap();
+        exports.apply(&kv, numbered(2, [0], Some(b"new"))).unwrap();
+        assert!(exports.should_give_way(1), "what it has read it has forgotten");
     }
 
     #[test]

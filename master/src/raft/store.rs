@@ -25,6 +25,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// The store under the state, on disk or in memory.
@@ -193,6 +194,11 @@ const AT_ONCE_BYTES: usize = 16 << 10;
 /// A large state is written less often: at most about so many bytes of snapshot for each entry.
 const SNAPSHOT_BYTES_PER_ENTRY: u64 = 2048;
 
+/// No entry is applied while a piece of a snapshot is read. So while entries come, it pauses after each piece for so many times as long as
+/// that took, but no longer than [`LONGEST_PAUSE`].
+const PAUSE_FACTOR: u32 = 3;
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+
 impl Shared {
     /// Over a store that is ready for use.
     ///
@@ -309,6 +315,22 @@ impl Shared {
         }
     }
 
+    /// Adds the next piece of an export to its snapshot. Blocks.
+    fn write_piece(&self, number: u64, writer: &mut SnapshotWriter) -> io::Result<Next> {
+        let mut rows = match self.exports.next(&*self.store, number, snapshot::BLOCK_BYTES)? {
+            Piece::Rows(rows) => rows,
+            Piece::End => return Ok(Next::Finish),
+            Piece::Cancelled => return Ok(Next::GiveUp),
+        };
+        if defect::has(Defect::AnswersLost) {
+            rows.retain(|(key, _)| key.first() != Some(&keys::tag::ANSWER));
+        }
+        writer.block(&rows)?;
+        // The log grows until the snapshot is in place.
+        let gives_way = self.exports.should_give_way(number) && self.has_room_for_a_snapshot();
+        Ok(if gives_way { Next::GiveWay } else { Next::GoOn })
+    }
+
     /// The state as it is now, to be read piece by piece while entries go on being applied.
     pub fn export(self: &Arc<Self>) -> StateExport {
         let number = self.export_number.fetch_add(1, Ordering::Relaxed);
@@ -381,6 +403,16 @@ impl StateExport {
     }
 }
 
+/// What follows a piece of a snapshot.
+enum Next {
+    GoOn,
+    /// The next piece, after a pause in which entries are applied.
+    GiveWay,
+    Finish,
+    /// A leader's snapshot has replaced the state.
+    GiveUp,
+}
+
 /// Builds one snapshot, while entries go on being applied.
 pub struct SnapshotBuilder {
     shared: Arc<Shared>,
@@ -411,27 +443,18 @@ impl SnapshotBuilder {
             env.blocking(move || SnapshotWriter::new(shared.snapshots.draft(&name)?, &header)).await?
         };
         loop {
-            let from = Arc::clone(&shared);
-            let (back, more) = env
-                .blocking(move || {
-                    let more = match from.exports.next(&*from.store, number, snapshot::BLOCK_BYTES)? {
-                        Piece::Rows(mut rows) => {
-                            if defect::has(Defect::AnswersLost) {
-                                rows.retain(|(key, _)| key.first() != Some(&keys::tag::ANSWER));
-                            }
-                            writer.block(&rows).map(|()| Some(true))?
-                        }
-                        Piece::End => Some(false),
-                        Piece::Cancelled => None,
-                    };
-                    Ok((writer, more))
-                })
-                .await?;
-            writer = back;
-            match more {
-                Some(true) => tokio::task::yield_now().await,
-                Some(false) => break,
-                None => return Ok(None),
+            let (from, asked) = (Arc::clone(&shared), env.clock.boot());
+            let piece = move || from.write_piece(number, &mut writer).map(|next| (writer, next));
+            let next;
+            (writer, next) = env.blocking(piece).await?;
+            match next {
+                Next::GoOn => tokio::task::yield_now().await,
+                Next::GiveWay => {
+                    let took = env.clock.boot() - asked;
+                    tokio::time::sleep((took * PAUSE_FACTOR).min(LONGEST_PAUSE)).await;
+                }
+                Next::Finish => break,
+                Next::GiveUp => return Ok(None),
             }
         }
         shared.exports.end(number);
@@ -583,24 +606,67 @@ mod tests {
     use super::*;
     use crate::raft::recover::open_sim;
     use openraft::CommittedLeaderId;
+    use std::sync::atomic::AtomicU32;
     use std::sync::mpsc;
     use std::thread;
-    use std::time::Duration;
+    use std::time::SystemTime;
+
+    fn in_memory(env: Env) -> Arc<Shared> {
+        let opened = open_sim(&SimStorage::new(), "c", 1, false).unwrap();
+        let (cluster, store, snapshots) = ("c".to_owned(), opened.store, opened.snapshots);
+        Arc::new(Shared::new(env, cluster, store, snapshots, opened.joining, opened.room, u64::MAX).unwrap())
+    }
+
+    fn entry(index: u64, payload: EntryPayload<TypeConfig>) -> Entry {
+        Entry { log_id: LogId::new(CommittedLeaderId::new(1, 1), index), payload }
+    }
+
+    /// It is later by a step each time it is read.
+    struct Stepping {
+        step: Duration,
+        steps: AtomicU32,
+    }
+
+    impl dfs_env::Clock for Stepping {
+        fn system(&self) -> SystemTime {
+            SystemTime::UNIX_EPOCH
+        }
+        fn boot(&self) -> Duration {
+            self.step * self.steps.fetch_add(1, Ordering::Relaxed)
+        }
+    }
+
+    /// Milliseconds for which a snapshot of one piece pauses, if that takes so many.
+    async fn pause_ms(piece_ms: u64, with_a_change: bool) -> u128 {
+        let mut env = Env::real();
+        env.clock = Arc::new(Stepping { step: Duration::from_millis(piece_ms), steps: AtomicU32::new(0) });
+        let shared = in_memory(env);
+        shared.apply_entry(entry(0, EntryPayload::Blank), None).unwrap();
+        let mut builder = shared.begin_snapshot();
+        if with_a_change {
+            shared.apply_entry(entry(1, EntryPayload::Blank), None).unwrap();
+        }
+        let begun = tokio::time::Instant::now();
+        builder.build().await.unwrap().unwrap();
+        begun.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_pauses_while_entries_come_and_only_then() {
+        assert_eq!(pause_ms(10, false).await, 0);
+        assert_eq!(pause_ms(10, true).await, 30);
+        assert_eq!(pause_ms(10_000, true).await, LONGEST_PAUSE.as_millis());
+    }
 
     /// The runtime has one thread here.
     #[tokio::test]
     async fn a_short_command_that_may_take_long_leaves_the_runtime_to_others() {
-        let opened = open_sim(&SimStorage::new(), "c", 1, false).unwrap();
-        let (env, cluster) = (Env::real(), "c".to_owned());
-        let (store, snapshots) = (opened.store, opened.snapshots);
-        let shared = Shared::new(env, cluster, store, snapshots, opened.joining, opened.room, u64::MAX);
-        let shared = Arc::new(shared.unwrap());
+        let shared = in_memory(Env::real());
         let truncate = v1::SetAttr { ino: 1, size: Some(0), ..v1::SetAttr::default() };
         let body = command::Body::Mutation(v1::Mutation { op: Some(mutation::Op::SetAttr(truncate)) });
         let command = v1::Command { body: Some(body), ..v1::Command::default() };
         let batch = v1::Batch { version: state::BATCH_VERSION, commands: vec![command] };
-        let payload = EntryPayload::Normal(Payload(batch.encode_to_vec().into()));
-        let entry = Entry { log_id: LogId::new(CommittedLeaderId::new(1, 1), 0), payload };
+        let entry = entry(0, EntryPayload::Normal(Payload(batch.encode_to_vec().into())));
 
         // Nothing can be applied until this thread is told to go on.
         let (holds, is_held) = mpsc::channel();
