@@ -56,3 +56,4 @@ fi
 [[ -s $installed ]] || echo "There is no cluster key. Masters and chunk daemons need one (--new-key, --key FILE), clients do not."
 echo "Installed. Next: /etc/dfs/master.toml, chunkd.toml or client.toml, made from the .example beside it,"
 echo "then: systemctl enable --now dfs-master, dfs-chunkd or dfs-mount@mnt-dfs"
+echo "For data directories outside /var/lib/dfs, add RequiresMountsFor=DIRECTORY under [Unit] with systemctl edit."

@@ -7,6 +7,7 @@
 //! ```
 
 use crate::copy::Copier;
+use crate::history::History;
 use crate::store::Store;
 use crate::store::orders::Settled;
 use crate::store::queue::ChunkOrder;
@@ -18,8 +19,9 @@ use dfs_proto::limits::{
     CONNECT_MS, HEARTBEAT_MS, MASTER_ADDRESSES_MAX, MESSAGE_MAX, NODE_DEAD_MS, ORDERS_AT_ONCE, REPORT_CHUNKS,
 };
 use dfs_proto::token::ClusterKey;
-use dfs_proto::{ChunkId, Epoch, FsError, FsResult, PROTOCOL_VERSION, v1};
+use dfs_proto::{ChunkId, Epoch, FeatureLevel, FsError, FsResult, Versions, v1};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -60,6 +62,9 @@ pub struct Control {
     pub told: Arc<Mutex<Vec<String>>>,
     pub info: NodeInfo,
     pub terms: Arc<Terms>,
+    pub history: Arc<History>,
+    /// Shared with the chunk service, which takes no appends while it is set.
+    pub barred: Arc<AtomicBool>,
 }
 
 /// How an attempt ended.
@@ -157,9 +162,14 @@ impl Control {
             Ok(Err(error)) => return End::Failed(error),
             Err(_) => return End::Failed(FsError::new(ErrorCode::ErrorTimedOut, "no answer")),
         };
-        self.learn(first.masters, first.welcome.is_some());
         if let Some(refusal) = first.refusal {
             let error = FsError::from(refusal);
+            if error.code != ErrorCode::ErrorWrongCluster {
+                self.learn(first.masters, false);
+            }
+            if error.code != ErrorCode::ErrorNotLeader && !self.terms.has_followed() {
+                self.barred.store(true, Ordering::Relaxed);
+            }
             return match error.code {
                 ErrorCode::ErrorNotLeader => End::Redirect(first.leader),
                 _ => End::Failed(error),
@@ -168,6 +178,15 @@ impl Control {
         let Some(welcome) = first.welcome else {
             return End::Failed(FsError::new(ErrorCode::ErrorIo, "the master's first frame is no welcome"));
         };
+        // Before the term: that of another history would make this daemon refuse its own leader.
+        if let Err(error) =
+            check_version(first.version).and_then(|()| self.history.accept(&first.history, first.level))
+        {
+            return End::Failed(error);
+        }
+        self.history.store().await;
+        self.barred.store(false, Ordering::Relaxed);
+        self.learn(first.masters, true);
         // A leader that has been replaced and does not know it yet is left alone.
         if let Err(error) = self.terms.observe(welcome.term) {
             return End::Failed(error);
@@ -208,8 +227,15 @@ impl Control {
     fn hello(&self) -> v1::NodeHello {
         let info = &self.info;
         let message = [info.node.to_le_bytes(), info.instance.to_le_bytes()].concat();
+        let may_hold_chunks =
+            self.store.count() > 0 || self.store.0.dirs.all.iter().any(|dir| dir.is_unread());
         v1::NodeHello {
-            version: PROTOCOL_VERSION,
+            version: Versions::SUPPORTED.min,
+            max_version: Versions::SUPPORTED.max,
+            max_level: FeatureLevel::NEWEST.get(),
+            history: self.history.identity(),
+            // A new daemon may hold chunks too: clients append to the address that its predecessor had.
+            has_served: may_hold_chunks && self.terms.has_followed(),
             cluster_id: self.key.cluster_id(),
             node: info.node,
             address: info.address.clone(),
@@ -290,6 +316,7 @@ impl Control {
             free_bytes: totals.free_bytes,
             chunks: self.store.count(),
             dirs: self.store.0.dirs.report(),
+            now_ms: self.env.clock.system_ms(),
         };
         v1::NodeFrame { heartbeat: Some(heartbeat), ..Default::default() }
     }
@@ -313,6 +340,10 @@ impl Control {
                 Err(_) => continue,
             };
             answers_beats |= frame.heartbeat > 0;
+            if frame.heartbeat > 0 {
+                self.history.observe_level(frame.level);
+                self.history.store_in_background();
+            }
             self.learn(frame.masters, frame.refusal.is_none());
             if let Some(refusal) = frame.refusal {
                 return refusal.into();
@@ -397,6 +428,15 @@ impl Control {
         };
         self.store.order(ChunkId(chunk), order).await
     }
+}
+
+fn check_version(version: u32) -> FsResult<()> {
+    let (chosen, ours) = (version.max(1), Versions::SUPPORTED);
+    if ours.contains(chosen) {
+        return Ok(());
+    }
+    let text = format!("the master speaks protocol version {chosen}, this daemon version {ours}");
+    Err(FsError::new(ErrorCode::ErrorVersion, text))
 }
 
 async fn send(frames: &Frames, frame: v1::NodeFrame) -> FsResult<()> {

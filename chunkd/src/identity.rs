@@ -1,5 +1,7 @@
 //! Whose data directories these are: IDENTITY, and the lock against a second daemon.
 
+use crate::history::History;
+use crate::siblings::Siblings;
 use crate::store::dirs::DataDir;
 use crate::store::durable;
 use crate::terms::Terms;
@@ -42,6 +44,7 @@ pub struct Claim {
     pub node: u64,
     pub dirs: Vec<Arc<DataDir>>,
     pub terms: Terms,
+    pub history: History,
     /// Dropped last: the directories are free again.
     pub locks: Vec<Box<dyn Any + Send + Sync>>,
 }
@@ -100,8 +103,16 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
         seen.push(look(disk, path, cluster, &mut locks)?);
     }
     let node = agree_on_node(env, paths, &seen)?;
+    let mut siblings = Siblings::default();
+    for (path, _) in paths.iter().zip(&seen).filter(|(_, seen)| matches!(seen, Seen::Ours(_))) {
+        siblings.read(disk, path);
+    }
     let mut dirs = Vec::new();
     for (path, seen) in paths.iter().zip(seen) {
+        let seen = match seen {
+            Seen::New => siblings.objection(disk, path).map_or(Seen::New, Seen::Failed),
+            Seen::Ours(_) | Seen::Failed(_) => seen,
+        };
         let is_new = matches!(seen, Seen::New);
         let failed = match seen {
             Seen::Failed(cause) => Some(cause),
@@ -126,8 +137,38 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
             tracing::error!(dir = %dir.path.display(), cause, "this data directory is out of use");
         }
     }
+    let history = History::open(env.clone(), &dirs)?;
+    siblings.store(disk, &dirs);
     let terms = Terms::open(env.clone(), &dirs);
-    Ok(Claim { node, dirs, terms, locks })
+    Ok(Claim { node, dirs, terms, history, locks })
+}
+
+/// The daemon that a directory belongs to, whatever its cluster; None if it has no identity. Blocks.
+///
+/// # Errors
+/// Usage: it is no data directory of a chunk daemon. Failed: it cannot be read.
+pub fn node_in(disk: &dyn Disk, path: &Path) -> Result<Option<u64>, StartError> {
+    let file = path.join("IDENTITY");
+    match disk.read(&file) {
+        Ok(text) => parse(&file, &text).map(|identity| Some(identity.node)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(StartError::Failed(format!("{}: {error}", file.display()))),
+    }
+}
+
+fn parse(file: &Path, text: &[u8]) -> Result<Identity, StartError> {
+    let refuse = |what: String| Err(StartError::Usage(format!("{}: {what}", file.display())));
+    let identity: Identity = match std::str::from_utf8(text).map(toml::from_str) {
+        Ok(Ok(identity)) => identity,
+        _ => return refuse("this is no identity of a data directory".to_owned()),
+    };
+    if identity.format != FORMAT {
+        return refuse(format!("format {}, this program knows format {FORMAT}", identity.format));
+    }
+    if identity.role != ROLE {
+        return refuse(format!("this directory belongs to a {}, not to a {ROLE}", identity.role));
+    }
+    Ok(identity)
 }
 
 /// The directories that have an identity must have the same one; without any this daemon gets a new number.
@@ -172,25 +213,16 @@ fn look(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return look_new(disk, path),
         Err(error) => return Ok(Seen::Failed(format!("IDENTITY: {error}"))),
     };
-    let refuse = |what: String| Err(StartError::Usage(format!("{}: {what}", file.display())));
-    let identity: Identity = match std::str::from_utf8(&text).map(toml::from_str) {
-        Ok(Ok(identity)) => identity,
-        _ => return refuse("this is no identity of a data directory".to_owned()),
-    };
-    if identity.format != FORMAT {
-        return refuse(format!("format {}, this program knows format {FORMAT}", identity.format));
-    }
-    if identity.role != ROLE {
-        return refuse(format!("this directory belongs to a {}, not to a {ROLE}", identity.role));
-    }
+    let identity = parse(&file, &text)?;
     if identity.cluster != cluster {
         let is_empty = matches!(look_new(disk, path), Ok(Seen::New));
         let hint =
             if is_empty { "; it holds no chunks: remove it if it was made with a wrong key" } else { "" };
-        return refuse(format!(
-            "this directory belongs to cluster {}, the cluster key is for {cluster}{hint}",
+        return Err(StartError::Usage(format!(
+            "{}: this directory belongs to cluster {}, the cluster key is for {cluster}{hint}",
+            file.display(),
             identity.cluster
-        ));
+        )));
     }
     Ok(Seen::Ours(identity.node))
 }
@@ -275,6 +307,22 @@ mod tests {
         std::fs::write(all[0].join("chunks/07/0000000000000007.chunk"), b"x").expect("written");
         std::fs::remove_file(all[0].join("IDENTITY")).expect("removed");
         assert!(refusal(&env, &all[..1], "c1").1.contains("IDENTITY is missing"));
+    }
+
+    #[test]
+    fn a_directory_that_was_in_use_and_is_empty_stays_out_of_use_until_it_is_declared_new() {
+        let (env, root) = (Env::real(), tempfile::tempdir().expect("temporary directory"));
+        let both = dirs(root.path(), &["a", "b"]);
+        claim(&env, &both, "c1").expect("new");
+        std::fs::remove_dir_all(&both[1]).expect("removed");
+        for _ in 0..2 {
+            let claimed = claim(&env, &both, "c1").expect("one is enough");
+            assert!(claimed.dirs[1].failure().is_some_and(|cause| cause.contains("mount its disk")));
+            assert!(claimed.dirs[0].failure().is_none() && !both[1].join("IDENTITY").exists());
+        }
+        std::fs::write(both[1].join("NEW-DISK"), b"").expect("written");
+        assert!(claim(&env, &both, "c1").expect("both").dirs[1].failure().is_none());
+        assert!(both[1].join("IDENTITY").exists() && !both[1].join("NEW-DISK").exists());
     }
 
     #[test]

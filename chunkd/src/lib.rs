@@ -1,19 +1,23 @@
 //! The chunk daemon: append-only, replicated, checksummed files of bytes.
 //!
 //! `store/` has the files, `server/` what clients and other daemons ask, `replica.rs` the forwarding to other daemons,
-//! `control.rs` the stream to the master, `identity.rs` whose data directories these are.
+//! `control.rs` the stream to the master, `identity.rs` whose data directories these are, `history.rs` which cluster history they serve.
 
 pub mod config;
 mod control;
 mod copy;
+mod erase;
 mod gather;
+mod history;
 mod identity;
 mod replica;
 mod server;
+mod siblings;
 pub mod store;
 pub mod terms;
 
 pub use config::Config;
+pub use erase::erase;
 pub use identity::StartError;
 
 use control::{Control, NodeInfo};
@@ -118,6 +122,7 @@ impl Daemon {
             address.clone(),
             stopping.clone(),
         ));
+        let barred = Arc::clone(&context.barred);
         let service = v1::chunk_server::ChunkServer::new(ChunkService(context))
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
@@ -138,7 +143,9 @@ impl Daemon {
         let (masters, terms) = (config.masters, Arc::new(claim.terms));
         let copier = Arc::new(Copier::new(env.clone(), store.clone(), key.clone()));
         let told = Arc::default();
-        let control = Control { env, store: store.clone(), copier, key, masters, told, info, terms };
+        let history = Arc::new(claim.history);
+        let control =
+            Control { env, store: store.clone(), copier, key, masters, told, info, terms, history, barred };
         let (scrubbed, mut stopped) = (store.clone(), stopping.clone());
         let scrub = async move {
             tokio::select! {

@@ -29,6 +29,13 @@ struct Options {
     /// The settings file
     #[arg(long, value_name = "FILE", default_value = "/etc/dfs/chunkd.toml")]
     config: PathBuf,
+    /// Delete all chunks and the identity of this stopped daemon, then exit; its next start joins a cluster as a new daemon
+    #[arg(long, value_name = "NODE", value_parser = node_number)]
+    erase: Option<u64>,
+}
+
+fn node_number(text: &str) -> Result<u64, &'static str> {
+    u64::from_str_radix(text, 16).map_err(|_| "not a daemon's number as `dfs node ls` shows it")
 }
 
 fn main() -> ExitCode {
@@ -47,7 +54,7 @@ fn main() -> ExitCode {
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let colours = std::io::stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours).init();
-    match run(&options.config) {
+    match run(&options.config, options.erase) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("dfs-chunkd: {error}");
@@ -59,12 +66,17 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(path: &Path) -> Result<(), StartError> {
+fn run(path: &Path, erase: Option<u64>) -> Result<(), StartError> {
     let env = Env::real();
     let usage = |cause: String| StartError::Usage(format!("{}: {cause}", path.display()));
     let text = env.disk.read(path).map_err(|error| usage(error.to_string()))?;
     let text = String::from_utf8(text).map_err(|_| usage("this is not text".to_owned()))?;
     let config = Config::parse(&text).map_err(usage)?;
+    if let Some(node) = erase {
+        let deleted = dfs_chunkd::erase(&*env.disk, &config.data, node)?;
+        println!("chunk daemon {node:016x} was erased: {deleted} chunk files deleted");
+        return Ok(());
+    }
     let runtime = dfs_env::runtime::build("dfs-chunkd")
         .map_err(|error| StartError::Failed(format!("no runtime: {error}")))?;
     let result = runtime.block_on(serve(env, config));

@@ -71,6 +71,12 @@ impl Terms {
         Self { env, files, highest: Mutex::new(highest) }
     }
 
+    /// Whether this daemon has ever followed a leader.
+    #[must_use]
+    pub fn has_followed(&self) -> bool {
+        *lock(&self.highest) > 0
+    }
+
     /// Follows the leader of this term: lower ones are refused from here on, until a restart at least.
     ///
     /// # Errors

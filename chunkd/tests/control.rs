@@ -372,3 +372,55 @@ async fn daemons_gather_a_chunk_each_for_itself_of_what_is_good_and_say_the_same
     assert_eq!(refused(nonsense), ErrorCode::ErrorInvalid);
     assert_eq!(chunk_files(&dir.path().join("d2")).len(), 2, "chunks 8 and 20");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_master_of_another_history_gets_no_report_and_its_term_is_not_recorded() {
+    let welcome = |term, history: &str| {
+        let welcome = v1::NodeWelcome { term, heartbeat_ms: 50 };
+        v1::OrderFrame { welcome: Some(welcome), level: 2, history: history.to_owned(), ..Default::default() }
+    };
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let (address, mut attaching) = master().await;
+    let config = dfs_chunkd::Config { masters: vec![address], ..config(dir.path(), "d0") };
+    let daemon = start(config.clone()).await;
+    let mut attached = next(&mut attaching).await;
+    assert_eq!(attached.frame().await.hello.expect("a hello").history, "");
+    attached.send(welcome(3, "aa")).await;
+    attached.report().await;
+    let recorded = async {
+        while !config.data[0].join("HISTORY").exists() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), recorded).await.expect("recorded in time");
+    daemon.shutdown().await;
+
+    let _daemon = start(config).await;
+    for foreign in ["bb", ""] {
+        let mut attached = next(&mut attaching).await;
+        assert_eq!(attached.frame().await.hello.expect("a hello").history, "aa");
+        attached.send(welcome(99, foreign)).await;
+        let end = tokio::time::timeout(Duration::from_secs(10), attached.frames.message()).await;
+        assert!(!matches!(end.expect("the stream ends"), Ok(Some(_))), "the daemon went on with {foreign:?}");
+    }
+    let mut attached = next(&mut attaching).await;
+    attached.frame().await;
+    attached.send(welcome(4, "aa")).await;
+    attached.report().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_daemon_that_the_master_refuses_takes_no_appends_until_it_is_admitted() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let (address, mut attaching) = master().await;
+    let daemon = start(dfs_chunkd::Config { masters: vec![address], ..config(dir.path(), "d0") }).await;
+    let refused = next(&mut attaching).await;
+    let refusal = Some(FsError::new(ErrorCode::ErrorNoChunk, "mount the disk").into());
+    refused.send(v1::OrderFrame { refusal, ..Default::default() }).await;
+    let mut attached = next(&mut attaching).await;
+    let mut client = Client::connect(&daemon).await;
+    assert_eq!(code(client.append(append(1, 0, payload(0, 10), &[])).await), ErrorCode::ErrorUnavailable);
+    attached.hello(1).await;
+    assert!(attached.report().await.is_empty());
+    assert_eq!(client.append(append(1, 0, payload(0, 10), &[])).await.failure, None);
+}

@@ -2,9 +2,9 @@
 
 use crate::raft::{RaftConfig, Storage};
 use dfs_env::Env;
-use dfs_proto::limits;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::units::{ByteSize, format_bytes};
+use dfs_proto::{FeatureLevel, limits};
 use ipnet::{IpNet, Ipv4Net};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -37,6 +37,8 @@ pub struct Config {
     pub chunk_size: u64,
     /// User and group whose the root directory is. Decided at the first start of a cluster.
     pub root_owner: (u32, u32),
+    /// The highest feature level that a new cluster starts at. Decided at the first start of a cluster.
+    pub initial_level: FeatureLevel,
     /// Bytes that are kept free on the disk of `data`; 0: none.
     pub reserve_bytes: u64,
     /// Memory for the state store's cache.
@@ -91,6 +93,7 @@ struct File {
     root_uid: u32,
     #[serde(default)]
     root_gid: u32,
+    initial_level: Option<u32>,
     #[serde(default = "reserve")]
     reserve: ByteSize,
     #[serde(default = "state_cache")]
@@ -183,6 +186,7 @@ impl Config {
             replicas: replicas(),
             chunk_size: chunk_size().get(),
             root_owner: (0, 0),
+            initial_level: FeatureLevel::NEWEST,
             reserve_bytes: reserve().get(),
             state_cache_bytes: state_cache().get(),
             snapshot_every_entries: snapshot_every(),
@@ -321,6 +325,10 @@ impl File {
                 return Err(ConfigError(format!("[[peers]] lists id {} twice", peer.id)));
             }
         }
+        let newest = FeatureLevel::NEWEST;
+        let level = self.initial_level.unwrap_or(newest.get());
+        let initial_level = FeatureLevel::supported(level)
+            .ok_or_else(|| ConfigError(format!("initial_level = {level} is not between 1 and {newest}")))?;
         let ttl = self.session_ttl_s.checked_mul(1000);
         let compact_after = self.compact_after_s.checked_mul(1000);
         let config = Config {
@@ -335,6 +343,7 @@ impl File {
             replicas: self.replicas,
             chunk_size: self.chunk_size.get(),
             root_owner: (self.root_uid, self.root_gid),
+            initial_level,
             reserve_bytes: self.reserve.get(),
             state_cache_bytes: self.state_cache.get(),
             snapshot_every_entries: self.snapshot_every,

@@ -64,6 +64,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         replicas: config.replicas,
         chunk_size: config.chunk_size,
         root_owner: config.root_owner,
+        initial_level: config.initial_level,
         session_ttl: Duration::from_millis(config.session_ttl_ms),
         root_squash: config.root_squash,
         repair_bandwidth: config.repair_bandwidth,

@@ -8,16 +8,20 @@ mod commit;
 pub mod cookie;
 pub mod cred;
 pub mod error;
+pub mod history;
 pub mod ids;
 pub mod limits;
 pub mod time;
 pub mod token;
 pub mod units;
+pub mod version;
 
 pub use error::{FsError, FsResult};
 pub use ids::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo, NodeId, SessionId};
+pub use version::{FeatureLevel, Versions};
 
-/// The version of every protocol between dfs processes. A peer that speaks another one is refused with one clear line.
+/// The oldest protocol version that this program speaks, and the one that it puts into handshakes and chunk requests.
+/// [`Versions::SUPPORTED`] is the whole range.
 pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The generated messages and services of `proto/*.proto`.

@@ -106,6 +106,9 @@ pub const MEND_FAULTS_MAX: usize = 64;
 /// How old a proof of an order may be at most, and how far ahead, and how many that were used a leader remembers.
 pub const PROOF_MS: u64 = 300_000;
 pub const PROOFS_MAX: usize = 4096;
+/// `dfs status` warns of a clock that differs from the leader's by this much. Signed requests fail at [`PROOF_MS`], copies between
+/// chunk daemons at [`FETCH_TOKEN_MS`].
+pub const CLOCK_WARNING_MS: u64 = 60_000;
 
 /// How long a session outlives its last keep-alive.
 pub const SESSION_TTL_MS: u64 = 20_000;

@@ -37,6 +37,18 @@ impl Timestamp {
     }
 }
 
+/// The warning about a clock that is `offset_ms` ahead of the leader's, if that is [`crate::limits::CLOCK_WARNING_MS`] or more either way.
+#[must_use]
+pub fn skew_warning(owner: &str, offset_ms: i64) -> Option<String> {
+    (offset_ms.unsigned_abs() >= crate::limits::CLOCK_WARNING_MS).then(|| {
+        let (seconds, side) = (offset_ms.unsigned_abs() / 1000, if offset_ms > 0 { "ahead of" } else { "behind" });
+        format!(
+            "the clock of {owner} is {seconds} s {side} the leader's: synchronise the clocks (signed requests fail at {} s)",
+            crate::limits::PROOF_MS / 1000
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

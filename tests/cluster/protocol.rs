@@ -128,6 +128,57 @@ async fn a_client_of_another_version_or_cluster_is_refused_with_one_line() {
     cluster.stop().await;
 }
 
+/// This machine, with a wall clock that is two minutes ahead.
+fn fast_clock() -> Env {
+    struct Fast;
+    impl dfs_env::Clock for Fast {
+        fn system(&self) -> std::time::SystemTime {
+            std::time::SystemTime::now() + Duration::from_secs(120)
+        }
+        fn boot(&self) -> Duration {
+            Env::real().clock.boot()
+        }
+    }
+    Env { clock: std::sync::Arc::new(Fast), ..Env::real() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_warns_of_the_clocks_of_masters_daemons_and_clients() {
+    let cluster = Cluster::start().await;
+    let (dir, address) = (tempfile::tempdir().expect("temporary directory"), cluster.master.address());
+    let channel = connect(&Env::real(), address, Tuning::default()).await.expect("connected");
+    let clocks = async || -> Vec<String> {
+        let status = AdminClient::new(channel.clone()).status(v1::StatusRequest { sessions: false }).await;
+        let warnings = status.map(|status| status.into_inner().warnings).unwrap_or_default();
+        warnings.into_iter().filter(|line| line.starts_with("the clock of")).collect()
+    };
+    assert_eq!(clocks().await, Vec::<String>::new());
+
+    let key = ClusterKey::new(KEY.as_bytes()).expect("long enough");
+    let mut config = dfs_master::Config::new(2, "127.0.0.1:0", &dir.path().join("master"), key);
+    config.join = true;
+    let master = dfs_master::start(fast_clock(), config).await.expect("the master starts");
+    let chunkd = dfs_chunkd::Daemon::start(fast_clock(), chunkd_config(dir.path(), address)).await;
+    let client = Client::connect(fast_clock(), ClientConfig::new([address])).await.expect("connected");
+    cluster.master.node().add_master(master.address()).await.expect("added");
+    let warned = async {
+        loop {
+            match clocks().await {
+                lines if lines.len() == 3 => return lines,
+                _ => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        }
+    };
+    let lines = tokio::time::timeout(BOUND, warned).await.expect("three warnings in time");
+    for (line, owner) in lines.iter().zip(["master 2", "chunk daemon", "client"]) {
+        assert!(line.contains(owner) && line.contains("s ahead of the leader's"), "{lines:?}");
+    }
+    client.shutdown().await.expect("nothing is left to write");
+    chunkd.expect("the chunk daemon starts").shutdown().await;
+    cluster.stop().await;
+    master.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_reads_or_appends_without_the_masters_token() {
     let cluster = Cluster::start().await;

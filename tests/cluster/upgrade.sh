@@ -17,10 +17,13 @@ for version in 0 2 4294967295; do
     step "a data directory of format $version"
     for daemon in master chunkd; do
         data=$HOME_DIR/data/$daemon-1
+        # A master's format is the feature level, so its first unknown one is 3.
+        format=$version
+        [[ $daemon-$version != master-2 ]] || format=3
         cp "$data/IDENTITY" "$WORK/IDENTITY"
-        sed -i "s/^format = .*/format = $version/" "$data/IDENTITY"
+        sed -i "s/^format = .*/format = $format/" "$data/IDENTITY"
         state "$data" >"$WORK/before"
-        refused 2 "format $version, this program knows" "dfs-$daemon" --config "$HOME_DIR/conf/$daemon-1.toml"
+        refused 2 "format $format, this program knows" "dfs-$daemon" --config "$HOME_DIR/conf/$daemon-1.toml"
         state "$data" | cmp - "$WORK/before" || fail "a refused $daemon changed its data directory"
         cp "$WORK/IDENTITY" "$data/IDENTITY"
     done

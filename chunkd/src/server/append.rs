@@ -77,6 +77,13 @@ async fn take(
 ) -> FsResult<()> {
     let chunk = ChunkId(request.chunk);
     gate.check(request.version, chunk, &request.token)?;
+    if context.barred.load(std::sync::atomic::Ordering::Relaxed) {
+        // The client means the daemon that had this address before. Its disk may hide these bytes when it is mounted.
+        let text = format!(
+            "chunk {chunk}: this daemon has an empty data directory and the master has not admitted it"
+        );
+        return Err(FsError::new(ErrorCode::ErrorUnavailable, text));
+    }
     context.store.serves_client();
     let forward = std::mem::take(&mut request.forward);
     if request.payload.len() > RECORD_MAX

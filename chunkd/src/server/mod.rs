@@ -14,10 +14,10 @@ use dfs_env::Seldom;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_MEMORY, READ_MEMORY};
 use dfs_proto::token::{ClusterKey, Rights};
-use dfs_proto::{ChunkId, FsError, FsResult, PROTOCOL_VERSION, v1};
+use dfs_proto::{ChunkId, FsError, FsResult, Versions, v1};
 use lru::LruCache;
 use std::num::NonZeroUsize;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,6 +42,8 @@ pub(crate) struct Context {
     pub fetch_memory: Arc<Semaphore>,
     /// Bytes of answers to reads that are not taken yet; each stream has its [`share::Share`].
     pub read_bytes: Arc<AtomicUsize>,
+    /// Set while the master refuses this daemon before it has ever been admitted: it then takes no appends.
+    pub barred: Arc<AtomicBool>,
     /// Turns true when the daemon stops: streams end.
     pub stopping: watch::Receiver<bool>,
 }
@@ -67,6 +69,7 @@ impl Context {
             forwarded_memory: Arc::new(Semaphore::new(APPEND_MEMORY)),
             fetch_memory: Arc::new(Semaphore::new(READ_MEMORY)),
             read_bytes: Arc::default(),
+            barred: Arc::default(),
             stopping,
         }
     }
@@ -132,9 +135,9 @@ impl Gate {
     }
 
     fn judge(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<()> {
-        if version != PROTOCOL_VERSION {
-            let text =
-                format!("this daemon speaks protocol version {PROTOCOL_VERSION}, the peer version {version}");
+        let ours = Versions::SUPPORTED;
+        if !ours.contains(version) {
+            let text = format!("this daemon speaks protocol version {ours}, the peer version {version}");
             return Err(FsError::new(ErrorCode::ErrorVersion, text));
         }
         let now_ms = self.context.env.clock.system_ms();

@@ -3,6 +3,7 @@
 mod append;
 mod cat;
 mod client;
+mod cluster;
 mod df;
 mod fsck;
 mod gc;
@@ -93,6 +94,9 @@ enum Command {
     /// Show, add and remove masters
     #[command(subcommand)]
     Master(master::Command),
+    /// Upgrade the cluster
+    #[command(subcommand)]
+    Cluster(cluster::Command),
     /// Check the whole cluster while it works: metadata, and that every replica is there
     Fsck(fsck::Args),
     /// Compact half-dead chunks at once, or say how much space files need no more
@@ -154,6 +158,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Status(args) => status::run(&context, args).await,
         Command::Node(command) => node::run(&context, command).await,
         Command::Master(command) => master::run(&context, command).await,
+        Command::Cluster(command) => cluster::run(&context, command).await,
         Command::Fsck(args) => fsck::run(&context, args).await,
         Command::Gc(args) => gc::run(&context, args).await,
         Command::Client(command) => client::run(&context, command).await,

@@ -1,6 +1,6 @@
 //! `dfs status`
 
-use super::Context;
+use super::{Context, cluster};
 use crate::Result;
 use crate::error::CliError;
 use crate::format;
@@ -10,6 +10,8 @@ use dfs_client::v1::admin_client::AdminClient;
 use dfs_client::v1::{MasterStatus, NodeStatus, SessionStatus, StatusReply, StatusRequest};
 use dfs_env::Env;
 use dfs_env::rpc::{Tuning, connect, root_cause};
+use dfs_proto::FeatureLevel;
+use dfs_proto::time::skew_warning;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde_json::{Value, json};
@@ -50,12 +52,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Err(CliError::Failed(format!("{up} of {wanted} chunk daemons are up")))
         };
     }
-    let status = ask(context, args.clients).await?;
+    let asked_ms = context.env.clock.system_ms();
+    let mut status = ask(context, args.clients).await?;
+    status.warnings.extend(own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()));
     if context.output.json {
         context.output.value(&to_json(&status))
     } else {
         context.output.text(&human(&status))
     }
+}
+
+/// The warning about this machine's clock. The leader read its own between `asked_ms` and `answered_ms`; only the offset that this
+/// interval cannot explain counts.
+fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Option<String> {
+    let nearest_ms = leader_ms.max(asked_ms).min(answered_ms);
+    skew_warning("this machine", nearest_ms.checked_signed_diff(leader_ms).filter(|_| leader_ms != 0)?)
 }
 
 /// Why nobody told how the cluster is.
@@ -232,6 +243,10 @@ fn human(status: &StatusReply) -> String {
             cache.hits * 100 / cache.watched
         ));
     }
+    text.push_str(&cluster::level_lines(status));
+    if !status.history.is_empty() {
+        text.push_str(&format!("history   {}\n", status.history));
+    }
     text.push_str(&format!(
         "raft      term {}, applied {}, snapshot {}\n\n",
         status.term, status.applied, status.snapshot
@@ -265,13 +280,19 @@ pub fn master_table(masters: &[MasterStatus]) -> String {
     table(&[">MASTER", "ADDRESS", "ROLE", ">LOG"], &rows)
 }
 
+/// A supported level for JSON: null where the leader does not know it.
+fn known(max_level: u32) -> Option<u32> {
+    (max_level > 0).then_some(max_level)
+}
+
 /// The masters, for programs.
 pub fn master_json(masters: &[MasterStatus]) -> Value {
     masters
         .iter()
         .map(|master| {
             json!({"id": master.id, "address": master.address, "leader": master.leader, "voter": master.voter,
-                   "matched": master.matched})
+                   "matched": master.matched, "max_level": known(master.max_level),
+                   "clock_offset_ms": master.clock_offset_ms})
         })
         .collect()
 }
@@ -316,7 +337,8 @@ pub fn node_json(nodes: &[NodeStatus]) -> Value {
                 "node": format!("{:016x}", node.node), "address": node.address, "host": node.host,
                 "rack": node.rack, "state": node.state, "chunks": node.chunks, "total_bytes": node.total_bytes,
                 "used_bytes": node.used_bytes, "free_bytes": node.free_bytes, "last_seen_ms": node.last_seen_ms,
-                "draining": node.draining, "flawed": node.flawed,
+                "draining": node.draining, "flawed": node.flawed, "max_level": known(node.max_level),
+                "clock_offset_ms": node.clock_offset_ms,
             })
         })
         .collect()
@@ -349,7 +371,8 @@ fn to_json(status: &StatusReply) -> Value {
         .map(|session| {
             json!({"session": session.session, "client": session.client, "host": session.host,
                    "last_seen_ms": session.last_seen_ms, "opens": session.opens, "locks": session.locks,
-                   "leases": session.leases, "requests": session.requests})
+                   "leases": session.leases, "requests": session.requests,
+                   "max_level": known(session.max_level), "clock_offset_ms": session.clock_offset_ms})
         })
         .collect();
     let repair = status.repair.unwrap_or_default();
@@ -371,6 +394,9 @@ fn to_json(status: &StatusReply) -> Value {
         "chunk_size": status.chunk_size, "under_replicated": status.under_replicated,
         "surplus": status.surplus, "reviews": status.reviews,
         "waiting_seal": status.waiting_seal, "orphans": status.orphans, "warnings": status.warnings,
+        "level": FeatureLevel::of(status.level).get(), "max_level": FeatureLevel::of(status.max_level).get(),
+        "upgrade_available": cluster::upgrade_available(status), "upgrade_blockers": status.upgrade_blockers,
+        "history": Some(&status.history).filter(|history| !history.is_empty()),
     })
 }
 
@@ -387,6 +413,14 @@ mod tests {
         };
         let text = session_table(&[session]);
         assert!(text.lines().count() == 2 && !text.contains('\x1b'), "{text:?}");
+    }
+
+    #[test]
+    fn this_machines_clock_is_warned_of_but_a_slow_answer_is_not() {
+        let warning = |leader_ms| own_clock_warning(leader_ms, 1_000_000, 1_100_000);
+        assert_eq!([0, 940_001, 1_050_000, 1_159_999].map(warning), [None, None, None, None]);
+        assert!(warning(940_000).is_some_and(|line| line.contains("this machine is 60 s ahead of")));
+        assert!(warning(1_400_000).is_some_and(|line| line.contains("this machine is 300 s behind")));
     }
 
     #[test]

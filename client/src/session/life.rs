@@ -11,7 +11,7 @@ use super::requests::{Completion, Heard, Outcome, Pending, State};
 use super::rewind::Rewind;
 use crate::leases::Seen;
 use dfs_proto::v1::{self, EarlierSession, ErrorCode, Hello};
-use dfs_proto::{FsError, PROTOCOL_VERSION, limits};
+use dfs_proto::{FeatureLevel, FsError, Versions, limits};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -151,7 +151,10 @@ impl State {
         self.held.forget_unwanted();
         let held = self.leases.assert(Seen { stream: self.stream, clock: 0 });
         Hello {
-            version: PROTOCOL_VERSION,
+            version: Versions::SUPPORTED.min,
+            max_version: Versions::SUPPORTED.max,
+            max_level: FeatureLevel::NEWEST.get(),
+            history: self.history.clone(),
             session: self.session,
             nonce: self.nonce,
             client: name.to_owned(),

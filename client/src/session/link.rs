@@ -6,7 +6,7 @@ use super::shared::Shared;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{ClientFrame, ErrorCode, MasterFrame};
-use dfs_proto::{FsError, limits};
+use dfs_proto::{FsError, Versions, limits};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::fmt;
@@ -173,15 +173,16 @@ fn accept(shared: &Arc<Shared>, address: &str, first: MasterFrame) -> Result<(),
     let Some(welcome) = &first.welcome else {
         return Err(End::Failed("sent neither a welcome nor a refusal".to_owned()));
     };
-    if welcome.version != dfs_proto::PROTOCOL_VERSION {
+    if !Versions::SUPPORTED.contains(welcome.version) {
         let text = format!(
             "the master speaks protocol version {}, this client {}",
             welcome.version,
-            dfs_proto::PROTOCOL_VERSION
+            Versions::SUPPORTED
         );
         return Err(End::Refused { error: FsError::new(ErrorCode::ErrorVersion, text), leader: None });
     }
     shared.take_welcome(address, welcome).map_err(|error| End::Refused { error, leader: None })?;
+    shared.adopt_history(&first);
     shared.received(first);
     Ok(())
 }
@@ -242,7 +243,11 @@ struct Outbound {
 impl Outbound {
     fn new(shared: &Arc<Shared>) -> Self {
         let (stream, hello) = shared.hello();
-        let hello = ClientFrame { hello: Some(hello), ..ClientFrame::default() };
+        let hello = ClientFrame {
+            hello: Some(hello),
+            now_ms: shared.env.clock.system_ms(),
+            ..ClientFrame::default()
+        };
         Self { shared: Arc::clone(shared), stream, hello: Some(hello) }
     }
 }
@@ -262,7 +267,12 @@ impl futures::Stream for Outbound {
         let waits = state.gathers && !state.hurries;
         let frame = if waits { None } else { state.frame(self.shared.env.clock.boot()) };
         match frame {
-            Some(frame) => Poll::Ready(Some(frame)),
+            Some(mut frame) => {
+                if frame.keep_alive != 0 {
+                    frame.now_ms = self.shared.env.clock.system_ms();
+                }
+                Poll::Ready(Some(frame))
+            }
             None => {
                 state.hurries = false;
                 state.waker = Some(cx.waker().clone());

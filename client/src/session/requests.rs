@@ -213,6 +213,8 @@ pub(super) struct State {
     pub session: u64,
     pub nonce: u64,
     pub cluster_id: String,
+    /// The identity of the cluster history that first welcomed this client; empty until then.
+    pub history: String,
     pub leader: String,
     pub replicas: u32,
     pub chunk_size: u64,
@@ -258,6 +260,7 @@ impl State {
             session: 0,
             nonce,
             cluster_id,
+            history: String::new(),
             leader: String::new(),
             replicas: 0,
             chunk_size: 0,

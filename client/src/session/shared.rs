@@ -7,7 +7,7 @@ use crate::leases::Leases;
 use crate::{ClientConfig, settings};
 use dfs_env::Env;
 use dfs_proto::v1::{Cred, ErrorCode, Hello, MasterFrame, Timestamp, Welcome, request};
-use dfs_proto::{FsError, FsResult, SessionId, limits};
+use dfs_proto::{FsError, FsResult, SessionId, history, limits};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -58,6 +58,15 @@ pub struct Shared {
     caught_up: Notify,
     /// How many wait for that.
     waiting: AtomicUsize,
+}
+
+/// The history of the leader that sent a first frame; empty if unknown. A master that supports only feature level 1 does not name it,
+/// but its welcome has the key that the identity is derived from, unless it squashes root.
+fn history_of(first: &MasterFrame) -> String {
+    match first.welcome.as_ref().filter(|welcome| first.history.is_empty() && !welcome.hash_key.is_empty()) {
+        Some(welcome) => history::of_hash_key(&welcome.hash_key),
+        None => first.history.clone(),
+    }
 }
 
 impl Shared {
@@ -271,9 +280,17 @@ impl Shared {
         (state.stream, hello)
     }
 
-    /// Refuses what a leader of a lower term says than one that welcomed this client: its cluster has been restored since, or has
+    /// Refuses a leader of another cluster history (I11), before anything that it says is acted on. The session, its open files and its
+    /// unanswered requests stay as they are for the right master.
+    ///
+    /// Also refuses what a leader of a lower term says than one that welcomed this client: its cluster has been restored since, or has
     /// another leader. Terms rise, over restores, too (`docs/OPERATIONS.md`), so nobody who is rightly there is refused.
     pub fn of_this_history(&self, first: &MasterFrame) -> Result<(), String> {
+        let (ours, theirs) = (self.state().history.clone(), history_of(first));
+        if !ours.is_empty() && !theirs.is_empty() && ours != theirs {
+            let text = history::mismatch("client", &ours, &theirs);
+            return Err(format!("{text}; if the cluster is new on purpose, restart or remount this client"));
+        }
         let term = first.welcome.as_ref().map_or(first.term, |welcome| welcome.term);
         let newest = self.newest_term.load(Ordering::Relaxed);
         // Who does not lead has no term to tell.
@@ -283,6 +300,14 @@ impl Shared {
             ));
         }
         Ok(())
+    }
+
+    /// Remembers the history of the first leader that has welcomed this client.
+    pub fn adopt_history(&self, first: &MasterFrame) {
+        let mut state = self.state();
+        if state.history.is_empty() {
+            state.history = history_of(first);
+        }
     }
 
     /// The session is connected.

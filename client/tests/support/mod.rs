@@ -81,6 +81,7 @@ impl Cluster {
             replicas: self.shape.replicas,
             chunk_size: self.shape.chunk_size,
             root_owner: if self.shape.squash { (1000, 1000) } else { (0, 0) },
+            initial_level: dfs_proto::FeatureLevel::NEWEST,
             reserve_bytes: 0,
             state_cache_bytes: 32 << 20,
             snapshot_every_entries: 10_000,

@@ -1,8 +1,12 @@
 //! Who may talk Raft: a master of the same cluster, shown by a MAC under the cluster key over every message.
+//!
+//! The version of a message is the feature level that its sender knows to be committed. A master that is too old for that level refuses
+//! the message, and its own messages are refused, so it neither votes nor acknowledges entries.
 
 use super::codec::{Body, Envelope, invalid};
+use super::identity::KnownLevel;
 use bytes::Bytes;
-use dfs_proto::PROTOCOL_VERSION;
+use dfs_proto::FeatureLevel;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1;
 use prost::Message;
@@ -15,6 +19,16 @@ use tonic::Status;
 
 const MESSAGE: &str = "raft message";
 const PART: &str = "raft snapshot part";
+
+/// The sender's range of feature levels. It follows the [`Envelope`] in the same bytes, so the proof covers it and a master that
+/// supports level 1 only skips it as unknown fields. Such a master sends none, which reads as 1 to 1.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Levels {
+    #[prost(uint32, tag = "100")]
+    committed: u32,
+    #[prost(uint32, tag = "101")]
+    newest: u32,
+}
 
 /// This master's identity among the others.
 #[derive(Clone)]
@@ -34,12 +48,22 @@ pub struct Group {
     number: AtomicU64,
     /// A master without any history takes that of whoever takes it in; where that is noted.
     empty: Mutex<Option<PathBuf>>,
+    level: Arc<KnownLevel>,
 }
 
 impl Group {
     /// The group of a data directory; `empty`: its master has no history yet.
     pub fn new(number: u64, dir: PathBuf, empty: bool) -> Self {
-        Self { number: AtomicU64::new(number), empty: Mutex::new(empty.then_some(dir)) }
+        Self {
+            number: AtomicU64::new(number),
+            empty: Mutex::new(empty.then_some(dir)),
+            level: Arc::default(),
+        }
+    }
+
+    /// The same group, with the feature level that the state machine raises too.
+    pub fn with_level(self, level: Arc<KnownLevel>) -> Self {
+        Self { level, ..self }
     }
 
     fn number(&self) -> u64 {
@@ -81,14 +105,15 @@ impl Group {
 impl Auth {
     /// A message with its proof.
     pub fn seal(&self, to: u64, call: u64, body: Body) -> v1::RaftMessage {
-        let body = Bytes::from(
-            Envelope { from: self.id, to, call, group: self.group.number(), body: Some(body) }
-                .encode_to_vec(),
-        );
+        let envelope = Envelope { from: self.id, to, call, group: self.group.number(), body: Some(body) };
+        let levels = Levels { committed: self.group.level.get().get(), newest: FeatureLevel::NEWEST.get() };
+        let mut body = Vec::with_capacity(envelope.encoded_len() + levels.encoded_len());
+        envelope.encode(&mut body).and_then(|()| levels.encode(&mut body)).expect("a vector has room");
+        let body = Bytes::from(body);
         let proof = self.key.mac(MESSAGE, &body).to_vec().into();
         v1::RaftMessage {
             id: call,
-            version: PROTOCOL_VERSION,
+            version: levels.committed,
             cluster_id: self.cluster.clone(),
             body,
             entries: Vec::new(),
@@ -105,8 +130,9 @@ impl Auth {
         if !self.key.verify(MESSAGE, &message.body, &message.proof) {
             return Err(Status::unauthenticated("the message's proof is wrong: another cluster key?"));
         }
-        let envelope = Envelope::decode(message.body)
-            .map_err(|error| Status::invalid_argument(format!("a message that cannot be read: {error}")))?;
+        let unreadable = |error| Status::invalid_argument(format!("a message that cannot be read: {error}"));
+        let levels = Levels::decode(message.body.clone()).map_err(unreadable)?;
+        let envelope = Envelope::decode(message.body).map_err(unreadable)?;
         // Who is to be added is asked for its number.
         let anybody = envelope.to == 0 && matches!(envelope.body, Some(Body::Probe(_)));
         if envelope.to != self.id && !anybody {
@@ -115,19 +141,24 @@ impl Auth {
                 self.id, envelope.to
             )));
         }
+        let committed = check_version(levels.committed.max(1))?;
+        let (newest, ours) = (FeatureLevel::of(levels.newest), self.group.level.get());
+        if newest < ours {
+            return Err(Status::failed_precondition(format!(
+                "master {} supports feature level {newest}, the cluster is at level {ours}: upgrade its dfs-master",
+                envelope.from
+            )));
+        }
         self.group.check(envelope.group)?;
         if matches!(envelope.body, Some(Body::Append(_) | Body::Snapshot(_))) {
             self.group.begins();
+            self.group.level.raise(committed);
         }
         Ok(envelope)
     }
 
     fn check_peer(&self, version: u32, cluster: &str) -> Result<(), Status> {
-        if version != PROTOCOL_VERSION {
-            return Err(Status::failed_precondition(format!(
-                "protocol version {version}, this master speaks {PROTOCOL_VERSION}"
-            )));
-        }
+        check_version(version)?;
         if cluster != self.cluster {
             return Err(Status::permission_denied(format!(
                 "cluster {cluster}, this is cluster {}",
@@ -147,7 +178,7 @@ impl Auth {
         last: bool,
     ) -> v1::SnapshotPart {
         let proof = self.key.mac(PART, &part_bytes(call, offset, &data, last)).to_vec().into();
-        let (version, cluster_id) = (PROTOCOL_VERSION, self.cluster.clone());
+        let (version, cluster_id) = (self.group.level.get().get(), self.cluster.clone());
         v1::SnapshotPart { version, cluster_id, meta: head, data, last, proof }
     }
 
@@ -162,6 +193,13 @@ impl Auth {
         }
         Ok(())
     }
+}
+
+fn check_version(version: u32) -> Result<FeatureLevel, Status> {
+    FeatureLevel::supported(version).ok_or_else(|| {
+        let newest = FeatureLevel::NEWEST;
+        Status::failed_precondition(format!("protocol version {version}, this master speaks 1 to {newest}"))
+    })
 }
 
 fn part_bytes(call: u64, offset: u64, data: &[u8], last: bool) -> Vec<u8> {
@@ -231,8 +269,30 @@ mod tests {
         assert_eq!(stranger.open(message.clone()).unwrap_err().code(), tonic::Code::PermissionDenied);
         let forged = v1::RaftMessage { cluster_id: stranger.cluster.clone(), ..message.clone() };
         assert_eq!(stranger.open(forged).unwrap_err().code(), tonic::Code::Unauthenticated);
-        let newer = v1::RaftMessage { version: PROTOCOL_VERSION + 1, ..message };
+        let newer = v1::RaftMessage { version: FeatureLevel::NEWEST.get() + 1, ..message };
         assert!(two.open(newer).unwrap_err().message().contains("protocol version"));
+    }
+
+    #[test]
+    fn a_master_without_levels_is_heard_only_until_the_level_is_raised() {
+        let (one, two) = (auth(1, b"0123456789abcdef"), auth(2, b"0123456789abcdef"));
+        let probe = || Body::Probe(ProbeRow::default());
+        let envelope = Envelope { from: 3, to: 1, call: 7, group: 0, body: Some(probe()) };
+        let body = Bytes::from(envelope.encode_to_vec());
+        let proof = one.key.mac(MESSAGE, &body).to_vec().into();
+        let old = v1::RaftMessage { version: 1, body, proof, ..two.seal(1, 7, probe()) };
+        assert_eq!(one.seal(3, 7, probe()).version, 1);
+        one.open(old.clone()).unwrap();
+
+        one.group.level.raise(FeatureLevel::V2);
+        assert_eq!(one.seal(3, 7, probe()).version, 2);
+        assert!(one.open(old).unwrap_err().message().contains("master 3 supports feature level 1"));
+        // A master that lags is heard, and learns the level from its leader's entries, not from a probe.
+        one.open(two.seal(1, 7, probe())).unwrap();
+        two.open(one.seal(2, 7, probe())).unwrap();
+        assert_eq!(two.group.level.get(), FeatureLevel::V1);
+        two.open(one.seal(2, 8, Body::Append(crate::raft::codec::AppendRow::default()))).unwrap();
+        assert_eq!(two.group.level.get(), FeatureLevel::V2);
     }
 
     #[test]

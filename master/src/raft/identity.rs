@@ -1,12 +1,18 @@
 //! Whose data directory it is: a lock against a second process, and the file `IDENTITY` against a mix-up.
+//!
+//! The format of `IDENTITY` is the feature level of the directory's contents. An older program therefore refuses the directory before it
+//! opens the log, a checkpoint or the state store.
 
 use super::StartError;
 use super::joining::Joining;
 use super::sled_kv::replace_file;
+use dfs_proto::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -26,7 +32,6 @@ fn is_formed(group: &u64) -> bool {
     *group == 0
 }
 
-const FORMAT: u32 = 1;
 const ROLE: &str = "master";
 
 /// A data directory that is this master's.
@@ -65,9 +70,9 @@ pub fn lock(dir: &Path) -> Result<fs::File, StartError> {
 ///
 /// # Errors
 /// `Failed` when it cannot be made.
-pub fn text(cluster: &str, node: u64, group: u64) -> Result<String, StartError> {
+pub fn text(cluster: &str, node: u64, group: u64, level: FeatureLevel) -> Result<String, StartError> {
     let identity =
-        Identity { format: FORMAT, cluster: cluster.to_owned(), node, role: ROLE.to_owned(), group };
+        Identity { format: level.get(), cluster: cluster.to_owned(), node, role: ROLE.to_owned(), group };
     toml::to_string(&identity).map_err(|error| StartError::Failed(error.to_string()))
 }
 
@@ -88,7 +93,7 @@ pub fn claim(dir: &Path, cluster: &str, node: u64, others: bool) -> Result<Claim
                 Joining::begin(dir)
                     .map_err(|error| failed(dir, "cannot write to the data directory", &error))?;
             }
-            replace_file(&path, text(cluster, node, 0)?.as_bytes())
+            replace_file(&path, text(cluster, node, 0, FeatureLevel::V1)?.as_bytes())
                 .map_err(|error| failed(dir, "cannot write IDENTITY into the data directory", &error))?;
             0
         }
@@ -109,18 +114,66 @@ pub fn claim(dir: &Path, cluster: &str, node: u64, others: bool) -> Result<Claim
 /// # Errors
 /// When it cannot be written.
 pub fn set_group(dir: &Path, group: u64) -> io::Result<()> {
-    let path = dir.join("IDENTITY");
-    let mut identity: Identity = toml::from_str(&fs::read_to_string(&path)?).map_err(io::Error::other)?;
-    identity.group = group;
-    replace_file(&path, toml::to_string(&identity).map_err(io::Error::other)?.as_bytes())
+    update(dir, |identity| identity.group = group)
+}
+
+fn read(dir: &Path) -> io::Result<Identity> {
+    toml::from_str(&fs::read_to_string(dir.join("IDENTITY"))?).map_err(io::Error::other)
+}
+
+fn update(dir: &Path, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
+    // Different tasks set the group and the level. Locked alone.
+    static UPDATING: Mutex<()> = Mutex::new(());
+    let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut identity = read(dir)?;
+    change(&mut identity);
+    replace_file(&dir.join("IDENTITY"), toml::to_string(&identity).map_err(io::Error::other)?.as_bytes())
+}
+
+/// The highest feature level that this master knows to be committed, and its copy in `IDENTITY`.
+#[derive(Default)]
+pub struct KnownLevel {
+    level: AtomicU32,
+    /// None with simulated storage.
+    dir: Option<PathBuf>,
+}
+
+impl KnownLevel {
+    /// The level of a claimed data directory.
+    ///
+    /// # Errors
+    /// When `IDENTITY` cannot be read.
+    pub fn open(dir: Option<&Path>) -> io::Result<Self> {
+        let level = dir.map(read).transpose()?.map_or(0, |identity| identity.format);
+        Ok(Self { level: AtomicU32::new(level), dir: dir.map(Path::to_owned) })
+    }
+
+    pub fn get(&self) -> FeatureLevel {
+        FeatureLevel::of(self.level.load(Ordering::Acquire))
+    }
+
+    /// Records a committed level, before anything of that level is applied or installed. Blocks once for each new level.
+    pub fn raise(&self, level: FeatureLevel) {
+        if level <= self.get() {
+            return;
+        }
+        if let Some(dir) = &self.dir
+            && let Err(error) = update(dir, |identity| identity.format = identity.format.max(level.get()))
+        {
+            // A full disk must not stop the master. An older program still stops at the first batch, and the next start tries again.
+            tracing::error!(%error, %level, "cannot record the feature level in IDENTITY");
+        }
+        self.level.fetch_max(level.get(), Ordering::AcqRel);
+    }
 }
 
 /// The identity's group, if it is this master's.
 fn check(text: &str, cluster: &str, node: u64) -> Result<u64, String> {
     // The format first: a later one may have keys that this program does not know.
     let format = toml::from_str::<toml::Table>(text).ok().and_then(|keys| keys.get("format")?.as_integer());
-    if let Some(format) = format.filter(|format| *format != i64::from(FORMAT)) {
-        return Err(format!("it has format {format}, this program knows {FORMAT}"));
+    let newest = FeatureLevel::NEWEST.get();
+    if let Some(format) = format.filter(|format| !(1..=i64::from(newest)).contains(format)) {
+        return Err(format!("it has format {format}, this program knows 1 to {newest}"));
     }
     let found: Identity = toml::from_str(text)
         .map_err(|error| format!("its IDENTITY is damaged: {}", error.message().replace('\n', " ")))?;
@@ -194,10 +247,25 @@ mod tests {
         let text = fs::read_to_string(dir.join("IDENTITY")).unwrap();
         fs::write(dir.join("IDENTITY"), text.replace("master", "chunkd")).unwrap();
         assert!(usage(claim(&dir, "c1", 1, false)).contains("belongs to a chunkd"));
-        fs::write(dir.join("IDENTITY"), text.replace("format = 1", "format = 2\nnew = true")).unwrap();
-        assert!(usage(claim(&dir, "c1", 1, false)).contains("format 2, this program knows 1"));
+        fs::write(dir.join("IDENTITY"), text.replace("format = 1", "format = 3\nnew = true")).unwrap();
+        assert!(usage(claim(&dir, "c1", 1, false)).contains("format 3, this program knows 1 to 2"));
         fs::write(dir.join("IDENTITY"), "format = ").unwrap();
         assert!(usage(claim(&dir, "c1", 1, false)).contains("damaged"));
+    }
+
+    #[test]
+    fn the_feature_level_becomes_the_format_and_survives_a_restart() {
+        let home = tempfile::tempdir().unwrap();
+        let text = || fs::read_to_string(home.path().join("IDENTITY")).unwrap();
+        drop(claim(home.path(), "c1", 1, false).unwrap());
+        let level = KnownLevel::open(Some(home.path())).unwrap();
+        level.raise(FeatureLevel::V1);
+        assert_eq!(text(), "format = 1\ncluster = \"c1\"\nnode = 1\nrole = \"master\"\n");
+        level.raise(FeatureLevel::V2);
+        set_group(home.path(), 7).unwrap();
+        assert!(text().starts_with("format = 2\n"), "{}", text());
+        assert_eq!(claim(home.path(), "c1", 1, false).unwrap().group, 7);
+        assert_eq!(KnownLevel::open(Some(home.path())).unwrap().get(), FeatureLevel::V2);
     }
 
     #[test]

@@ -7,10 +7,10 @@ use super::room::Level;
 use super::store::Shared;
 use super::types::{Payload, Raft, TypeConfig};
 use super::{Leadership, NotLeader};
-use crate::state::{Applied, BATCH_VERSION, Kv, cluster_row, is_answered, is_undecided};
+use crate::state::{Applied, Kv, cluster_row, fail, is_answered, is_undecided, level};
 use dfs_env::Env;
 use dfs_proto::v1::{self, Batch, ErrorCode, Timestamp};
-use dfs_proto::{FsError, SessionId, limits};
+use dfs_proto::{FeatureLevel, FsError, SessionId, limits};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -88,8 +88,8 @@ impl Packed {
     /// What stands before each command: the number of its field, and that a length follows.
     const COMMAND: u8 = 0x12;
 
-    fn new() -> Self {
-        let bytes = Batch { version: BATCH_VERSION, commands: Vec::new() }.encode_to_vec();
+    fn new(level: FeatureLevel) -> Self {
+        let bytes = Batch { version: level::batch_version(level), commands: Vec::new() }.encode_to_vec();
         Self { bytes, commands: 0 }
     }
 
@@ -123,6 +123,7 @@ impl Batcher {
         let mut arrived = Vec::new();
         let mut under_way: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
         let mut stamps = Stamps { term: 0, last: Timestamp::default() };
+        let mut applied_level = FeatureLevel::V1;
         loop {
             tokio::select! {
                 biased;
@@ -164,7 +165,7 @@ impl Batcher {
                 if waiting.is_empty() {
                     break;
                 }
-                match self.pack(&mut waiting, &mut stamps) {
+                match self.pack(&mut waiting, &mut stamps, &mut applied_level) {
                     Ok(None) => {}
                     Ok(Some((batch, waiters))) => match self.raft.client_write_ff(batch).await {
                         Ok(result) => {
@@ -178,7 +179,7 @@ impl Batcher {
                         Err(_) => refuse(waiters, &self.not_leader(false)),
                     },
                     Err(error) => {
-                        tracing::error!(%error, "cannot read the cluster's time from the state store");
+                        tracing::error!(%error, "cannot read the cluster's row from the state store");
                         let refusal = self.not_leader(false);
                         refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
                     }
@@ -245,11 +246,13 @@ impl Batcher {
         NotLeader { leader: self.leadership.borrow().leader.clone(), unknown }
     }
 
-    /// Packs as many waiting commands as an entry holds; None when this master does not lead and all were refused.
+    /// Packs as many waiting commands as an entry holds; None when all that were looked at were refused.
+    /// `applied_level` caches the feature level of the applied state.
     fn pack(
         &self,
         waiting: &mut VecDeque<Proposal>,
         stamps: &mut Stamps,
+        applied_level: &mut FeatureLevel,
     ) -> io::Result<Option<(Payload, Waiters)>> {
         let leadership = self.leadership.borrow().clone();
         if !leadership.leading {
@@ -264,8 +267,26 @@ impl Batcher {
             stamps.term = leadership.term;
         }
         let clock = Timestamp::from_system(self.env.clock.system());
-        let (mut batch, mut waiters) = (Packed::new(), Vec::new());
+        if *applied_level < FeatureLevel::NEWEST {
+            *applied_level = level::current(&*self.kv)?;
+        }
+        let applied = *applied_level;
+        let level_for = |command: &v1::Command| {
+            FeatureLevel::supported(level::raised_by(command).get()).map_or(applied, |to| to.max(applied))
+        };
+        let batch_level = waiting.front().map_or(applied, |first| level_for(&first.command));
+        let (mut batch, mut waiters) = (Packed::new(batch_level), Vec::new());
         while let Some(mut proposal) = waiting.pop_front() {
+            if level_for(&proposal.command) > batch_level {
+                // It raises the level, so it begins a batch of the newer version.
+                waiting.push_front(proposal);
+                break;
+            }
+            // A master of an older release must never find a command in the log that it would apply differently.
+            if let Err(error) = level::check(batch_level, &proposal.command) {
+                drop(proposal.answer.send(Ok(fail(&proposal.command, error))));
+                continue;
+            }
             // One that has to wait for the next entry gets a later one there.
             proposal.command.now = Some(stamps.next(clock));
             if !batch.add(&proposal.command) {
@@ -274,7 +295,7 @@ impl Batcher {
             }
             waiters.push(proposal.answer);
         }
-        Ok(Some((batch.into_payload(), waiters)))
+        Ok((!waiters.is_empty()).then(|| (batch.into_payload(), waiters)))
     }
 }
 
@@ -333,6 +354,7 @@ async fn deliver(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::BATCH_VERSION;
     use proptest::prelude::*;
 
     #[test]
@@ -353,7 +375,7 @@ mod tests {
             (limits::BATCH_BYTES_MAX / 2, 1),
             (limits::BATCH_BYTES_MAX, 1),
         ] {
-            let mut packed = Packed::new();
+            let mut packed = Packed::new(FeatureLevel::NEWEST);
             assert!((0..taken).all(|_| packed.add(&labels(bytes))) && !packed.add(&labels(bytes)));
             let batch = Batch { version: BATCH_VERSION, commands: vec![labels(bytes); taken] };
             assert!(packed.into_payload().0 == batch.encode_to_vec(), "{bytes}");

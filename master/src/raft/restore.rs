@@ -18,9 +18,10 @@ use super::sled_kv::{replace_file, sync_dir};
 use super::snapshot::{RowIter, SnapshotData, SnapshotWriter, Snapshots, snapshot_id};
 use super::types::{LogId, Membership, StoredMembership, Vote};
 use super::{StartError, backup};
-use crate::state::keys;
 use crate::state::restored::{Base, Restoring};
+use crate::state::{keys, level};
 use dfs_env::Env;
+use dfs_proto::FeatureLevel;
 use dfs_proto::v1::ClusterRow;
 use openraft::{BasicNode, CommittedLeaderId};
 use prost::Message;
@@ -133,9 +134,14 @@ impl Restore {
         Ok(cluster)
     }
 
+    fn write_identity(&self, level: FeatureLevel) -> io::Result<()> {
+        let identity =
+            identity::text(&self.cluster, self.id, self.now_ms, level).map_err(io::Error::other)?;
+        replace_file(&self.dir.join(RESTORING), identity.as_bytes())
+    }
+
     fn make_snapshot(&self) -> io::Result<ClusterRow> {
-        let identity = identity::text(&self.cluster, self.id, self.now_ms).map_err(io::Error::other)?;
-        replace_file(&self.dir.join(RESTORING), identity.as_bytes())?;
+        self.write_identity(FeatureLevel::V1)?;
         let snapshots = Snapshots::open(self.dir.join("snapshots"))?;
         let reader = SnapshotData::file(&self.file)?.open()?;
         let header = self.header(&reader.header);
@@ -150,6 +156,7 @@ impl Restore {
                     let row = ClusterRow::decode(value.as_slice()).map_err(super::codec::invalid)?;
                     let since_1970 = row.now.as_ref().map_or(0, |now| now.seconds);
                     self.check_clock(since_1970, reader_term)?;
+                    self.write_identity(level::of_row(&row)?)?;
                     cluster = Some(row);
                 }
                 rows.push((key, value));

@@ -2,12 +2,13 @@
 
 use super::census::Census;
 use super::compacting;
+use super::memory::Session;
 use super::nodes::millis;
 use super::proofs::Bad;
 use super::repairing::Progress;
 use super::term::Term;
 use super::{Gone, Shared, store_failed};
-use super::{backup, fsck};
+use super::{admission, backup, clocks, fsck, upgrade};
 use crate::state;
 use bytes::Bytes;
 use dfs_env::Seldom;
@@ -16,7 +17,7 @@ use dfs_proto::v1::{
     self, CompactionStatus, MasterStatus, NodeStatus, RepairStatus, SessionStatus, StateCacheStatus,
     StatusReply, StatusRequest, system,
 };
-use dfs_proto::{InodeNo, NodeId, SessionId};
+use dfs_proto::{FeatureLevel, InodeNo, NodeId, SessionId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -55,8 +56,9 @@ impl v1::admin_server::Admin for AdminService {
         }
         let mut reply = overview(&term)?;
         if request.get_ref().sessions {
-            reply.sessions = sessions(&term);
+            reply.sessions = sessions(&term, |_| true);
         }
+        add_levels_and_clocks(&term, &mut reply)?;
         Ok(Response::new(reply))
     }
 
@@ -166,6 +168,19 @@ impl v1::admin_server::Admin for AdminService {
         Ok(Response::new(v1::ChangeNodeReply {}))
     }
 
+    async fn describe(&self, _: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeReply>, Status> {
+        Ok(Response::new(upgrade::describe(&self.shared)))
+    }
+
+    async fn upgrade(
+        &self,
+        request: Request<v1::UpgradeRequest>,
+    ) -> Result<Response<v1::UpgradeReply>, Status> {
+        let v1::UpgradeRequest { now_ms, proof } = request.into_inner();
+        let term = self.obeying("upgrade cluster", 0, now_ms, proof).await?;
+        upgrade::raise(&term).await.map(Response::new)
+    }
+
     async fn change_master(
         &self,
         request: Request<v1::ChangeMasterRequest>,
@@ -250,6 +265,7 @@ fn overview(term: &Term) -> Result<StatusReply, Status> {
             leader: member.leader,
             voter: member.voter,
             matched: member.matched,
+            ..MasterStatus::default()
         })
         .collect();
     Ok(StatusReply {
@@ -282,7 +298,25 @@ fn overview(term: &Term) -> Result<StatusReply, Status> {
         compaction: Some(compaction(&term.compactions.progress())),
         challenge: term.challenge,
         state_cache: Some(StateCacheStatus { watched: cache.watched, hits: cache.hits }),
+        ..StatusReply::default()
     })
+}
+
+/// Adds what the leader knows of feature levels, refused chunk daemons and clocks.
+fn add_levels_and_clocks(term: &Term, reply: &mut StatusReply) -> Result<(), Status> {
+    let level = term.shared.level().map_err(|error| Status::internal(error.to_string()))?;
+    (reply.level, reply.max_level) = (level.get(), FeatureLevel::NEWEST.get());
+    if level < FeatureLevel::NEWEST {
+        reply.upgrade_blockers = upgrade::blockers(term);
+    }
+    reply.history.clone_from(&term.history);
+    reply.masters.iter_mut().for_each(|master| term.upgrades.annotate(master));
+    reply.warnings.extend(term.refusals.warnings(term.now()));
+    reply.warnings.extend(admission::shared_addresses(&reply.nodes));
+    let skewed = sessions(term, |session| clocks::is_skewed(session.clock_offset_ms));
+    reply.warnings.extend(clocks::warnings(&reply.masters, &reply.nodes, &skewed));
+    reply.now_ms = term.shared.env.clock.system_ms();
+    Ok(())
 }
 
 fn repair(progress: &Progress) -> RepairStatus {
@@ -357,7 +391,10 @@ fn warnings(
             ));
         }
         for path in failed {
-            warnings.push(format!("chunk daemon {:016x}: the directory {path} has failed", node.node));
+            warnings.push(format!(
+                "chunk daemon {:016x}: the directory {path} has failed, or its disk is not mounted",
+                node.node
+            ));
         }
     }
     if census.unavailable > 0 {
@@ -369,18 +406,21 @@ fn warnings(
     warnings
 }
 
-fn sessions(term: &Term) -> Vec<SessionStatus> {
+fn sessions(term: &Term, wanted: impl Fn(&Session) -> bool) -> Vec<SessionStatus> {
     let now = term.now();
     let memory = term.memory();
-    let status = memory.sessions.iter().map(|(id, session)| SessionStatus {
-        session: id.get(),
-        client: session.row.client.clone(),
-        host: session.row.host.clone(),
-        last_seen_ms: millis(now.saturating_sub(session.seen)),
-        opens: memory.opens.count(*id) as u64,
-        locks: memory.locks.count(*id) as u64,
-        leases: memory.leases.count(*id) as u64,
-        requests: session.requests,
-    });
+    let status =
+        memory.sessions.iter().filter(|(_, session)| wanted(session)).map(|(id, session)| SessionStatus {
+            session: id.get(),
+            client: session.row.client.clone(),
+            host: session.row.host.clone(),
+            last_seen_ms: millis(now.saturating_sub(session.seen)),
+            opens: memory.opens.count(*id) as u64,
+            locks: memory.locks.count(*id) as u64,
+            leases: memory.leases.count(*id) as u64,
+            requests: session.requests,
+            max_level: session.max_level.map_or(0, FeatureLevel::get),
+            clock_offset_ms: session.clock_offset_ms,
+        });
     status.collect()
 }

@@ -13,9 +13,10 @@ use super::change::Names;
 use super::session::gone;
 use super::term::{Answers, Term};
 use super::{Gone, RAFT_WAIT};
-use super::{locking, questions, requests};
+use super::{clocks, locking, questions, requests};
 use crate::leases::locks::Lock;
 use crate::leases::table::{self, Kind};
+use crate::state::level;
 use dfs_proto::limits::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, SESSION_WINDOW};
 use dfs_proto::v1::{ClientFrame, LeaseKind, MasterFrame, Recall, Reply, Timestamp, hold, request};
 use dfs_proto::{InodeNo, SessionId};
@@ -216,6 +217,11 @@ impl Connection {
         for told in frame.told {
             term.memory().told(self.link.session, told);
         }
+        if let Some(offset) = clocks::offset_ms(frame.now_ms, &*term.shared.env.clock)
+            && let Some(session) = term.memory().sessions.get_mut(&self.link.session)
+        {
+            session.clock_offset_ms = Some(offset);
+        }
         if frame.keep_alive != 0 {
             self.running.push(alive(Arc::clone(&self.link), frame.keep_alive).boxed());
         }
@@ -352,5 +358,10 @@ fn recall_of(recall: table::Recall) -> Recall {
 /// A keep-alive counts only if a quorum confirmed this leader after it arrived.
 async fn alive(link: Arc<Link>, number: u64) -> Result<Done, Gone> {
     link.term.shared.confirm().await?;
+    let supported = link.term.memory().sessions.get(&link.session).and_then(|session| session.max_level);
+    if let (Some(supported), Ok(cluster)) = (supported, link.term.shared.cluster()) {
+        // A feature that the client lacks has come into use. The client reconnects, and its hello is refused with the reason.
+        level::check_client(&cluster, supported).map_err(|_| Gone::default())?;
+    }
     Ok(Done::Alive(number))
 }

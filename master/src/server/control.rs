@@ -3,6 +3,7 @@
 //! As with sessions, one future per stream reads, works and writes: it *is* the stream of answers, polled by the
 //! connection. What arrives is bounded by the message size, what waits to be sent by the order queue.
 
+use super::admission::{self, Admission};
 use super::jobs::Job;
 use super::nodes::Attached;
 use super::repairing;
@@ -14,16 +15,19 @@ use dfs_env::Seldom;
 use dfs_proto::limits::HEARTBEAT_MS;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ErrorCode, NodeFrame, NodeHello, NodeRow, NodeWelcome, Order, OrderFrame, system};
-use dfs_proto::{ChunkId, FsError, NodeId, PROTOCOL_VERSION};
+use dfs_proto::{ChunkId, FeatureLevel, FsError, NodeId, Versions};
 use futures::Stream;
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
 /// How many chunks that a daemon should have are read at once.
 const MISSING_PAGE: usize = 4096;
+/// How long a daemon on probation may take for its first report.
+const PROBATION_WAIT: Duration = Duration::from_secs(60);
 
 /// Answers `Control`.
 pub struct ControlService {
@@ -47,6 +51,7 @@ impl v1::control_server::Control for ControlService {
         let frames = futures::stream::unfold(start, |stage| async move {
             match stage {
                 Stage::Hello(shared, inbound) => hello(shared, *inbound).await,
+                Stage::Probation(probation) => probation.finish().await,
                 Stage::Attached(mut link) => {
                     let frame = link.next_frame().await?;
                     let over = frame.as_ref().map_or(true, |frame| frame.refusal.is_some());
@@ -61,6 +66,7 @@ impl v1::control_server::Control for ControlService {
 
 enum Stage {
     Hello(Arc<Shared>, Box<Streaming<NodeFrame>>),
+    Probation(Box<Probation>),
     Attached(Box<NodeLink>),
     Over,
 }
@@ -103,23 +109,17 @@ async fn hello(shared: Arc<Shared>, mut inbound: Streaming<NodeFrame>) -> Option
         Err(_) => return Some((Err(Status::deadline_exceeded("no hello")), Stage::Over)),
     };
     let node = hello.node;
-    match admit(&shared, hello, inbound).await {
-        Ok(link) => {
-            let welcome = NodeWelcome { term: link.term.number, heartbeat_ms: HEARTBEAT_MS };
-            let masters = shared.node.voters();
-            let frame = OrderFrame { welcome: Some(welcome), masters, ..OrderFrame::default() };
-            Some((Ok(frame), Stage::Attached(Box::new(link))))
-        }
-        Err(why) => {
-            if let Refusal::Failed(error) = &why {
-                static REFUSED: Seldom = Seldom::new();
-                if let Some(unsaid) = REFUSED.now() {
-                    tracing::warn!(node = format_args!("{node:016x}"), %error, unsaid, "a chunk daemon was refused");
-                }
-            }
-            Some((Ok(refusal(&shared, why)), Stage::Over))
+    Some(admit(&shared, hello, inbound).await.unwrap_or_else(|why| refuse(&shared, node, why)))
+}
+
+fn refuse(shared: &Shared, node: u64, why: Refusal) -> Step {
+    if let Refusal::Failed(error) = &why {
+        static REFUSED: Seldom = Seldom::new();
+        if let Some(unsaid) = REFUSED.now() {
+            tracing::warn!(node = format_args!("{node:016x}"), %error, unsaid, "a chunk daemon was refused");
         }
     }
+    (Ok(refusal(shared, why)), Stage::Over)
 }
 
 /// Checks who a daemon is, and makes it known to the cluster if it is new or has moved.
@@ -127,44 +127,98 @@ async fn admit(
     shared: &Arc<Shared>,
     hello: NodeHello,
     inbound: Streaming<NodeFrame>,
-) -> Result<NodeLink, Refusal> {
-    check(shared, &hello)?;
+) -> Result<Step, Refusal> {
+    let version = check(shared, &hello)?;
     let term = shared.term().await?;
     let id = NodeId(hello.node);
     term.nodes.admit(id, hello.instance)?;
     let known =
         state::node(&*term.kv(), id).map_err(|error| store_failed("reading a chunk daemon's row", &error))?;
-    let draining = known.as_ref().is_some_and(|known| known.draining);
-    let row =
-        NodeRow { node: hello.node, address: hello.address, host: hello.host, rack: hello.rack, draining };
-    if known.as_ref() != Some(&row) {
-        let register = v1::RegisterNode {
-            node: row.node,
-            address: row.address.clone(),
-            host: row.host.clone(),
-            rack: row.rack.clone(),
-        };
-        shared.system(system::Op::RegisterNode(register)).await??;
+    let admission = admission::check(&term, &hello, known.is_some())
+        .inspect_err(|error| term.refusals.add(&hello, error, term.now()))?;
+    let mut frame = OrderFrame {
+        welcome: Some(NodeWelcome { term: term.number, heartbeat_ms: HEARTBEAT_MS }),
+        level: shared.level()?.get(),
+        version,
+        history: term.history.clone(),
+        ..OrderFrame::default()
+    };
+    if admission == Admission::AfterReport {
+        return Ok((Ok(frame), Stage::Probation(Box::new(Probation { term, hello, inbound }))));
     }
+    let row = register(&term, &hello, known).await?;
     // Another process may have come in between.
     term.nodes.admit(id, hello.instance)?;
     tracing::info!(node = repairing::hex(id), address = row.address, "a chunk daemon attached");
-    let Attached { generation, orders } = term.nodes.attach(row, hello.instance);
+    term.refusals.clear(&row.address, term.now());
+    let max_level = FeatureLevel::of(hello.max_level);
+    let Attached { generation, orders } = term.nodes.attach(row, hello.instance, max_level);
     let ended = term.ended();
     term.repairs.returned(id);
-    Ok(NodeLink { term, node: id, generation, inbound, orders, ended, reported: Some(ChunkId(0)) })
+    frame.masters = shared.node.voters();
+    let link = NodeLink {
+        term,
+        node: id,
+        max_level,
+        generation,
+        inbound,
+        orders,
+        ended,
+        reported: Some(ChunkId(0)),
+    };
+    Ok((Ok(frame), Stage::Attached(Box::new(link))))
 }
 
-fn check(shared: &Shared, hello: &NodeHello) -> Result<(), FsError> {
-    if hello.version != PROTOCOL_VERSION {
-        return Err(FsError::new(
-            ErrorCode::ErrorVersion,
-            format!(
-                "the daemon speaks protocol version {}, this master version {PROTOCOL_VERSION}",
-                hello.version
-            ),
-        ));
+/// Writes the daemon's row, unless `known` is up to date.
+async fn register(term: &Term, hello: &NodeHello, known: Option<NodeRow>) -> Result<NodeRow, Refusal> {
+    let NodeHello { node, address, host, rack, .. } = hello.clone();
+    let draining = known.as_ref().is_some_and(|known| known.draining);
+    let row = NodeRow { node, address: address.clone(), host: host.clone(), rack: rack.clone(), draining };
+    if known.as_ref() != Some(&row) {
+        term.shared
+            .system(system::Op::RegisterNode(v1::RegisterNode { node, address, host, rack }))
+            .await??;
     }
+    Ok(row)
+}
+
+/// The stream of a daemon that is admitted [`Admission::AfterReport`]. It gets no orders and no chunks.
+struct Probation {
+    term: Arc<Term>,
+    hello: NodeHello,
+    inbound: Streaming<NodeFrame>,
+}
+
+impl Probation {
+    /// Refuses the daemon, or registers it and ends the stream: it reconnects as a registered one.
+    async fn finish(mut self) -> Option<Step> {
+        let judged = tokio::time::timeout(PROBATION_WAIT, self.judge()).await.ok()?;
+        judged.err().map(|why| refuse(&self.term.shared, self.hello.node, why))
+    }
+
+    async fn judge(&mut self) -> Result<(), Refusal> {
+        let (term, hello) = (&self.term, &self.hello);
+        while let Ok(Some(frame)) = self.inbound.message().await {
+            let Some(report) = frame.report else { continue };
+            admission::check_report(&term.shared.cluster()?, hello.node, &report)
+                .inspect_err(|error| term.refusals.add(hello, error, term.now()))?;
+            if report.last {
+                let row = register(term, hello, None).await?;
+                term.nodes.add(row);
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Authenticates a daemon; the negotiated protocol version.
+fn check(shared: &Shared, hello: &NodeHello) -> Result<u32, FsError> {
+    let (offered, ours) = (Versions::offered(hello.version, hello.max_version), Versions::SUPPORTED);
+    let Some(version) = ours.negotiate(offered) else {
+        let text = format!("the daemon speaks protocol version {offered}, this master version {ours}");
+        return Err(FsError::new(ErrorCode::ErrorVersion, text));
+    };
     if hello.cluster_id != shared.cluster_id {
         return Err(FsError::new(
             ErrorCode::ErrorWrongCluster,
@@ -179,13 +233,14 @@ fn check(shared: &Shared, hello: &NodeHello) -> Result<(), FsError> {
     if hello.node == 0 || hello.address.is_empty() {
         return Err(FsError::new(ErrorCode::ErrorInvalid, "the daemon has no node id or no address"));
     }
-    Ok(())
+    Ok(version)
 }
 
 /// One daemon's stream.
 struct NodeLink {
     term: Arc<Term>,
     node: NodeId,
+    max_level: FeatureLevel,
     generation: u64,
     inbound: Streaming<NodeFrame>,
     orders: mpsc::Receiver<Order>,
@@ -219,8 +274,11 @@ impl NodeLink {
             match frame {
                 Ok(Some(frame)) => match self.accept(frame).await {
                     Ok(Some(heartbeat)) => {
+                        // A daemon that attached while the level was being raised is refused when it reconnects.
+                        let level =
+                            self.term.shared.level().ok().filter(|level| *level <= self.max_level)?.get();
                         let masters = self.term.shared.node.voters();
-                        return Some(Ok(OrderFrame { heartbeat, masters, ..OrderFrame::default() }));
+                        return Some(Ok(OrderFrame { heartbeat, masters, level, ..OrderFrame::default() }));
                     }
                     Ok(None) => {}
                     Err(Over) => return None,

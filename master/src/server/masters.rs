@@ -23,8 +23,10 @@ pub async fn change(
     let node = &service.shared.node;
     let changed = match request.change() {
         Change::Add => {
-            service.obeying(&format!("add master {address}"), 0, now_ms, proof.clone()).await?;
+            let term = service.obeying(&format!("add master {address}"), 0, now_ms, proof.clone()).await?;
             check_address(address)?;
+            let _changing = term.upgrades.changing.lock().await;
+            super::upgrade::check_new_master(&service.shared, address).await?;
             node.add_master(address).await.map(|(id, done)| ChangeMasterReply { id, done, known: true })
         }
         Change::Remove => {

@@ -6,7 +6,7 @@ use crate::leases::names::{Name, Names, Turn};
 use crate::leases::opens::{Access, Opens, Ticket};
 use crate::leases::table::{Actions, ClaimId, Kind, Leases, Notes, Recall, What};
 use dfs_proto::v1::{self, SessionRow};
-use dfs_proto::{ChunkId, InodeNo, SessionId};
+use dfs_proto::{ChunkId, FeatureLevel, InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,10 @@ pub struct Session {
     surplus: usize,
     /// How many requests it has made of this leader.
     pub requests: u64,
+    /// The newest feature level that its client supports; None until the client attaches.
+    pub max_level: Option<FeatureLevel>,
+    /// How far its client's clock was ahead at the last keep-alive.
+    pub clock_offset_ms: Option<i64>,
     /// Wakes its stream.
     pub wake: Arc<Notify>,
 }
@@ -552,6 +556,8 @@ impl Session {
             asks: Vec::new(),
             surplus: 0,
             requests: 0,
+            max_level: None,
+            clock_offset_ms: None,
             wake: Arc::default(),
         }
     }

@@ -4,10 +4,12 @@
 //! attached to a term end when the term does, and their peers look for the next leader.
 
 mod admin;
+mod admission;
 mod answers;
 pub mod backup;
 mod census;
 mod change;
+mod clocks;
 mod compacting;
 mod connection;
 mod control;
@@ -19,6 +21,7 @@ mod leader;
 mod locking;
 mod masters;
 mod memory;
+mod node_log;
 mod nodes;
 mod proofs;
 mod questions;
@@ -29,13 +32,14 @@ mod session;
 mod space;
 mod steps;
 mod term;
+mod upgrade;
 mod wishing;
 
 use crate::raft;
 use dfs_env::Env;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{self, Command, ErrorCode, System, SystemAnswer, system_answer};
-use dfs_proto::{FsError, FsResult};
+use dfs_proto::{FeatureLevel, FsError, FsResult};
 use ipnet::IpNet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,7 +49,7 @@ use tokio::sync::watch;
 pub use leader::run;
 pub use term::Term;
 
-use crate::state::Applied;
+use crate::state::{self, Applied};
 
 /// How long a confirmation, or the close of a session that said goodbye, may take before its peer is sent elsewhere.
 const RAFT_WAIT: Duration = Duration::from_secs(10);
@@ -76,6 +80,8 @@ pub struct Settings {
     pub replicas: u32,
     pub chunk_size: u64,
     pub root_owner: (u32, u32),
+    /// The highest feature level that a new cluster starts at.
+    pub initial_level: FeatureLevel,
     pub session_ttl: Duration,
     /// Networks of clients whose root is nobody.
     pub root_squash: Vec<IpNet>,
@@ -131,6 +137,17 @@ impl Shared {
                 let ip = address.ip().to_canonical();
                 networks.iter().any(|network| network.contains(&ip))
             })
+    }
+
+    /// The cluster row of the applied state; the default before the cluster's first command.
+    fn cluster(&self) -> FsResult<v1::ClusterRow> {
+        let row = state::cluster_row(&*self.node.kv());
+        row.map(Option::unwrap_or_default).map_err(|error| store_failed("reading the cluster's row", &error))
+    }
+
+    /// The feature level of the applied state.
+    fn level(&self) -> FsResult<FeatureLevel> {
+        self.cluster().map(|cluster| FeatureLevel::of(cluster.format))
     }
 
     /// The process is about to end: streams end, nobody new is served.

@@ -5,7 +5,7 @@ use crate::repair::Holder;
 use dfs_env::Clock;
 use dfs_proto::limits::{HEARTBEAT_MS, NODE_DEAD_MS, NODE_SUSPECT_MS, OPERATION_MS};
 use dfs_proto::v1::{self, ErrorCode, Heartbeat, NodeRow, NodeStatus, Order, OrderDone, order};
-use dfs_proto::{ByteLen, FsError, NodeId};
+use dfs_proto::{ByteLen, FeatureLevel, FsError, NodeId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -57,6 +57,10 @@ struct Node {
     /// After how long a silence it is dead.
     dead_after: Duration,
     heartbeat: Option<Heartbeat>,
+    /// The newest feature level that the process behind `link` supports.
+    max_level: FeatureLevel,
+    /// How far its clock was ahead at its last heartbeat.
+    clock_offset_ms: Option<i64>,
     /// The last time that clients could not append to it.
     complaint: Option<Complaint>,
     /// Its first report since it attached is complete.
@@ -131,8 +135,14 @@ impl Nodes {
         }
     }
 
+    /// A daemon was registered without attaching.
+    pub fn add(&self, row: NodeRow) {
+        let now = self.clock.boot();
+        self.table().nodes.entry(NodeId(row.node)).or_insert_with(|| Node::new(row, now, self.dead_after));
+    }
+
     /// A daemon's stream begins; an older stream of it is over.
-    pub fn attach(&self, row: NodeRow, instance: u64) -> Attached {
+    pub fn attach(&self, row: NodeRow, instance: u64, max_level: FeatureLevel) -> Attached {
         let now = self.clock.boot();
         let (sender, orders) = mpsc::channel(ORDER_QUEUE);
         let mut table = self.table();
@@ -143,7 +153,7 @@ impl Nodes {
         // What was read of it may be older than what was decided since.
         node.row = NodeRow { draining: node.row.draining, ..row };
         node.seen = now;
-        (node.unknown, node.reported) = (0, false);
+        (node.unknown, node.reported, node.max_level) = (0, false, max_level);
         node.link = Some(Link { instance, generation, orders: sender, pending: BTreeMap::new() });
         drop(table);
         self.links.send_modify(|links| *links += 1);
@@ -177,6 +187,7 @@ impl Nodes {
         node.seen = now;
         if let Some(heartbeat) = heartbeat {
             let first = node.heartbeat.is_none();
+            node.clock_offset_ms = super::clocks::offset_ms(heartbeat.now_ms, &*self.clock);
             node.heartbeat = Some(heartbeat);
             drop(table);
             if first {
@@ -456,6 +467,8 @@ impl Nodes {
                     chunks: heartbeat.chunks,
                     last_seen_ms: millis(now.saturating_sub(node.seen)),
                     draining: node.row.draining,
+                    max_level: node.link.as_ref().map_or(0, |_| node.max_level.get()),
+                    clock_offset_ms: node.link.as_ref().and(node.clock_offset_ms),
                     ..NodeStatus::default()
                 };
                 (status, node.unknown, failed)
@@ -472,6 +485,8 @@ impl Node {
             seen: now,
             dead_after,
             heartbeat: None,
+            max_level: FeatureLevel::V1,
+            clock_offset_ms: None,
             complaint: None,
             reported: false,
             unknown: 0,
@@ -596,7 +611,7 @@ mod tests {
     fn complaints_of_one_incident_count_once() {
         let row = NodeRow { node: 1, ..NodeRow::default() };
         let nodes = Nodes::new(Arc::new(Stopped), vec![row.clone()], seconds(100.0), DEAD);
-        let _attached = nodes.attach(row, 1);
+        let _attached = nodes.attach(row, 1, FeatureLevel::NEWEST);
         nodes.suspect(NodeId(1));
         nodes.suspect(NodeId(1));
         assert_eq!(nodes.health(NodeId(1)), Health::Doubted);
@@ -660,7 +675,7 @@ mod tests {
 
         let daemon = async {
             tokio::time::sleep(seconds(0.1)).await;
-            let mut attached = nodes.attach(row, 1);
+            let mut attached = nodes.attach(row, 1, FeatureLevel::NEWEST);
             let order = attached.orders.recv().await.expect("an order");
             assert_eq!((order.term, order.op), (1, Some(op.clone())));
             nodes.done(

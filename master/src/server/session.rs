@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dfs_env::Seldom;
 use dfs_env::rpc::Peer;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, Hello, MasterFrame, Timestamp, Welcome};
-use dfs_proto::{FsError, InodeNo, PROTOCOL_VERSION, SessionId};
+use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId, Versions, history};
 use futures::Stream;
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -101,8 +101,9 @@ async fn hello(shared: Arc<Shared>, peer: &str, mut inbound: Streaming<ClientFra
     let rights = if shared.squashes_root_of(peer) { Rights::RootIsNobody } else { Rights::AsSaid };
     match attach(&shared, rights, hello).await {
         Ok((link, welcome)) => {
+            let history = link.term.history.clone();
             let masters = shared.node.voters();
-            let frame = MasterFrame { welcome: Some(welcome), masters, ..MasterFrame::default() };
+            let frame = MasterFrame { welcome: Some(welcome), masters, history, ..MasterFrame::default() };
             let connection = Connection::new(link, rights, inbound, rest)?;
             Some((Ok(frame), Stage::Serving(Box::new(connection))))
         }
@@ -115,8 +116,9 @@ async fn hello(shared: Arc<Shared>, peer: &str, mut inbound: Streaming<ClientFra
             if let Some(unsaid) = REFUSED.now() {
                 tracing::info!(%error, peer, unsaid, "a client was refused");
             }
-            let term = shared.term.borrow().as_ref().map_or(0, |term| term.number);
-            let frame = MasterFrame { refusal: Some(error.into()), term, ..MasterFrame::default() };
+            let led = shared.term.borrow().as_ref().map(|term| (term.number, term.history.clone()));
+            let (term, history) = led.unwrap_or_default();
+            let frame = MasterFrame { refusal: Some(error.into()), term, history, ..MasterFrame::default() };
             Some((Ok(frame), Stage::Over))
         }
     }
@@ -124,8 +126,15 @@ async fn hello(shared: Arc<Shared>, peer: &str, mut inbound: Streaming<ClientFra
 
 /// Opens a session or takes one up again.
 async fn attach(shared: &Arc<Shared>, rights: Rights, hello: Hello) -> Result<(Link, Welcome), Refusal> {
-    check(shared, &hello)?;
+    let version = check(shared, &hello)?;
+    let (cluster, max_level) = (shared.cluster()?, FeatureLevel::of(hello.max_level));
+    // Followers refuse too: a client gives up only when every master has refused it.
+    state::level::check_client(&cluster, max_level)?;
     let term = shared.term().await?;
+    if !hello.history.is_empty() && hello.history != term.history {
+        let text = history::mismatch("client", &hello.history, &term.history);
+        return Err(FsError::new(ErrorCode::ErrorWrongCluster, text).into());
+    }
     let session = if hello.session == 0 {
         term.open_session(hello.nonce, &hello.client, &hello.host).await??
     } else {
@@ -141,6 +150,9 @@ async fn attach(shared: &Arc<Shared>, rights: Rights, hello: Hello) -> Result<(L
     let (link, last) = {
         let mut memory = term.memory();
         let (generation, replaced) = memory.attach(session, now).ok_or_else(expired)?;
+        if let Some(attached) = memory.sessions.get_mut(&session) {
+            attached.max_level = Some(max_level);
+        }
         let last = memory.assert_held(session, opens, &locks, leases, now);
         (Link::new(Arc::clone(&term), session, generation, replaced), last)
     };
@@ -153,7 +165,8 @@ async fn attach(shared: &Arc<Shared>, rights: Rights, hello: Hello) -> Result<(L
         now: Some(Timestamp::from_system(shared.env.clock.system())),
         replicas: term.replicas,
         chunk_size: term.chunk_size,
-        version: PROTOCOL_VERSION,
+        version,
+        level: shared.level()?.get(),
         term: term.number,
         root_squash: rights == Rights::RootIsNobody,
         prepares: true,
@@ -162,23 +175,20 @@ async fn attach(shared: &Arc<Shared>, rights: Rights, hello: Hello) -> Result<(L
     Ok((link, welcome))
 }
 
-fn check(shared: &Shared, hello: &Hello) -> Result<(), FsError> {
-    if hello.version != PROTOCOL_VERSION {
-        return Err(FsError::new(
-            ErrorCode::ErrorVersion,
-            format!(
-                "the client speaks protocol version {}, this master version {PROTOCOL_VERSION}",
-                hello.version
-            ),
-        ));
-    }
+/// The negotiated protocol version, if the client is one of this cluster.
+fn check(shared: &Shared, hello: &Hello) -> Result<u32, FsError> {
+    let (offered, ours) = (Versions::offered(hello.version, hello.max_version), Versions::SUPPORTED);
+    let Some(version) = ours.negotiate(offered) else {
+        let text = format!("the client speaks protocol version {offered}, this master version {ours}");
+        return Err(FsError::new(ErrorCode::ErrorVersion, text));
+    };
     if !hello.cluster_id.is_empty() && hello.cluster_id != shared.cluster_id {
         return Err(FsError::new(
             ErrorCode::ErrorWrongCluster,
             format!("the client expects cluster {}, this is {}", hello.cluster_id, shared.cluster_id),
         ));
     }
-    Ok(())
+    Ok(version)
 }
 
 /// Whether a session may be taken up by whoever knows its nonce.

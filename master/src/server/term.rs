@@ -1,5 +1,6 @@
 //! One term of leadership: everything the leader keeps in memory, from its election to its end.
 
+use super::admission::Refusals;
 use super::compacting::{self, Compactions};
 use super::jobs::Jobs;
 use super::memory::{Memory, Session};
@@ -7,6 +8,7 @@ use super::nodes::Nodes;
 use super::proofs::Proofs;
 use super::repairing::Repairs;
 use super::space::Coming;
+use super::upgrade::{self, Upgrades};
 use super::{Gone, Shared, store_failed};
 use crate::defragment::{self, Fragmented};
 use crate::leases::table::{Kind, Notes};
@@ -14,7 +16,7 @@ use crate::placement::{Placement, Spread};
 use crate::state;
 use bytes::Bytes;
 use dfs_proto::v1::{self, ErrorCode, SessionRow, system, system_answer};
-use dfs_proto::{ChunkId, FsError, FsResult, InodeNo, NodeId, SessionId};
+use dfs_proto::{ChunkId, FeatureLevel, FsError, FsResult, InodeNo, NodeId, SessionId, history};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -46,6 +48,10 @@ pub struct Term {
     pub chunk_size: u64,
     /// Cookies of names are made with it.
     pub hash_key: Bytes,
+    /// The identity of the cluster history.
+    pub history: String,
+    pub upgrades: Upgrades,
+    pub refusals: Refusals,
     pub nodes: Nodes,
     pub jobs: Jobs,
     pub repairs: Repairs,
@@ -84,12 +90,14 @@ impl Term {
         };
         if cluster.is_none() {
             let hash_key: Vec<u8> = (0..2).flat_map(|_| shared.env.random().to_le_bytes()).collect();
+            let level = upgrade::initial_level(shared).await;
             let init = v1::Init {
                 hash_key: Bytes::from(hash_key),
                 replicas: shared.settings.replicas,
                 chunk_size: shared.settings.chunk_size,
                 root_uid: shared.settings.root_owner.0,
                 root_gid: shared.settings.root_owner.1,
+                level: if level == FeatureLevel::V1 { 0 } else { level.get() },
             };
             if let Err(error) = shared.system(system::Op::Init(init)).await? {
                 return Ok(Err(error.during("giving the new cluster its settings")));
@@ -134,6 +142,9 @@ impl Term {
             proofs: Mutex::default(),
             replicas: cluster.replicas,
             chunk_size: cluster.chunk_size,
+            history: history::of_hash_key(&cluster.hash_key),
+            upgrades: Upgrades::default(),
+            refusals: Refusals::default(),
             hash_key: cluster.hash_key,
             nodes: Nodes::new(Arc::clone(&shared.env.clock), nodes, elected, shared.settings.dead_after),
             jobs: Jobs::default(),

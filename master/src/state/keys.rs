@@ -30,10 +30,10 @@
 //! 18   chunk, ino                              nothing: a commit of bytes of the chunk is prepared in the inode's row
 //! ```
 
-use dfs_proto::{ByteOffset, ChunkId, InodeNo, NodeId, SessionId};
+use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
 
-/// The version of this layout.
-pub const FORMAT: u32 = 1;
+/// The newest version of this layout. The version of a state is its feature level.
+pub const FORMAT: u32 = FeatureLevel::NEWEST.get();
 /// The most bytes of an xattr value in one row: the state store likes small values.
 pub const XATTR_PART: usize = 16 << 10;
 

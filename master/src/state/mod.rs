@@ -12,6 +12,7 @@ mod ended;
 mod invariants;
 pub mod keys;
 pub mod kv;
+pub mod level;
 mod ops;
 mod query;
 pub mod read;
@@ -36,10 +37,10 @@ use rows::{OpResult, answered, corrupt, refused};
 use std::io;
 pub use touched::{changes_with_bytes, mended_inodes, names_of, shown_as_committed, touched, touched_behind};
 
-/// The version of the log's batches, the first one in which chunks follow what files want of replicas, and the first one in which
+/// The newest version of the log's batches (see [`level::batch_version`]), the first one in which chunks follow what files want of replicas, and the first one in which
 /// what takes long is done in steps. Entries of earlier versions do what they did when they were written: another master may have
 /// applied them then.
-pub const BATCH_VERSION: u32 = 8;
+pub const BATCH_VERSION: u32 = 9;
 const WISHES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
 
@@ -84,7 +85,7 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
     let (keeps_wishes, takes_steps) = (version >= WISHES_SINCE, version >= STEPS_SINCE);
     let tx = kv::Tx::new(kv);
     let key = keys::cluster();
-    let (cluster, fresh) = match (tx.row::<v1::ClusterRow>(&key)?, init_of(command)) {
+    let (mut cluster, fresh) = match (tx.row::<v1::ClusterRow>(&key)?, init_of(command)) {
         (Some(cluster), _) => (cluster, false),
         (None, Some(init)) => {
             let now = command.now.unwrap_or_default();
@@ -93,12 +94,7 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
         }
         (None, None) => return Ok(None),
     };
-    if cluster.format != keys::FORMAT {
-        return Err(corrupt(
-            &key,
-            format!("keyspace format {}, this master knows {}", cluster.format, keys::FORMAT),
-        ));
-    }
+    cluster.format = level::of_row(&cluster)?.max(level::of_batch(version)).get();
     let hash_key =
         cluster.hash_key.as_ref().try_into().map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
     let now = cluster.now.unwrap_or_default();
@@ -124,7 +120,9 @@ fn uninitialised(command: &v1::Command) -> FsError {
     }
 }
 
-fn fail(command: &v1::Command, error: FsError) -> Applied {
+/// The answer to a command that is refused without being applied.
+#[must_use]
+pub fn fail(command: &v1::Command, error: FsError) -> Applied {
     match &command.body {
         Some(command::Body::System(_)) => {
             Applied::System(v1::SystemAnswer { body: Some(system_answer::Body::Failure(error.into())) })
@@ -138,6 +136,9 @@ fn fail(command: &v1::Command, error: FsError) -> Applied {
 /// Applies one command. Whatever it refuses it leaves without a trace, but for the answer that dedup records.
 fn apply_one(state: &mut State<'_>, command: &v1::Command) -> io::Result<Applied> {
     advance_time(state, command.now);
+    if let Err(error) = level::check(state.level(), command) {
+        return Ok(fail(command, error));
+    }
     match &command.body {
         Some(command::Body::System(op)) => {
             let body = match attempt(state, |state| apply_system(state, op))? {
@@ -225,8 +226,8 @@ fn apply_mutation(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Mutation) -> OpRe
 
 fn apply_system(s: &mut State<'_>, op: &v1::System) -> OpResult<system_answer::Body> {
     match op.op.as_ref() {
-        // The one that counted made the state itself.
-        Some(system::Op::Init(_)) => Ok(system_answer::Body::Empty(v1::Empty {})),
+        // `begin` has done their work: the first Init made the state, and the batch's version raised the level.
+        Some(system::Op::Init(_) | system::Op::RaiseLevel(_)) => Ok(system_answer::Body::Empty(v1::Empty {})),
         Some(system::Op::OpenSession(op)) => Ok(session::open(s, op)),
         Some(system::Op::CloseSession(op)) => session::close(s, op),
         Some(system::Op::RegisterNode(op)) => node::register(s, op),
@@ -250,6 +251,10 @@ fn apply_system(s: &mut State<'_>, op: &v1::System) -> OpResult<system_answer::B
         Some(system::Op::Reviewed(op)) => wish::reviewed(s, op),
         Some(system::Op::Relocate(op)) => relocate::relocate(s, op),
         Some(system::Op::Defragment(op)) => defragment::defragment(s, op),
+        Some(system::Op::RequireClients(op)) => {
+            level::require_clients(&mut s.cluster, op);
+            Ok(system_answer::Body::Empty(v1::Empty {}))
+        }
         None => refused(ErrorCode::ErrorNotSupported, "a command this master does not know"),
     }
 }

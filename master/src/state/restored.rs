@@ -12,7 +12,7 @@
 //! * Chunks with numbers that the lost history gave are not deleted as dropped ones are, unless that is asked for. Nor are those that it may
 //!   have gone on filling ([`may_have_more`]).
 
-use super::keys::{self, tag};
+use super::keys::tag;
 use super::rows::{corrupt, decode};
 use dfs_proto::v1::{ChunkRange, ChunkState, ClusterRow, InodeRow, chunk_state::Phase};
 use prost::Message;
@@ -51,6 +51,14 @@ pub const fn was_open(chunk: &ChunkState) -> bool {
 #[must_use]
 pub fn may_have_more(cluster: &ClusterRow, chunk: &ChunkState) -> bool {
     !cluster.newer.is_empty() && was_open(chunk)
+}
+
+/// Whether a restore or a recovery has produced this state. Each lifts the session numbers to the [`Base`] of its time, far above what a
+/// cluster reaches by counting from 1.
+#[must_use]
+pub const fn was_restored(cluster: &ClusterRow) -> bool {
+    const YEAR_2001: Base = Base::of_second(1_000_000_000);
+    cluster.next_session >= YEAR_2001.0
 }
 
 /// Goes through the rows of a backup.
@@ -95,10 +103,7 @@ impl Restoring {
 
     fn cluster(&self, key: &[u8], value: &[u8]) -> io::Result<Vec<u8>> {
         let mut row: ClusterRow = decode(key, value)?;
-        if row.format != keys::FORMAT {
-            let text = format!("keyspace format {}, this program knows {}", row.format, keys::FORMAT);
-            return Err(corrupt(key, text));
-        }
+        super::level::of_row(&row)?;
         let first_unknown = row.next_chunk;
         row.next_ino = self.base.lift(row.next_ino);
         row.next_chunk = self.base.lift(row.next_chunk);
@@ -115,7 +120,7 @@ impl Restoring {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{self, Kv, MemKv, WriteSet, write_set};
+    use crate::state::{self, Kv, MemKv, WriteSet, keys, write_set};
     use dfs_proto::ChunkId;
     use dfs_proto::v1::{Attr, SessionRow};
     use std::ops::ControlFlow;

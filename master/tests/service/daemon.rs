@@ -6,7 +6,7 @@ use dfs_proto::v1::{
     ChunkFound, ChunkReport, ErrorCode, Failure, Heartbeat, NodeFrame, NodeHello, Order, OrderDone,
     OrderFrame, control_client::ControlClient, order,
 };
-use dfs_proto::{FsError, PROTOCOL_VERSION};
+use dfs_proto::{FeatureLevel, FsError, PROTOCOL_VERSION};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -53,6 +53,8 @@ pub fn hello(node: u64, instance: u64) -> NodeHello {
         rack: String::new(),
         proof: bytes::Bytes::copy_from_slice(&key().mac("node hello", &message)),
         instance,
+        max_level: FeatureLevel::NEWEST.get(),
+        ..NodeHello::default()
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-fn group(dir: &Path) -> BTreeMap<u64, Config> {
+pub fn group(dir: &Path) -> BTreeMap<u64, Config> {
     let peers: BTreeMap<u64, String> = (1..=3).map(|id| (id, loopback_address())).collect();
     let config = |(id, address): (&u64, &String)| {
         let mut config = Config::new(*id, address, &dir.join(id.to_string()), key());
@@ -19,7 +19,7 @@ fn group(dir: &Path) -> BTreeMap<u64, Config> {
     peers.iter().map(config).collect()
 }
 
-async fn find_leader(masters: &BTreeMap<u64, Master>, hello: Hello) -> (u64, Client) {
+pub async fn find_leader(masters: &BTreeMap<u64, Master>, hello: Hello) -> (u64, Client) {
     for _ in 0..400 {
         for (id, master) in masters {
             match attach(master.address(), hello.clone()).await {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod admission;
 mod behind;
 mod chunks;
 mod daemon;
@@ -13,3 +14,4 @@ mod leases;
 mod program;
 mod sessions;
 mod speed;
+mod upgrade;

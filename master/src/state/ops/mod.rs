@@ -23,7 +23,7 @@ use super::kv::Tx;
 use super::rows::{Inode, OpResult, corrupt, refused};
 use dfs_proto::limits::NAME_MAX;
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp};
-use dfs_proto::{InodeNo, SessionId, cookie};
+use dfs_proto::{FeatureLevel, InodeNo, SessionId, cookie};
 use std::io;
 
 /// The state as a command finds it and leaves it.
@@ -82,6 +82,11 @@ impl Caller<'_> {
 }
 
 impl State<'_> {
+    /// The cluster's feature level. An existing command may write a new row or field only from the level that introduced it.
+    pub const fn level(&self) -> FeatureLevel {
+        FeatureLevel::of(self.cluster.format)
+    }
+
     pub fn find(&self, dir: InodeNo, name: &[u8]) -> io::Result<Option<v1::DentryRow>> {
         find_dentry(&self.tx, &self.hash_key, dir, name)
     }

@@ -12,7 +12,7 @@ use dfs_proto::limits::{
 use dfs_proto::v1::{
     self, Attr, ErrorCode, InoRange, Kind, LeaseKind, Timestamp, answer, system_answer::Body,
 };
-use dfs_proto::{ByteLen, FsError, InodeNo, SessionId};
+use dfs_proto::{ByteLen, FeatureLevel, FsError, InodeNo, SessionId};
 
 /// The settings of a new cluster, as they were in its first command.
 pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow, FsError> {
@@ -23,7 +23,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
         return Err(FsError::new(ErrorCode::ErrorInvalid, "hash key, replicas or chunk size out of range"));
     }
     Ok(v1::ClusterRow {
-        format: keys::FORMAT,
+        format: FeatureLevel::V1.get(),
         hash_key: op.hash_key.clone(),
         replicas: op.replicas,
         chunk_size: op.chunk_size,
@@ -37,6 +37,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
         wishes_hold: false,
         newer: Vec::new(),
         mended: 0,
+        client_features: Vec::new(),
     })
 }
 

@@ -3,6 +3,7 @@
 mod behind;
 mod data;
 mod dedup;
+mod levels;
 mod mend;
 mod model;
 mod permissions;

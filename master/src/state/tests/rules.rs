@@ -21,7 +21,7 @@ fn a_new_cluster_has_a_root_and_nothing_works_before() {
         &results[0],
         Applied::System(v1::SystemAnswer { body: Some(system_answer::Body::Failure(_)) })
     ));
-    assert!(apply(&kv, &open(9)).is_err(), "a log of another version is not guessed at");
+    assert!(apply(&kv, &open(BATCH_VERSION + 1)).is_err(), "a log of another version is not guessed at");
     let w = World::new();
     let first = cluster_row(&w.kv).unwrap().unwrap();
     let again = v1::Init {

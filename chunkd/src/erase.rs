@@ -1,0 +1,72 @@
+//! `dfs-chunkd --erase`: deletes a stopped daemon's chunks and identity, so that it can join another cluster as a new daemon.
+//!
+//! The chunks cannot be kept: another history gives their numbers to other data.
+
+use crate::identity::{self, StartError};
+use crate::{history, siblings};
+use dfs_env::disk::Disk;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Erases the data directories of the daemon `node`; the number of chunk files deleted. May be repeated after a failure. Blocks.
+///
+/// # Errors
+/// Usage: a directory belongs to another daemon, or none to this one. Failed: the daemon is running, or a disk has failed.
+pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, StartError> {
+    let failed = |path: &Path, error: io::Error| StartError::Failed(format!("{}: {error}", path.display()));
+    let mut owned = Vec::new();
+    for path in paths {
+        match identity::node_in(disk, path)? {
+            None => continue,
+            Some(found) if found == node => {}
+            Some(found) => {
+                let text =
+                    format!("{} belongs to chunk daemon {found:016x}, not {node:016x}", path.display());
+                return Err(StartError::Usage(text));
+            }
+        }
+        let lock = disk.lock(&path.join("LOCK")).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => {
+                StartError::Failed(format!("{} is in use: stop the daemon first", path.display()))
+            }
+            _ => failed(path, error),
+        })?;
+        owned.push((path, lock));
+    }
+    if owned.is_empty() {
+        return Err(StartError::Usage(format!("no data directory belongs to chunk daemon {node:016x}")));
+    }
+    // The chunks of all directories go first: after an interruption no chunk is left without the history that it belongs to.
+    let mut deleted = 0;
+    for (path, _) in &owned {
+        deleted += delete_chunks(disk, path).map_err(|error| failed(path, error))?;
+    }
+    for name in ["TERM", siblings::FILE, history::FILE, "IDENTITY"] {
+        for (path, _) in &owned {
+            let removed = missing_is_fine(disk.remove(&path.join(name)));
+            removed.and_then(|()| disk.sync_dir(path)).map_err(|error| failed(path, error))?;
+        }
+    }
+    Ok(deleted)
+}
+
+fn delete_chunks(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
+    let mut deleted = 0;
+    for byte in 0..=255_u8 {
+        let folder = path.join("chunks").join(format!("{byte:02x}"));
+        let files = missing_is_fine(disk.list(&folder))?;
+        for file in &files {
+            disk.remove(file)?;
+            deleted += 1;
+        }
+        if !files.is_empty() {
+            disk.sync_dir(&folder)?;
+        }
+    }
+    Ok(deleted)
+}
+
+fn missing_is_fine<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    result
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
+}

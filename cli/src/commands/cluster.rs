@@ -1,0 +1,62 @@
+//! `dfs cluster …`
+
+use super::Context;
+use super::leader::KeyFile;
+use crate::Result;
+use dfs_client::v1::{StatusReply, UpgradeReply, UpgradeRequest};
+use dfs_proto::FeatureLevel;
+use serde_json::json;
+use tonic::{Code, Status};
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Command {
+    /// Raise the feature level once every master and chunk daemon supports it; older programs cannot be used afterwards
+    Upgrade {
+        #[command(flatten)]
+        key: KeyFile,
+    },
+}
+
+pub async fn run(context: &Context, command: Command) -> Result {
+    let Command::Upgrade { key } = command;
+    let reply = key.order(context, async |mut master, by| {
+        let request = UpgradeRequest { now_ms: by.now_ms(), proof: by.proof("upgrade cluster", 0) };
+        master.upgrade(request).await.map_err(|status| match status.code() {
+            Code::Unimplemented => Status::failed_precondition(
+                "cannot raise the feature level: this master leads and supports only level 1; upgrade its dfs-master",
+            ),
+            _ => status,
+        })
+    });
+    let UpgradeReply { previous_level, level } = reply.await?.into_inner();
+    let raised = level > previous_level;
+    let line = if raised {
+        format!("the feature level was raised from {previous_level} to {level}")
+    } else {
+        format!("the cluster is at feature level {level} already")
+    };
+    context
+        .output
+        .summary(&json!({"level": level, "previous_level": previous_level, "raised": raised}), &line)
+}
+
+/// Whether `dfs cluster upgrade` would raise the level now.
+pub fn upgrade_available(status: &StatusReply) -> bool {
+    status.level < status.max_level && status.upgrade_blockers.is_empty()
+}
+
+/// The lines of `dfs status` about the feature level.
+pub fn level_lines(status: &StatusReply) -> String {
+    let (level, newest) = (FeatureLevel::of(status.level), status.max_level);
+    if upgrade_available(status) {
+        format!("level     {level}; level {newest} is available: run `dfs cluster upgrade`\n")
+    } else if status.level < newest {
+        let blockers: Vec<String> =
+            status.upgrade_blockers.iter().map(|line| format!("          {line}\n")).collect();
+        format!("level     {level}; level {newest} is not available yet:\n{}", blockers.concat())
+    } else if level < FeatureLevel::NEWEST {
+        format!("level     {level}; the leader supports no newer one\n")
+    } else {
+        format!("level     {level}\n")
+    }
+}

@@ -1,0 +1,197 @@
+//! Rolling upgrades: the leader learns which feature level each master and chunk daemon supports, and raises the cluster's level when
+//! all support the newest.
+
+use super::admin::not_here;
+use super::term::Term;
+use super::{Shared, clocks};
+use crate::raft::Member;
+use dfs_env::rpc::{self, Tuning};
+use dfs_proto::v1::admin_client::AdminClient;
+use dfs_proto::v1::{self, DescribeReply, DescribeRequest, MasterStatus, UpgradeReply, system};
+use dfs_proto::{FeatureLevel, FsError, limits};
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tonic::{Code, Status};
+
+/// How long a master may take to describe itself, connection included.
+const ANSWER: Duration = Duration::from_millis(2 * limits::MASTER_PROBE_MS);
+/// The pause between two surveys of the masters: while an upgrade is pending, and at the newest level.
+const SURVEY_PENDING: Duration = Duration::from_secs(1);
+const SURVEY: Duration = Duration::from_secs(5);
+/// How often the masters of a new cluster are asked before one that does not answer counts as old, and the pause in between.
+const FIRST_SURVEYS: u32 = 3;
+const FIRST_PAUSE: Duration = Duration::from_millis(200);
+
+/// What a master has reported of itself.
+#[derive(Clone, Copy, Debug)]
+struct Description {
+    max_level: FeatureLevel,
+    clock_offset_ms: Option<i64>,
+}
+
+/// Each master's description, or why it could not be asked.
+type Survey = BTreeMap<u64, Result<Description, String>>;
+
+/// The leader's state for upgrades.
+#[derive(Default)]
+pub struct Upgrades {
+    /// The last survey. Locked alone.
+    survey: Mutex<Survey>,
+    /// Held while the level is raised or a master is added: neither may overlook the other.
+    pub changing: tokio::sync::Mutex<()>,
+}
+
+impl Upgrades {
+    fn survey(&self) -> MutexGuard<'_, Survey> {
+        self.survey.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds the supported level and the clock offset from the last survey.
+    pub fn annotate(&self, master: &mut MasterStatus) {
+        if let Some(Ok(description)) = self.survey().get(&master.id) {
+            master.max_level = description.max_level.get();
+            master.clock_offset_ms = description.clock_offset_ms;
+        }
+    }
+}
+
+/// This master's answer to `Describe`.
+pub fn describe(shared: &Shared) -> DescribeReply {
+    DescribeReply { max_level: FeatureLevel::NEWEST.get(), now_ms: shared.env.clock.system_ms() }
+}
+
+async fn ask(shared: &Shared, address: &str) -> Result<Description, String> {
+    let asking = async {
+        let channel = rpc::connect(&shared.env, address, Tuning::default()).await;
+        let channel = channel.map_err(|error| error.to_string().replacen(&format!("{address}: "), "", 1))?;
+        match AdminClient::new(channel).describe(DescribeRequest {}).await {
+            Ok(reply) => {
+                let DescribeReply { max_level, now_ms } = reply.into_inner();
+                let clock_offset_ms = clocks::offset_ms(now_ms, &*shared.env.clock);
+                Ok(Description { max_level: FeatureLevel::of(max_level), clock_offset_ms })
+            }
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(Description { max_level: FeatureLevel::V1, clock_offset_ms: None })
+            }
+            Err(status) => Err(rpc::root_cause(&status)),
+        }
+    };
+    tokio::time::timeout(ANSWER, asking).await.unwrap_or_else(|_| Err(format!("no answer within {ANSWER:?}")))
+}
+
+/// Asks all masters, learners included, at the same time.
+async fn survey(shared: &Shared) -> Survey {
+    let status = shared.node.status();
+    let own = Description { max_level: FeatureLevel::NEWEST, clock_offset_ms: Some(0) };
+    let asked = status.members.iter().map(|member| async move {
+        (member.id, if member.id == status.id { Ok(own) } else { ask(shared, &member.address).await })
+    });
+    join_all(asked).await.into_iter().collect()
+}
+
+/// Keeps the survey up to date until the term ends.
+pub async fn run(term: Arc<Term>) {
+    loop {
+        let found = survey(&term.shared).await;
+        *term.upgrades.survey() = found;
+        let pending = term.shared.level().is_ok_and(|level| level < FeatureLevel::NEWEST);
+        tokio::time::sleep(if pending { SURVEY_PENDING } else { SURVEY }).await;
+    }
+}
+
+/// The level that a new cluster starts at: the newest that the settings allow and all its masters support.
+pub async fn initial_level(shared: &Shared) -> FeatureLevel {
+    let wanted = shared.settings.initial_level;
+    let mut found = survey(shared).await;
+    for _ in 1..FIRST_SURVEYS {
+        if found.values().all(Result::is_ok) {
+            break;
+        }
+        tokio::time::sleep(FIRST_PAUSE).await;
+        found = survey(shared).await;
+    }
+    let levels = found.values().map(|answer| answer.as_ref().map_or(FeatureLevel::V1, |of| of.max_level));
+    let level = levels.fold(wanted, Ord::min);
+    if level < wanted {
+        let cause = master_blockers(&shared.node.status().members, &found, wanted).join("; ");
+        tracing::warn!(%level, cause, "the new cluster starts below the newest feature level");
+    }
+    level
+}
+
+fn master_blockers(members: &[Member], survey: &Survey, target: FeatureLevel) -> Vec<String> {
+    let blocker = |member: &Member| {
+        let why = match survey.get(&member.id) {
+            Some(Ok(of)) if of.max_level >= target => return None,
+            Some(Ok(of)) => format!("supports only level {}", of.max_level),
+            Some(Err(cause)) => format!("cannot be asked ({cause})"),
+            None => "has not answered yet".to_owned(),
+        };
+        Some(format!("master {} at {} {why}", member.id, member.address))
+    };
+    members.iter().filter_map(blocker).collect()
+}
+
+/// One line for each master and registered chunk daemon that prevents an upgrade to the newest level, by the last survey.
+pub fn blockers(term: &Term) -> Vec<String> {
+    let survey = term.upgrades.survey().clone();
+    blockers_by(term, &survey)
+}
+
+fn blockers_by(term: &Term, survey: &Survey) -> Vec<String> {
+    let target = FeatureLevel::NEWEST;
+    let mut lines = master_blockers(&term.shared.node.status().members, survey, target);
+    for (node, ..) in term.nodes.status() {
+        let why = match node.max_level {
+            0 => "cannot be asked (it is not attached)".to_owned(),
+            level if level < target.get() => format!("supports only level {level}"),
+            _ => continue,
+        };
+        lines.push(format!("chunk daemon {:016x} at {} {why}", node.node, node.address));
+    }
+    lines
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "used as a function for map_err")]
+fn internal(error: FsError) -> Status {
+    Status::internal(error.to_string())
+}
+
+/// Raises the level to the newest; see admin.proto.
+pub async fn raise(term: &Term) -> Result<UpgradeReply, Status> {
+    let shared = &term.shared;
+    let _changing = term.upgrades.changing.lock().await;
+    shared.confirm().await.map_err(|_| not_here())?;
+    let (previous, target) = (shared.level().map_err(internal)?, FeatureLevel::NEWEST);
+    if previous < target {
+        let blockers = blockers_by(term, &survey(shared).await);
+        if !blockers.is_empty() {
+            return Err(Status::failed_precondition(format!(
+                "cannot raise the feature level to {target}: {}; upgrade and start them, or remove them from the cluster",
+                blockers.join("; ")
+            )));
+        }
+        let op = system::Op::RaiseLevel(v1::RaiseLevel { level: target.get() });
+        let raised = shared.system(op).await.map_err(|_| not_here())?;
+        raised.map_err(|error| Status::failed_precondition(error.message))?;
+        tracing::info!(%previous, level = %target, "the feature level was raised");
+    }
+    Ok(UpgradeReply { previous_level: previous.get(), level: target.get() })
+}
+
+/// Refuses to add a master that is too old for the cluster. One that cannot be asked is left to the Raft probe that follows, which such
+/// a master cannot answer either.
+pub async fn check_new_master(shared: &Shared, address: &str) -> Result<(), Status> {
+    let level = shared.level().map_err(internal)?;
+    if level > FeatureLevel::V1
+        && let Ok(Description { max_level, .. }) = ask(shared, address).await
+        && max_level < level
+    {
+        return Err(Status::failed_precondition(format!(
+            "the master at {address} supports feature level {max_level}, the cluster is at level {level}: upgrade its dfs-master"
+        )));
+    }
+    Ok(())
+}

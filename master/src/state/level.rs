@@ -1,0 +1,117 @@
+//! The feature level in the state machine: which batch version belongs to a level, and which level a command needs.
+//!
+//! The level is stored as `ClusterRow.format`. It rises when a batch of a newer level's version is applied, so a master that cannot
+//! read such a batch, or the row that results from it, stops before it changes anything.
+
+use super::rows::corrupt;
+use super::{BATCH_VERSION, Kv, cluster_row, keys};
+use dfs_proto::v1::{self, ErrorCode, command, system};
+use dfs_proto::{FeatureLevel, FsError, FsResult};
+use std::io;
+
+/// The last batch version of level 1.
+const LEVEL_1_BATCH: u32 = 8;
+
+/// The version of the batches that a leader writes at a level.
+#[must_use]
+pub fn batch_version(level: FeatureLevel) -> u32 {
+    if level == FeatureLevel::V1 { LEVEL_1_BATCH } else { BATCH_VERSION }
+}
+
+/// The level that a state has at least after a batch of this version.
+#[must_use]
+pub const fn of_batch(version: u32) -> FeatureLevel {
+    if version <= LEVEL_1_BATCH { FeatureLevel::V1 } else { FeatureLevel::V2 }
+}
+
+/// The level of a cluster row.
+///
+/// # Errors
+/// When this program does not support it.
+pub fn of_row(cluster: &v1::ClusterRow) -> io::Result<FeatureLevel> {
+    FeatureLevel::supported(cluster.format).ok_or_else(|| {
+        let text = format!("keyspace format {}, this program knows 1 to {}", cluster.format, keys::FORMAT);
+        corrupt(&keys::cluster(), text)
+    })
+}
+
+/// The level of a state; level 1 before the cluster's first command.
+///
+/// # Errors
+/// When the store cannot be read, or this program does not support its level.
+pub fn current(kv: &dyn Kv) -> io::Result<FeatureLevel> {
+    cluster_row(kv)?.as_ref().map_or(Ok(FeatureLevel::V1), of_row)
+}
+
+fn system_op(command: &v1::Command) -> Option<&system::Op> {
+    match &command.body {
+        Some(command::Body::System(system)) => system.op.as_ref(),
+        Some(command::Body::Mutation(_)) | None => None,
+    }
+}
+
+/// The level that a command raises the cluster to; level 1 for all but two. The leader writes it in a batch of that level.
+#[must_use]
+pub fn raised_by(command: &v1::Command) -> FeatureLevel {
+    match system_op(command) {
+        Some(system::Op::Init(op)) => FeatureLevel::of(op.level),
+        Some(system::Op::RaiseLevel(op)) => FeatureLevel::of(op.level),
+        _ => FeatureLevel::V1,
+    }
+}
+
+/// The level that a command needs, and the name of its feature; `None` for commands of level 1.
+///
+/// Every new command, and every new field of an existing command, needs an arm here: an older master would ignore what it does not
+/// know and compute a different state.
+fn required_by(command: &v1::Command) -> Option<(FeatureLevel, &'static str)> {
+    match system_op(command) {
+        Some(system::Op::RequireClients(_)) => Some((FeatureLevel::V2, "a client requirement")),
+        Some(system::Op::Init(_) | system::Op::RaiseLevel(_)) => Some((raised_by(command), "this command")),
+        _ => None,
+    }
+}
+
+/// Checks a command against a level. The leader does so before it writes the command to the log, and the state machine does so again.
+///
+/// # Errors
+/// As [`require`].
+pub fn check(level: FeatureLevel, command: &v1::Command) -> FsResult<()> {
+    required_by(command).map_or(Ok(()), |(needed, feature)| require(level, needed, feature))
+}
+
+/// Checks that a cluster at `level` has a feature of level `needed`.
+///
+/// # Errors
+/// `ERROR_NOT_SUPPORTED`, with a line that names the feature and the remedy.
+pub fn require(level: FeatureLevel, needed: FeatureLevel, feature: &str) -> FsResult<()> {
+    if level >= needed {
+        return Ok(());
+    }
+    let text = format!(
+        "{feature} needs feature level {needed}, the cluster is at level {level}: run `dfs cluster upgrade`"
+    );
+    Err(FsError::new(ErrorCode::ErrorNotSupported, text))
+}
+
+/// Records that a feature in use needs clients of a level, or (level 0) that it is no longer in use.
+pub fn require_clients(cluster: &mut v1::ClusterRow, op: &v1::RequireClients) {
+    cluster.client_features.retain(|known| known.feature != op.feature);
+    if op.level > 0 {
+        cluster.client_features.push(op.clone());
+    }
+}
+
+/// Checks that a client of level `supported` can work with every feature in use.
+///
+/// # Errors
+/// `ERROR_VERSION`, with a line that names the feature and the remedy.
+pub fn check_client(cluster: &v1::ClusterRow, supported: FeatureLevel) -> FsResult<()> {
+    let newest = cluster.client_features.iter().max_by_key(|used| used.level);
+    let Some(used) = newest.filter(|used| used.level > supported.get()) else { return Ok(()) };
+    let text = format!(
+        "the cluster uses {}, which needs a client of feature level {}; this client supports level {supported}: upgrade it",
+        used.feature, used.level
+    );
+    Err(FsError::new(ErrorCode::ErrorVersion, text))
+}

@@ -1,0 +1,79 @@
+//! Feature levels: what raises them, what they gate, and what the cluster row looks like at each.
+
+use super::*;
+use dfs_proto::FeatureLevel;
+
+fn command(op: system::Op) -> v1::Command {
+    v1::Command { body: Some(command::Body::System(v1::System { op: Some(op) })), ..v1::Command::default() }
+}
+
+/// Runs a command in a batch of a level's version; the failure, if it is refused.
+fn run_at(w: &World, at: FeatureLevel, op: system::Op) -> Option<FsError> {
+    match w.run_as_of(level::batch_version(at), command(op)) {
+        Applied::System(v1::SystemAnswer { body: Some(system_answer::Body::Failure(failure)) }) => {
+            Some(failure.into())
+        }
+        _ => None,
+    }
+}
+
+fn started_at(at: FeatureLevel) -> World {
+    let w = World::over(MemKv::new(), 1_000_000);
+    let hash_key = bytes::Bytes::from_static(b"0123456789abcdef");
+    let init = v1::Init { hash_key, replicas: 3, chunk_size: CHUNK, ..v1::Init::default() };
+    assert_eq!(run_at(&w, at, system::Op::Init(init)), None);
+    w
+}
+
+fn requirement(level: u32) -> system::Op {
+    system::Op::RequireClients(v1::RequireClients { feature: "a test feature".to_owned(), level })
+}
+
+#[test]
+fn a_cluster_starts_at_the_level_of_its_first_batch() {
+    for (at, version, format) in [(FeatureLevel::V1, 8, 1), (FeatureLevel::V2, 9, 2)] {
+        assert_eq!(level::batch_version(at), version);
+        assert_eq!(cluster_row(&started_at(at).kv).unwrap().unwrap().format, format);
+    }
+}
+
+#[test]
+fn a_gated_command_changes_nothing_until_the_level_is_raised_and_the_level_never_falls() {
+    let w = started_at(FeatureLevel::V1);
+    let before = cluster_row(&w.kv).unwrap();
+    let error = run_at(&w, FeatureLevel::V1, requirement(2)).unwrap();
+    assert_eq!(error.code, ErrorCode::ErrorNotSupported);
+    assert!(error.message.contains("dfs cluster upgrade"), "{error}");
+    assert_eq!(cluster_row(&w.kv).unwrap(), before);
+
+    let raise = |level| system::Op::RaiseLevel(v1::RaiseLevel { level });
+    assert_eq!(run_at(&w, FeatureLevel::V2, raise(2)), None);
+    // The leader may have packed this batch before the previous one was applied.
+    assert_eq!(run_at(&w, FeatureLevel::V1, raise(1)), None);
+    assert!(run_at(&w, FeatureLevel::V2, raise(3)).is_some());
+    assert_eq!(level::current(&w.kv).unwrap(), FeatureLevel::V2);
+    assert_eq!(run_at(&w, FeatureLevel::V2, requirement(2)), None);
+}
+
+#[test]
+fn a_client_is_refused_only_while_a_feature_that_it_lacks_is_in_use() {
+    let w = started_at(FeatureLevel::V2);
+    let check = |client| level::check_client(&cluster_row(&w.kv).unwrap().unwrap(), client);
+    assert_eq!(check(FeatureLevel::V1), Ok(()));
+    assert_eq!(run_at(&w, FeatureLevel::V2, requirement(2)), None);
+    assert!(check(FeatureLevel::V1).unwrap_err().message.contains("uses a test feature"));
+    assert_eq!(check(FeatureLevel::V2), Ok(()));
+    assert_eq!(run_at(&w, FeatureLevel::V2, requirement(0)), None);
+    assert_eq!(check(FeatureLevel::V1), Ok(()));
+}
+
+#[test]
+fn a_state_of_a_later_level_is_not_touched() {
+    let w = started_at(FeatureLevel::V2);
+    let row = v1::ClusterRow { format: keys::FORMAT + 1, ..cluster_row(&w.kv).unwrap().unwrap() };
+    let mut tx = kv::Tx::new(&w.kv);
+    tx.put_row(keys::cluster(), &row);
+    w.kv.apply(&tx.into_writes()).unwrap();
+    let batch = v1::Batch { version: BATCH_VERSION, commands: vec![command(requirement(0))] };
+    assert!(apply(&w.kv, &batch).unwrap_err().to_string().contains("keyspace format 3"));
+}

@@ -1,0 +1,110 @@
+//! Protocol version ranges and feature levels: how programs of different releases work together.
+//!
+//! A *protocol version* is negotiated for each connection. The *feature level* belongs to the cluster: it is stored in the Raft state,
+//! only rises, and decides which commands, rows and formats the masters may write.
+
+use crate::PROTOCOL_VERSION;
+use std::fmt;
+
+/// A set of commands, rows and formats that every master and chunk daemon of a cluster must support.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FeatureLevel(u32);
+
+impl FeatureLevel {
+    /// Log batches up to version 8. Programs that report no level support this one only.
+    pub const V1: Self = Self(1);
+    /// Log batches of version 9.
+    pub const V2: Self = Self(2);
+    /// The newest level that this program supports. It supports all earlier ones too.
+    pub const NEWEST: Self = Self::V2;
+
+    /// The level in a message or row, where an absent field (0) means level 1. It may be newer than [`Self::NEWEST`].
+    #[must_use]
+    pub const fn of(number: u32) -> Self {
+        if number == 0 { Self::V1 } else { Self(number) }
+    }
+
+    /// The level as a number.
+    #[must_use]
+    pub const fn get(self) -> u32 {
+        self.0
+    }
+
+    /// The level with exactly this number, if this program supports it.
+    #[must_use]
+    pub const fn supported(number: u32) -> Option<Self> {
+        if number >= Self::V1.0 && number <= Self::NEWEST.0 { Some(Self(number)) } else { None }
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::V1
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The protocol versions that a program speaks, both ends included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Versions {
+    pub min: u32,
+    pub max: u32,
+}
+
+impl Versions {
+    /// The versions of the session, control and chunk protocols that this program speaks.
+    pub const SUPPORTED: Self = Self { min: PROTOCOL_VERSION, max: 1 };
+
+    /// The range in a handshake. A peer that sends no `max_version` speaks `version` only.
+    #[must_use]
+    pub fn offered(version: u32, max_version: u32) -> Self {
+        Self { min: version, max: max_version.max(version) }
+    }
+
+    /// Whether the range includes a version.
+    #[must_use]
+    pub const fn contains(self, version: u32) -> bool {
+        self.min <= version && version <= self.max
+    }
+
+    /// The newest version that both ranges include.
+    #[must_use]
+    pub fn negotiate(self, peer: Self) -> Option<u32> {
+        Some(self.max.min(peer.max)).filter(|newest| *newest >= self.min.max(peer.min))
+    }
+}
+
+impl fmt::Display for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.min == self.max { self.min.fmt(f) } else { write!(f, "{} to {}", self.min, self.max) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_common_version_is_chosen() {
+        let ours = Versions { min: 2, max: 4 };
+        for (version, max_version, chosen) in
+            [(1, 0, None), (1, 2, Some(2)), (3, 0, Some(3)), (1, 9, Some(4)), (5, 9, None), (5, 3, None)]
+        {
+            assert_eq!(ours.negotiate(Versions::offered(version, max_version)), chosen);
+        }
+        assert_eq!(format!("{ours}, {}", Versions::offered(7, 0)), "2 to 4, 7");
+    }
+
+    #[test]
+    fn an_absent_level_is_the_first_and_a_later_one_is_not_supported() {
+        assert_eq!(FeatureLevel::of(0), FeatureLevel::V1);
+        let newest = FeatureLevel::NEWEST.get();
+        let found = [0, newest, newest + 1].map(FeatureLevel::supported);
+        assert_eq!(found, [None, Some(FeatureLevel::NEWEST), None]);
+    }
+}
