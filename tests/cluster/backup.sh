@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # A backup is taken while files are written; every master is lost; what was fsynced before the backup is there after a restore.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+short_sessions
 up --masters 3 --chunkds 4
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Bad input: one clear line, the promised status or errno, and nothing lost.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+short_sessions
 up
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
@@ -111,4 +112,4 @@ PY
 done
 for bytes in 1 9 40; do [[ $(cat "$MNT/after-$bytes") == "$bytes" ]] || fail "what was written after the repair is gone"; done
 
-step "a client of another protocol version, and a read without a token: see the protocol tests of master and chunkd"
+# A client of another protocol version, and a read without a token: see protocol.rs.

@@ -13,7 +13,7 @@ shows() { # FILE CONTENTS MODE
 }
 
 step "put and get: a file over several chunks, a sparse one, pipes"
-head -c 150M /dev/urandom >"$WORK/big"
+head -c "$(size 150M 70M)" /dev/urandom >"$WORK/big"
 dfs put "$WORK/big" /
 cmp "$WORK/big" "$MNT/big" || fail "the mount shows other bytes"
 dfs get /big "$WORK/back"
@@ -43,12 +43,12 @@ echo four >"$WORK/mode"
 chmod 604 "$WORK/mode"
 dfs put -p "$WORK/mode" /mode
 shows mode four 604
-[[ -z $(find "$MNT" -name '*.part') ]] || fail "temporary files stay"
+prints_nothing find "$MNT" -name '*.part' || fail "temporary files stay"
 echo private >"$WORK/private"
 chmod 600 "$WORK/private"
 dfs get /mode "$WORK/private"
 same "$(cat "$WORK/private") $(stat -c %a "$WORK/private")" "four 600"
-if ((EUID == 0)); then
+if as_root "owners of replaced files"; then
     chown 1234:4321 "$WORK/private" "$MNT/mode"
     echo five | dfs put - /mode
     same "$(dfs --json stat /mode | python3 -c 'import json, sys; s = json.load(sys.stdin)[0]; print(s["uid"], s["gid"], s["mode"])')" "1234 4321 0604"
@@ -94,8 +94,8 @@ kept "$WORK/tree" >"$WORK/a"
 kept "$MNT/tree" | cmp "$WORK/a" || fail "put -p lost modes or times"
 kept "$WORK/tree2" >"$WORK/b"
 cmp "$WORK/a" "$WORK/b" || fail "get -p lost modes or times"
-same "$(dfs ls -R /tree/pkg1 | grep -c '^file0.rs$')" 10
-same "$(dfs tree /tree | tail -n 1)" "220 directories, 4400 files"
+same "$(dfs ls -R /tree/pkg1 | grep -c '^file0.rs$')" $((TREE_DIRECTORIES / 20))
+same "$(dfs tree /tree | tail -n 1)" "$((TREE_DIRECTORIES + 20)) directories, $((TREE_DIRECTORIES * 22)) files"
 
 step "a tree is copied again over what is there, symlinks included"
 mkdir "$WORK/links" "$WORK/links2"
@@ -119,7 +119,7 @@ dfs get /mode "$WORK/fifo" &
 getter=$!
 interrupted() { kill -INT $getter 2>/dev/null; gone $getter; }
 wait_for 20 interrupted || { kill -KILL $getter; fail "a get that waits for a named pipe cannot be interrupted"; }
-if ((EUID == 0)); then
+if as_root "an owner that a user namespace lacks"; then
     # In there nobody is known but root.
     echo old >"$WORK/strange"
     chown 1234:4321 "$WORK/strange"
@@ -155,7 +155,8 @@ are() { [[ $(copies "$1") == "$2" ]]; }
 wait_for 60 are before 2 || fail "$(copies before) replicas of what was written before"
 dfs set --replicas default /kept/below/before
 wait_for 60 are before 3 || fail "$(copies before) replicas, not as many as the default"
-! dfs --json stat /kept/below/before | grep -q '"replicas": *2' || fail "the default does not come back"
+dfs --json stat /kept/below/before >"$WORK/stat"
+grep -q '"size":' "$WORK/stat" && ! grep -q '"replicas": *2' "$WORK/stat" || fail "the default does not come back"
 refused 2 "1 to 9" dfs set --replicas 10 /kept
 refused 2 "required" dfs set /kept
 dfs rm -r /kept
@@ -239,7 +240,7 @@ echo 'colour = "red"' >"$WORK/config/dfs/config.toml"
 refused 2 "colour" env XDG_CONFIG_HOME="$WORK/config" dfs ls
 echo "masters = [\"${DFS_MASTERS%%,*}\"]" >"$WORK/config/dfs/config.toml"
 env -u DFS_MASTERS XDG_CONFIG_HOME="$WORK/config" dfs ls / >/dev/null || fail "the user's settings are not read"
-if ((EUID == 0)); then
+if as_root "settings in /etc"; then
     mkdir -p "$WORK/etc/dfs"
     echo 'noatime = true' >"$WORK/etc/dfs/client.toml"
     env -u DFS_MASTERS -u DFS_AUTHORITY XDG_CONFIG_HOME="$WORK/config" \
@@ -260,6 +261,7 @@ for signal in INT HUP; do
     status=0
     wait $putter || status=$?
     ((status == 130)) || fail "an interrupted put ended with $status"
-    [[ -z $(dfs ls -a / | grep half) ]] || fail "an interrupted put left something"
+    names=$(dfs ls -a /)
+    [[ $names == *big* && $names != *half* ]] || fail "an interrupted put left something"
 done
 exec 8>&-

@@ -5,6 +5,7 @@
 SECOND=$WORK/second
 TIMEOUT=6   # of the soft mounts, in seconds
 BOUND=22    # until every operation has failed: until the masters count as silent (5 s), the time-out, and what a slow machine adds
+OUTAGE=${DFS_OUTAGE_SECONDS:-$(size 25 10)}   # of the hard mount: longer than a session lives; then one of three fifths of that
 mkdir "$SECOND"
 second() { echo "$SECOND_PID"; }
 SECOND_PID=
@@ -21,6 +22,7 @@ at_end() {
     umount -l "$SECOND" 2>/dev/null || true
     [[ -z $SECOND_PID ]] || kill -KILL "$(second)" 2>/dev/null || true
 }
+short_sessions
 up --masters 3 --chunkds 3
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
@@ -60,11 +62,11 @@ STOP="kill -STOP $(daemons | tr '\n' ' ')"
 CONT="kill -CONT $(daemons | tr '\n' ' ')"
 round hard
 mount_second hard
-python hard "$SECOND/hard" "$WORK/hard.json" 25 "$STOP" "$CONT"
+python hard "$SECOND/hard" "$WORK/hard.json" "$OUTAGE" "$STOP" "$CONT"
 python after "$SECOND/hard" "$WORK/hard.json"
 round hard-killed
 KILL="kill -KILL $(daemons | tr '\n' ' ')"
-python hard "$SECOND/hard-killed" "$WORK/hard.json" 15 "$KILL" "$ROOT/scripts/quickstart --home $HOME_DIR $MNT >/dev/null"
+python hard "$SECOND/hard-killed" "$WORK/hard.json" $((OUTAGE * 3 / 5)) "$KILL" "$ROOT/scripts/quickstart --home $HOME_DIR $MNT >/dev/null"
 python after "$SECOND/hard-killed" "$WORK/hard.json"
 umount "$SECOND"
 wait_for 20 gone "$(second)" || fail "dfs-mount does not end"

@@ -2,7 +2,7 @@
 # A list of masters of which most are dead: refused, or nobody answers at all. Mounting and the way to a new leader stay quick. All of
 # it in a network namespace of its own, in which a port can be made to answer nothing.
 if [[ -z ${DFS_OWN_NETNS:-} ]]; then
-    ((EUID == 0)) || { echo "FAIL: a network namespace needs root" >&2; exit 1; }
+    ((EUID == 0)) || { echo "SKIP: needs root: a network namespace"; exit 77; }
     DFS_OWN_NETNS=1 exec unshare --net -- "${BASH_SOURCE[0]}"
 fi
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # What install.sh puts on a machine works: the commented settings, readiness for systemd, the helpers of mount and umount.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+need_root "owners of installed files, and bind mounts"
+need_fuse
 "$ROOT/deploy/install.sh" --prefix "$WORK/root" --bin "$DFS_BIN_DIR" --new-key >/dev/null 2>"$WORK/install.log" || { cat "$WORK/install.log"; fail "install.sh failed"; }
 etc=$WORK/root/etc/dfs
 daemons=()
@@ -50,6 +52,8 @@ sed -i 's|^data = .*|data = []|' "$WORK/chunkd-full.toml"
 refused 2 "names no directory" dfs-chunkd --config "$WORK/chunkd-full.toml"
 sed -i 's|^masters = .*|masters = []|' "$WORK/client-full.toml"
 refused 2 "no masters" env -u DFS_MASTERS dfs-mount -o "config=$WORK/client-full.toml" "$MNT"
+
+sed -i "s/^session_ttl_s = .*/session_ttl_s = ${DFS_SESSION_TTL:-$(size 20 7)}/" "$etc/master.toml"
 
 step "daemons tell systemd when they are ready"
 start() { # NAME COMMAND…: returns when the command says READY=1

@@ -4,8 +4,9 @@
 # The disk is a loop device whose sparse file lies on a tmpfs: when that one is full, what the file system believes to have room for
 # cannot be written, and fdatasync says so.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-((EUID == 0)) || { echo "needs root: it mounts a loop device"; exit 0; }
-command -v mke2fs >/dev/null || { echo "needs mke2fs"; exit 0; }
+need_root "it mounts a loop device"
+need mke2fs "package e2fsprogs"
+short_sessions
 MEDIUM=$WORK/medium DATA=$WORK/disk
 master='' count=0
 at_end() {
@@ -17,7 +18,7 @@ mkdir "$MEDIUM" "$DATA"
 mount -t tmpfs -o size=64m dfs-test "$MEDIUM"
 truncate -s 1G "$MEDIUM/image"
 mke2fs -q -t ext4 "$MEDIUM/image"
-mount -o loop,errors=continue "$MEDIUM/image" "$DATA" 2>/dev/null || { echo "needs loop devices"; exit 0; }
+mount -o loop,errors=continue "$MEDIUM/image" "$DATA" 2>/dev/null || skip "needs loop devices"
 
 PORT=$(free_port)
 export DFS_MASTERS=127.0.0.1:$PORT
@@ -28,6 +29,7 @@ listen = "$DFS_MASTERS"
 data = "$DATA/master"
 cluster_key_file = "$WORK/key"
 reserve = "8MiB"
+$DFS_MASTER_SETTINGS
 TOML
 ready() { dfs status --ready 0 2>/dev/null; }
 start() {

@@ -2,7 +2,7 @@
 # The disk of a master's data directory is full: changes get ENOSPC, reads go on, nothing is lost, no master ends, and changes are
 # taken again by themselves when there is room. Of three masters it takes two full disks before a program notices anything.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-((EUID == 0)) || { echo "needs root: it mounts small tmpfs"; exit 0; }
+need_root "it mounts small tmpfs"
 at_end() {
     local n
     "$ROOT/scripts/quickstart" --down --force --home "$HOME_DIR" >/dev/null 2>&1 || true

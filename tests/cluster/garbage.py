@@ -1,6 +1,7 @@
 """What a stranger may send to a port: garbage, floods, messages that are too long, cut off or absurd. Prints a line for each case.
 
 usage: garbage.py HOST:PORT master|chunkd        Raw HTTP/2 (RFC 9113) and gRPC frames, no library that minds its manners."""
+import os
 import os, random, socket, struct, sys, time
 
 address, kind = sys.argv[1], sys.argv[2]
@@ -149,7 +150,7 @@ def every(body, **kw):
 
 
 def repeat(times, act):
-    for _ in range(times):
+    for _ in range(times // 5 if os.environ.get("DFS_TEST_SIZE") == "short" else times):
         act()
 
 

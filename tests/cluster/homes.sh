@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Homes of scripts/quickstart side by side, with what crashes and reboots leave in them: each stops and unmounts only what is its own.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+short_sessions
 SECOND=$WORK/second
 second() { "$ROOT/scripts/quickstart" --home "$SECOND" "$@" >"$WORK/second.log" 2>&1 || { cat "$WORK/second.log"; fail "the second home"; }; }
 at_end() { "$ROOT/scripts/quickstart" --down --force --home "$SECOND" >/dev/null 2>&1; }

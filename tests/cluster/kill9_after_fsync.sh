@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Everything is killed right after an fsync returned: every fsynced byte and name is there after the restart.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+short_sessions
 up
 
-for round in 1 2 3; do
+for round in $(seq "$(size 3 1)"); do
     step "round $round"
     python3 - "$MNT" "$round" "$(pid master-1)" "$(pid chunkd-1)" "$(pid chunkd-2)" "$(pid chunkd-3)" >"$WORK/sums.$round" <<'PY'
 import hashlib, os, random, signal, sys
@@ -26,7 +27,7 @@ PY
     for name in master-1 chunkd-1 chunkd-2 chunkd-3; do wait_for 10 gone "$(pid $name)" || fail "$name lives"; done
     up
     for sums in "$WORK"/sums.*; do sha256sum --quiet -c "$sums" || fail "fsynced bytes are gone"; done
-    [[ -z $(find "$MNT" -name '*.tmp') ]] || fail "a renamed name came back"
+    prints_nothing find "$MNT" -name '*.tmp' || fail "a renamed name came back"
 done
 
 # A database's log: each write is synced, and its commit goes to the masters while its bytes go to the disks.
@@ -42,7 +43,7 @@ PY
 }
 has_synced() { [[ -s $WORK/acked ]] && (($(<"$WORK/acked") >= $1)); }
 
-for round in 1 2; do
+for round in $(seq "$(size 2 1)"); do
     step "the client is killed between two fsyncs, $round"
     rm -f "$WORK/acked"
     write_log 2>/dev/null &

@@ -3,6 +3,7 @@
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 up
 openssl enc -aes-128-ctr -nosalt -K 01 -iv 00 -in /dev/zero 2>/dev/null | head -c 1G >"$WORK/source" || true
+(($(stat -c %s "$WORK/source") == 1 << 30)) || fail "the source is short"
 dd if="$WORK/source" of="$MNT/copy" bs=1M status=none conv=fsync &
 writer=$!
 written() { [[ -e $MNT/copy ]] && (($(stat -c %s "$MNT/copy") > 200 << 20)); }

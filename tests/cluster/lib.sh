@@ -30,10 +30,38 @@ cleanup() {
 trap cleanup EXIT
 trap 'exit 130' INT TERM
 
-up() { "$ROOT/scripts/quickstart" --home "$HOME_DIR" "$@" "$MNT" >"$WORK/up.log" 2>&1 || { cat "$WORK/up.log"; fail "quickstart failed"; }; }
+up() { need_fuse; "$ROOT/scripts/quickstart" --home "$HOME_DIR" "$@" "$MNT" >"$WORK/up.log" 2>&1 || { cat "$WORK/up.log"; fail "quickstart failed"; }; }
 down() { "$ROOT/scripts/quickstart" --down --home "$HOME_DIR" >"$WORK/down.log" 2>&1 || { cat "$WORK/down.log"; fail "quickstart --down failed"; }; }
 fail() { echo "FAIL: $*" >&2; exit 1; }
-step() { echo "- $*"; }
+step() { echo "- [$SECONDS s] $*"; }
+
+# scripts/test counts and names every SKIP line, and fails on one in CI.
+skip_step() { echo "SKIP: $*"; }
+skip() { skip_step "$@"; exit 77; }
+need_root() { ((EUID == 0)) || skip "needs root: $*"; }
+need_fuse() { [[ -r /dev/fuse && -w /dev/fuse ]] || skip "needs access to /dev/fuse"; need fusermount3 "package fuse3"; }
+# For a step that needs root: `if as_root WHAT; then`.
+as_root() { ((EUID == 0)) || { skip_step "needs root: $*"; return 1; }; }
+
+# The first value in `scripts/test full` and in a scenario that is run by hand, the second in the gate.
+size() { # FULL SHORT
+    if [[ ${DFS_TEST_SIZE:-full} == short ]]; then echo "$2"; else echo "$1"; fi
+}
+# For scenarios that wait for sessions to expire, before `up`. DFS_SESSION_TTL: their lifetime in seconds (20; 7 in the gate).
+short_sessions() { export DFS_MASTER_SETTINGS="session_ttl_s = ${DFS_SESSION_TTL:-$(size 20 7)}"; }
+
+# A command must succeed and print nothing: `[[ -z $(COMMAND) ]]` would also hold when it fails.
+prints_nothing() { # COMMAND…
+    local output
+    output=$("$@") || return
+    [[ -z $output ]] || { head -n 20 <<<"$output"; return 1; }
+}
+
+# Reports a verbose run of Python's unittest, which exits 0 also when it has run nothing or skipped tests.
+unittest_summary() { # LOG
+    grep -E '^Ran [1-9]' "$1" || fail "no test ran: $(cat "$1")"
+    sed -n "s/^\(.*\)\bskipped ['\"]\(.*\).$/SKIP: \1\2/p" "$1"
+}
 
 pid() { cat "$HOME_DIR/run/$1.pid"; }
 
@@ -87,12 +115,13 @@ refused() { # STATUS PATTERN COMMAND…
     step "refused ($wanted): $output"
 }
 
-# A source tree of 4,000 files in 200 directories, the same every time: sizes from 0 to some 60 KiB, links and modes.
+# A source tree of 20 files in each of 200 directories (40 in the gate), the same every time: sizes from 0 to some 60 KiB, links and modes.
+TREE_DIRECTORIES=$(size 200 40)
 make_tree() { # DIR
-    python3 - "$1" <<'PY'
+    python3 - "$1" "$TREE_DIRECTORIES" <<'PY'
 import os, random, sys
 top, rng = sys.argv[1], random.Random(4000)
-for d in range(200):
+for d in range(int(sys.argv[2])):
     path = os.path.join(top, f"pkg{d % 20}", f"mod{d}")
     os.makedirs(path)
     for f in range(20):
@@ -112,7 +141,7 @@ PY
 in_namespaces() {
     local seconds=$1 name=$2 log
     shift 2
-    ((EUID == 0)) || fail "network namespaces need root"
+    need_root "network namespaces"; need_fuse
     mkdir "$WORK/$name"
     python=
     at_end() {
@@ -133,10 +162,10 @@ in_namespaces() {
     fail "$name $*"
 }
 
-# need PROGRAMS WHERE: they are installed.
+# need PROGRAMS WHERE: skips the scenario unless they are installed.
 need() {
     local program
     for program in $1; do
-        command -v "$program" >/dev/null || fail "$program is missing ($2)"
+        command -v "$program" >/dev/null || skip "$program is missing ($2)"
     done
 }

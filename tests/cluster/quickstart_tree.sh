@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # What people do with a fresh mount: a source tree, git, sqlite, big, sparse and many files; all there after a restart.
-# DFS_TEST_BIG_MIB: size of the big file (default 512; the full check is 4096).
+# DFS_TEST_BIG_MIB: size of the big file (512; 80 in the gate; the long form is 4096). DFS_TEST_MANY: files in one directory.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-BIG=${DFS_TEST_BIG_MIB:-512}
-MANY=${DFS_TEST_MANY:-100000}
+BIG=${DFS_TEST_BIG_MIB:-$(size 512 80)}
+MANY=${DFS_TEST_MANY:-$(size 100000 10000)}
+TRANSACTIONS=$(size 1000 200)
+need "sqlite3 openssl" "packages of these names"
 
 make_tree "$WORK/tree"
 tar -C "$WORK/tree" --format=posix -cf "$WORK/tree.tar" .   # nanoseconds
@@ -20,12 +22,12 @@ git -C "$MNT/repo" add -A
 git -C "$MNT/repo" commit -qm first
 git -C "$MNT/repo" rev-parse HEAD >"$WORK/head"
 
-step "sqlite: 1,000 transactions"
-python3 - "$MNT/t.db" <<'PY'
+step "sqlite: $TRANSACTIONS transactions"
+python3 - "$MNT/t.db" "$TRANSACTIONS" <<'PY'
 import sqlite3, sys
 db = sqlite3.connect(sys.argv[1], isolation_level=None)
 db.execute("create table t(a integer primary key, b text)")
-for i in range(1000):
+for i in range(int(sys.argv[2])):
     db.execute("insert into t(b) values(?)", (str(i) * 20,))
 PY
 
@@ -59,8 +61,8 @@ verify() {
     diff "$WORK/a" "$WORK/b" >"$WORK/stat.diff" || { head "$WORK/stat.diff"; fail "modes, times, sizes or links differ"; }
     git -C "$MNT/repo" fsck --full || fail "git fsck"
     [[ $(git -C "$MNT/repo" rev-parse HEAD) == "$(cat "$WORK/head")" ]] || fail "git HEAD"
-    [[ -z $(git -C "$MNT/repo" status --porcelain) ]] || fail "git status is not clean"
-    [[ $(sqlite3 "$MNT/t.db" 'pragma integrity_check; select count(*) from t') == $'ok\n1000' ]] || fail "sqlite"
+    prints_nothing git -C "$MNT/repo" status --porcelain || fail "git status is not clean"
+    [[ $(sqlite3 "$MNT/t.db" 'pragma integrity_check; select count(*) from t') == $'ok\n'$TRANSACTIONS ]] || fail "sqlite"
     [[ $(sha256sum <"$MNT/big") == "$(cat "$WORK/big.sum")" ]] || fail "the big file differs"
     python3 - "$MNT/sparse" <<'PY' || fail "the sparse file"
 import os, sys

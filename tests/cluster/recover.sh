@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Two of three masters are lost for good: the third becomes a group of one with what it has, and everything goes on.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+short_sessions
 up --masters 3 --chunkds 3
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS

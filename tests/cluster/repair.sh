@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Replicas that are lost, missing, damaged, superfluous or in the wrong place: what was lost is made anew, and files stay right.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+short_sessions
 up --chunkds 5
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
@@ -106,6 +107,7 @@ up --chunkds 5
 # Each has a chunk of its own, on three of the five.
 for i in {1..6}; do head -c 100K /dev/urandom | dfs put - "/removed$i"; done
 dfs rm /removed{1..6}
+(($(files chunkd-4) > 0)) || fail "chunkd-4 has nothing to be drained of"
 dfs node drain "${KEY[@]}" --wait 90 "$(node chunkd-4)" || fail "not emptied: $(dfs node ls)"
 [[ $(files chunkd-4) == 0 ]] || fail "$(files chunkd-4) files are left"
 right || fail "a file changed"

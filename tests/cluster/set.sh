@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Another number of replicas for what is already written (`dfs set`): repair makes them and removes them, also over kills of the master.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+need setfattr "package attr"
+short_sessions
 up --masters 1 --chunkds 5 --replicas 3 --chunk-size 1MiB
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS

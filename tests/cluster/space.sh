@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Space comes back: chunks of which most was removed are compacted under readers and writers, and nothing that is left changes.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+short_sessions
 up --chunkds 4 --replicas 3 --chunk-size 4MiB
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS

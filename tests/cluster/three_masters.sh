@@ -33,7 +33,8 @@ PY
     dfs node ls >"$WORK/nodes" || fail "a command does not wait for the next leader"
     wait $creator || fail "the creating program saw an error"
     wait_for 20 has_leader || fail "no new leader"
-    [[ $(leader) != "$before" ]] || fail "the dead master leads"
+    after=$(leader)
+    [[ $after != "$before" ]] || fail "the dead master leads"
     [[ $(ls "$MNT/d$round" | sort -u | wc -l) == 2000 && $(ls "$MNT/d$round" | wc -l) == 2000 ]] || fail "not 2,000 files"
     python3 - "$MNT/d$round" <<'PY' || fail "contents"
 import sys

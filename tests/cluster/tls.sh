@@ -13,9 +13,11 @@ leader=$(dfs status --json | python3 -c 'import json, sys; print(next(m["address
 kill -KILL "$(cat "$HOME_DIR/run/$(basename "$(grep -l "listen = \"$leader\"" "$HOME_DIR"/conf/master-*.toml)" .toml).pid")"
 cp "$WORK/data" "$MNT/two"
 sync "$MNT/two"
-kill -KILL "$(cat "$HOME_DIR/run/chunkd-1.pid")"
+# One that has a replica: else there would be nothing to copy.
+replica=$(cd "$HOME_DIR/data" && find chunkd-* -name '*.chunk' -size +1M -print -quit)
+crash "${replica%%/*}"
 cmp "$WORK/data" "$MNT/one" || fail "not what was written"
-whole() { dfs status --json | python3 -c 'import json, sys; s = json.load(sys.stdin); sys.exit(s["under_replicated"] + s["waiting_seal"] + s["repair"]["waiting"] + s["repair"]["copying"])' 2>/dev/null; }
+whole() { dfs status --json | python3 -c 'import json, sys; s = json.load(sys.stdin); sys.exit(s["repair"]["copied"] == 0 or s["under_replicated"] + s["waiting_seal"] + s["repair"]["waiting"] + s["repair"]["copying"] > 0)' 2>/dev/null; }
 wait_for 60 whole || fail "chunks are not copied from daemon to daemon"
 dfs cat /two | cmp - "$WORK/data" || fail "not what was written"
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Two mounts of one cluster: what one does the other sees (coherence.py), also when one is frozen, cut off or killed.
-# DFS_ROUNDS: how many random rounds (2,000; the long form is 10,000); DFS_SECONDS: how long many work in one directory (10; 60).
+# DFS_ROUNDS: how many random rounds (2,000; 200 in the gate; the long form is 10,000); DFS_SECONDS: how long many work in one directory (10; 2; 60).
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 SECOND=$WORK/second
 mkdir "$SECOND"
@@ -10,13 +10,14 @@ at_end() {
     [[ ! -s $WORK/second.pid ]] || kill -CONT "$(second)" 2>/dev/null || true
     umount "$SECOND" 2>/dev/null || umount -l "$SECOND" 2>/dev/null || true
 }
+short_sessions
 up
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
 mount_second
 
-DFS_ROUNDS=${DFS_ROUNDS:-2000} timeout 900 python3 "$ROOT/tests/cluster/coherence.py" "$MNT" "$SECOND" >"$WORK/coherence.log" 2>&1 || { cat "$WORK/coherence.log"; fail "the mounts do not show the same"; }
-step "$(grep -E '^Ran ' "$WORK/coherence.log")"
+DFS_ROUNDS=${DFS_ROUNDS:-$(size 2000 200)} DFS_SECONDS=${DFS_SECONDS:-$(size 10 2)} timeout 900 python3 "$ROOT/tests/cluster/coherence.py" "$MNT" "$SECOND" >"$WORK/coherence.log" 2>&1 || { cat "$WORK/coherence.log"; fail "the mounts do not show the same"; }
+unittest_summary "$WORK/coherence.log"
 grep -E 'slowest|writers' "$WORK/coherence.log" | sed 's/^.*\.\.\. /  /'
 
 step "what is cached costs no message"
@@ -25,7 +26,7 @@ for i in {1..10}; do
     mkdir "$MNT/warm/$i"
     touch "$MNT/warm/$i/"{1..30}
 done
-requests() { dfs status --clients --json | python3 -c 'import json, sys; print(sum(s["requests"] for s in json.load(sys.stdin)["sessions"] if s["client"].endswith(sys.argv[1])))' "${1:-$MNT}"; }
+requests() { dfs status --clients --json | python3 -c 'import json, sys; [count] = (s["requests"] for s in json.load(sys.stdin)["sessions"] if s["client"].endswith(sys.argv[1])); assert count > 0; print(count)' "${1:-$MNT}"; }
 warm() {
     ls -lR "$MNT/warm"
     # Not find(1): it asks for the file system's space.
@@ -33,7 +34,7 @@ warm() {
 }
 warm >/dev/null
 # Access times are sent a few seconds later.
-quiet() { local before; before=$(requests); sleep 4; [[ $(requests) == "$before" ]]; }
+quiet() { local before; before=$(requests) && sleep 4 && [[ $(requests) == "$before" ]]; }
 wait_for 60 quiet || fail "a mount that nobody uses asks the master all the time"
 before=$(requests)
 warm >"$WORK/warm"
@@ -110,7 +111,7 @@ echo evicted >"$MNT/frozen/read"
 back() { [[ $(cat "$SECOND/frozen/read" 2>/dev/null) == evicted ]]; }
 wait_for 30 back || fail "the evicted client does not come back"
 read -r again _ <<<"$(sessions)"
-[[ $again != "$session" ]] || fail "the session is still the same"
+[[ $again && $again != "$session" ]] || fail "the session is still the same"
 
 step "a killed mount's locks and leases are free after its session's life"
 echo old >"$MNT/held"

@@ -2,6 +2,9 @@
 # PostgreSQL on a mount: what it has committed outlives the database's end, and the mount's, in the middle of the work.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
 PG=$(printf '%s\n' /usr/lib/postgresql/*/bin | tail -n 1)
+need_root "it runs PostgreSQL as its own user"
+need "$PG/postgres" "package postgresql-15"
+short_sessions
 chmod 711 "$WORK"   # the user postgres has to pass
 up
 DATA=$(realpath "$MNT")/data
@@ -31,7 +34,7 @@ work_until() { # COMMAND…
     as pgbench -h "$SOCKETS" -n -c 4 -j 2 -T 60 -P 1 work >"$SOCKETS/said" 2>&1 &
     local worker=$!
     committed() { (($(sql 'select count(*) from pgbench_history') > $1)); }
-    wait_for 60 committed $(($(sql 'select count(*) from pgbench_history') + 1000)) || fail "it does not get on"
+    wait_for 60 committed $(($(sql 'select count(*) from pgbench_history') + $(size 1000 200))) || fail "it does not get on"
     sql 'select count(*) from pgbench_history' >"$SOCKETS/count"
     "$@"
     wait "$worker" || true
@@ -49,7 +52,7 @@ step "a database is made and filled"
 as "$PG/initdb" -D "$DATA" --data-checksums --auth trust --no-instructions >"$WORK/initdb" 2>&1 || { cat "$WORK/initdb"; fail "initdb"; }
 start
 as createdb -h "$SOCKETS" work
-as pgbench -h "$SOCKETS" -i -q -s 2 work 2>"$WORK/init" || { cat "$WORK/init"; fail "pgbench -i"; }
+as pgbench -h "$SOCKETS" -i -q -s "$(size 2 1)" work 2>"$WORK/init" || { cat "$WORK/init"; fail "pgbench -i"; }
 
 step "the database is killed while four clients commit"
 work_until kill_all

@@ -3,6 +3,8 @@
 # FSX_SEEDS: how many seeds; FSX_OPERATIONS: how many operations each; FSX_CRASHES: a number of seeds that run once more
 # while one chunk daemon after the other is killed and started again.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
+need fsx "crate fsx 0.3.2"
+FSX_SEEDS=${FSX_SEEDS:-$(size 4 2)} FSX_OPERATIONS=${FSX_OPERATIONS:-$(size 10000 2500)}
 cat >"$WORK/fsx.toml" <<'TOML'
 flen = 262144
 
@@ -34,7 +36,7 @@ end_crashes() {
 at_end() { end_crashes; }
 
 run() { # SEED
-    timeout 900 fsx -q -f "$WORK/fsx.toml" -N "${FSX_OPERATIONS:-10000}" -S "$1" -P "$WORK" "$MNT/fsx.$1" \
+    timeout 900 fsx -q -f "$WORK/fsx.toml" -N "$FSX_OPERATIONS" -S "$1" -P "$WORK" "$MNT/fsx.$1" \
         >"$WORK/fsx.$1.log" 2>&1 || { tail -n 40 "$WORK/fsx.$1.log"; fail "seed $1"; }
     rm "$MNT/fsx.$1"
 }
@@ -46,8 +48,8 @@ two_at_once() { # SEED…
     [[ -z $other ]] || wait "$other"
 }
 
-two_at_once $(seq 1 "${FSX_SEEDS:-4}")
-step "${FSX_SEEDS:-4} seeds of ${FSX_OPERATIONS:-10000} operations: no difference"
+two_at_once $(seq 1 "$FSX_SEEDS")
+step "$FSX_SEEDS seeds of $FSX_OPERATIONS operations: no difference"
 
 crashes() {
     local n=0 name
@@ -63,6 +65,8 @@ crashes() {
 crashes &
 killer=$!
 two_at_once $(seq 1 "${FSX_CRASHES:-2}")
+# On a fast machine they may have ended before the first kill.
+while [[ ! -s $WORK/crashes ]] && kill -0 "$killer" 2>/dev/null; do two_at_once 1 2; done
 end_crashes || fail "the chunk daemons could not be started again"
 [[ -s $WORK/crashes ]] || fail "no chunk daemon was killed"
 step "${FSX_CRASHES:-2} seeds again while chunk daemons were killed $(cat "$WORK/crashes") times: no difference"

@@ -2,6 +2,7 @@
 # Random system calls of several processes, on a mount and on ext4 side by side: no difference (tests/model/).
 # DFS_MODEL_OPERATIONS: how many for each seed; DFS_MODEL_SEEDS: which seeds.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
+need_root "it acts as several users"
 REFERENCE=$WORK/reference
 mkdir "$REFERENCE"
 at_end() { ! mountpoint -q "$REFERENCE" || umount "$REFERENCE"; }
@@ -14,5 +15,5 @@ up
 for seed in ${DFS_MODEL_SEEDS:-1 2}; do
     mkdir -p "$MNT/seed$seed" "$REFERENCE/seed$seed"
     timeout 1800 dfs-model --mount "$MNT/seed$seed" --reference "$REFERENCE/seed$seed" \
-        --operations "${DFS_MODEL_OPERATIONS:-20000}" --seed "$seed" || fail "seed $seed"
+        --operations "${DFS_MODEL_OPERATIONS:-$(size 20000 4000)}" --seed "$seed" || fail "seed $seed"
 done

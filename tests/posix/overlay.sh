@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # overlayfs with its upper directory on a mount: names are moved, removed, made again; another mount changes things beside them.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
+need_root "it mounts overlayfs"
 SECOND=$WORK/second LOWER=$WORK/lower MERGED=$WORK/merged
 mkdir -p "$SECOND" "$MERGED" "$LOWER/dir"
 at_end() {
     ! mountpoint -q "$MERGED" || umount "$MERGED"
     ! mountpoint -q "$SECOND" || umount "$SECOND" || umount -l "$SECOND"
 }
-grep -qw overlay /proc/filesystems || modprobe overlay 2>/dev/null || { step "this kernel has no overlayfs"; exit 0; }
+grep -qw overlay /proc/filesystems || modprobe overlay 2>/dev/null || skip "this kernel has no overlayfs"
 for name in moved removed dir/inside; do echo lower >"$LOWER/$name"; done
 install -m 4755 /bin/true "$LOWER/program"
 up -o overlay

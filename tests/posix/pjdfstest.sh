@@ -5,6 +5,8 @@
 # Skipped on any FUSE file system: link_count_max, as pathconf(_PC_LINK_MAX) of glibc does not know FUSE (the limit has a
 # test of ours), and those that remount.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
+need_root "it acts as several users"
+need pjdfstest "crate pjdfstest 0.2.2"
 mkdir "$WORK/other"
 cat >"$WORK/pjdfstest.toml" <<TOML
 [features]

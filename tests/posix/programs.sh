@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Real programs on a mount: what they make is what they make elsewhere.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
+need "rsync setfattr setfacl cargo" "packages rsync, attr, acl; Rust"
 up
 make_tree "$WORK/tree"
 cd "$MNT"
@@ -18,8 +19,8 @@ setfattr -n user.note -v "a value" "$WORK/tree/pkg1/mod1/file3.rs"
 setfacl -m u:1:r,g:2:rw "$WORK/tree/pkg1/mod1/file4.rs"
 setfacl -d -m u:1:rwx "$WORK/tree/pkg1/mod1"
 rsync -aHAX "$WORK/tree/" rsync/
-[[ -z $(rsync -aHAX --itemize-changes "$WORK/tree/" rsync/) ]] || fail "the second rsync finds something to do"
-[[ -z $(rsync -aHAX --checksum --delete --itemize-changes rsync/ "$WORK/tree/") ]] || fail "rsync back finds something to do"
+prints_nothing rsync -aHAX --itemize-changes "$WORK/tree/" rsync/ || fail "the second rsync finds something to do"
+prints_nothing rsync -aHAX --checksum --delete --itemize-changes rsync/ "$WORK/tree/" || fail "rsync back finds something to do"
 
 step "git"
 git init -q repository
@@ -28,22 +29,22 @@ git -C repository add -A
 git -C repository commit -qm "everything"
 git clone -q repository clone
 git -C clone fsck --strict 2>&1 | { ! grep -E "error|missing|corrupt"; }
-[[ -z $(git -C clone status --porcelain) ]] || fail "a fresh clone is not clean"
+prints_nothing git -C clone status --porcelain || fail "a fresh clone is not clean"
 git -C clone gc -q
 git -C clone fsck --strict 2>&1 | { ! grep -E "error|missing|corrupt"; }
 
 for mode in wal delete truncate persist; do
     step "sqlite3, journal_mode $mode"
-    python3 - "db.$mode" "$mode" <<'PY'
+    python3 - "db.$mode" "$mode" "$(size 150 40)" <<'PY'
 import multiprocessing, sqlite3, sys
-path, mode = sys.argv[1:]
+path, mode, rounds = *sys.argv[1:3], int(sys.argv[3])
 base = sqlite3.connect(path, isolation_level=None)
 assert base.execute(f"pragma journal_mode={mode}").fetchone()[0] == mode
 base.execute("create table t(a integer primary key, who integer, b blob)")
 
 def insert(who):
     mine = sqlite3.connect(path, isolation_level=None, timeout=60)
-    for i in range(150):
+    for i in range(rounds):
         mine.execute("begin immediate")
         mine.execute("insert into t(who, b) values(?, ?)", (who, bytes([who]) * (i * 37 % 9000)))
         mine.execute("commit" if i % 10 else "rollback")
@@ -54,7 +55,7 @@ for w in writers: w.start()
 for w in writers: w.join()
 assert all(w.exitcode == 0 for w in writers)
 base = sqlite3.connect(path)
-assert base.execute("select count(*) from t").fetchone()[0] == 3 * 135
+assert base.execute("select count(*) from t").fetchone()[0] == 3 * rounds * 9 // 10
 assert base.execute("pragma integrity_check").fetchone()[0] == "ok"
 PY
 done
@@ -74,7 +75,7 @@ diff -r --no-dereference tar tar.copy
 step "find -newer"
 touch -d '2020-01-01 00:00:00.5' old
 touch -d '2020-01-01 00:00:00.500000001' new
-[[ $(find . -maxdepth 1 -name new -newer old) == ./new && -z $(find . -maxdepth 1 -name old -newer new) ]] || fail "newer"
+[[ $(find . -maxdepth 1 -name new -newer old) == ./new ]] && prints_nothing find . -maxdepth 1 -name old -newer new || fail "newer"
 
 step "cargo build"
 mkdir -p crate/src

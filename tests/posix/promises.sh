@@ -2,6 +2,8 @@
 # What docs/SEMANTICS.md promises (tests/posix/promises.py), on a disk of the cluster's own; then what takes a restart or
 # a full disk to show.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
+need_root "it mounts a loop device and acts as several users"
+short_sessions
 HOME_DIR=$WORK/disk/home
 at_end() { ! mountpoint -q "$WORK/disk" || { "$ROOT/scripts/quickstart" --down --force --home "$HOME_DIR" >/dev/null 2>&1; umount "$WORK/disk"; }; }
 truncate -s 3G "$WORK/disk.img"
@@ -15,7 +17,7 @@ chmod 755 "$MNT/promises"
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
 timeout 600 python3 "$ROOT/tests/posix/promises.py" "$MNT/promises" "$@" 2>"$WORK/promises.log" || { cat "$WORK/promises.log"; fail "a promise is broken"; }
-step "$(grep -E '^Ran ' "$WORK/promises.log")"
+unittest_summary "$WORK/promises.log"
 
 step "an unlinked file and its lock outlive a master's restart"
 cat >"$WORK/holder.py" <<'PY'

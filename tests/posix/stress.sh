@@ -2,6 +2,8 @@
 # The file system stressors of stress-ng with --verify: whatever passes on this machine's own file system passes here.
 # STRESS_SECONDS: how long each runs.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
+need_root "several stressors need it"
+need stress-ng "package stress-ng"
 OWN=$WORK/own
 mkdir "$OWN"
 # Not about the file system under test: they work on /proc, /sys, /dev or on one that they mount themselves.
@@ -21,7 +23,7 @@ ALONE='findmnt --raw --noheadings --output TARGET | grep /dfs-test | grep -v "^$
 run() { # DIR STRESSOR
     local view=()
     [[ $2 != fanotify ]] || view=(unshare --mount bash -c "$ALONE" "$WORK")
-    (cd "$1" && timeout 120 "${view[@]}" stress-ng --temp-path "$1" --"$2" 2 --timeout "${STRESS_SECONDS:-2}s" --verify --oomable) \
+    (cd "$1" && timeout 120 "${view[@]}" stress-ng --temp-path "$1" --"$2" 2 --timeout "${STRESS_SECONDS:-$(size 2 1)}s" --verify --oomable) \
         >"$WORK/stress.log" 2>&1
 }
 good=0 same=()

@@ -3,7 +3,8 @@
 //! flipped bits, full, slow and failing disks, clocks that differ and jump, partitions, message loss, frozen machines.
 //!
 //! `DFS_SIM_SEED=N` repeats one seed (with `RUST_LOG=debug` it says what happened); `DFS_SIM_SEEDS=N` runs that many, from
-//! `DFS_SIM_FIRST_SEED=N` (1) on. `DFS_SIM_UNTIL=SECONDS` (since 1970): no more of them begin from then on.
+//! `DFS_SIM_FIRST_SEED=N` (1) on. `DFS_TEST_SIZE=short` runs the gate's smaller, fixed number. Every run but the repetition of one
+//! seed fails if one of its faults never fired.
 
 mod checkers;
 mod chunks;
@@ -23,17 +24,14 @@ mod workload;
 mod world;
 
 use dfs_env::defect::Defect;
-use seeds::Report;
+use seeds::{Count, Report};
 use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 use workload::Violation;
 
-/// How many seeds run when nothing is said.
-const SEEDS: u64 = 200;
-/// In so many every fault happens.
-const MANY: u64 = 50;
-const HISTORIES: u64 = 100;
+const SEEDS: Count = Count { full: 200, short: 24 };
+const HISTORIES: Count = Count { full: 100, short: 12 };
 /// Each is eight power cuts.
-const POWER_SEEDS: u64 = 25;
+const POWER_SEEDS: Count = Count { full: 25, short: 5 };
 /// How many seeds a deliberate defect may take to be noticed.
 const DEFECT_SEEDS: u64 = 200;
 
@@ -95,8 +93,6 @@ fn number(name: &str) -> Option<u64> {
 fn no_seed_breaks_an_invariant() {
     let report = seeds::all(Scenario::World, seeds::chosen(SEEDS));
     println!("{report:?}");
-    let few = report[seeds::SEEDS] < MANY;
-    // What never happened was not tested.
     let must = faults::everything().chain(strikes::MUST).chain([
         world::OLD_LEADER,
         world::COMPARED,
@@ -107,9 +103,7 @@ fn no_seed_breaks_an_invariant() {
         world::SENT_AGAIN,
         world::READ_HERE,
     ]);
-    for what in must {
-        assert!(few || report.get(what).is_some_and(|count| *count > 0), "never: {what}: {report:?}");
-    }
+    seeds::assert_fired(&report, must);
 }
 
 #[test]
@@ -117,54 +111,52 @@ fn what_was_synced_survives_power_cuts() {
     let report = seeds::all(Scenario::Power, seeds::chosen(POWER_SEEDS));
     println!("{report:?}");
     println!("{} power cuts were survived", report["power cuts survived"]);
-    let few = report["power cuts survived"] < 50;
     let must = ["crash lost a log entry", "crash lost a state", "crash lost a write", "crash tore a write"];
-    for what in must.into_iter().chain([world::SENT_AGAIN, world::NOTED]) {
-        assert!(few || report[what] > 0, "never: {what}: {report:?}");
-    }
+    seeds::assert_fired(&report, must.into_iter().chain([world::SENT_AGAIN, world::NOTED]));
 }
 
 #[test]
 fn histories_of_shared_names_and_files_are_linearizable() {
     let report = seeds::all(Scenario::Shared, seeds::chosen(HISTORIES));
     println!("{report:?}");
-    for what in [world::TOLD_EARLY, world::NOTED, shared::LOCKED_ALONE] {
-        assert!(report[what] > 0, "never: {what}");
-    }
+    seeds::assert_fired(&report, [world::TOLD_EARLY, world::NOTED, shared::LOCKED_ALONE]);
 }
 
-/// From which seed on a defect is looked for: it may take a crash within a millisecond, which the first seeds do not have.
-fn first_for(defect: Defect) -> u64 {
-    if defect == Defect::AckBeforeSync { 30 } else { 1 }
-}
-
-/// The scenario in which a defect shows, and a part of what is said then.
-fn shows(defect: Defect) -> (Scenario, &'static str) {
+/// The scenario in which a defect shows, a part of the violation's text, and a seed that catches it. An invariant's name ends with its
+/// colon: "I1" alone would match "I10" as well.
+#[allow(clippy::match_same_arms, reason = "each defect records its own seed")]
+fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     match defect {
-        Defect::NoGrace => (Scenario::Failovers, "no order"),
-        Defect::LateInvalidation | Defect::GrantedTwice => (Scenario::Shared, "no order"),
-        Defect::AckBeforeSync | Defect::CommittedUnsynced | Defect::CutEarly | Defect::TermUnchecked => {
-            (Scenario::World, "I1")
-        }
-        Defect::EpochUnchecked => (Scenario::Late, "I4"),
-        Defect::AnswersLost => (Scenario::World, "I7"),
-        Defect::PreparedDropped => (Scenario::Power, "I8"),
-        Defect::PurgedEarly => (Scenario::World, "no readable snapshot"),
+        Defect::NoGrace => (Scenario::Failovers, "no order", 1),
+        Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
+        Defect::GrantedTwice => (Scenario::Shared, "no order", 1),
+        Defect::AckBeforeSync => (Scenario::World, "I1:", 30),
+        Defect::CommittedUnsynced => (Scenario::World, "I1:", 1),
+        Defect::CutEarly => (Scenario::World, "I1:", 1),
+        Defect::TermUnchecked => (Scenario::World, "I1:", 1),
+        Defect::EpochUnchecked => (Scenario::Late, "I4:", 1),
+        Defect::AnswersLost => (Scenario::World, "I7:", 1),
+        Defect::PreparedDropped => (Scenario::Power, "I8:", 1),
+        Defect::PurgedEarly => (Scenario::World, "no readable snapshot", 1),
     }
 }
 
-/// The checkers are worth something: with each of these defects some seed breaks what it should.
+/// The checkers are worth something: with each of these defects some seed breaks what it should. The recorded seed comes first; a change
+/// to the product may move the schedule, and then the search goes on from there.
 #[test]
 fn defects_are_noticed() {
     for defect in Defect::ALL {
-        let (scenario, words) = shows(defect);
+        let (scenario, words, recorded) = shows(defect);
         let run = |seed| seeds::one(scenario, Some(defect), seed);
-        let first = number("DFS_SIM_FIRST_SEED").unwrap_or_else(|| first_for(defect));
+        let first = number("DFS_SIM_FIRST_SEED").unwrap_or(recorded);
         let noticed = (first..first + DEFECT_SEEDS).find_map(|seed| run(seed).err().map(|why| (seed, why)));
         let (seed, why) =
             noticed.unwrap_or_else(|| panic!("{defect:?} was not noticed by {DEFECT_SEEDS} seeds"));
         assert!(why.contains(words), "{defect:?}, seed {seed}: {why}");
         println!("{defect:?} was noticed by seed {seed}: {}", why.lines().next().unwrap_or_default());
+        if seed != recorded {
+            println!("NOTE: record seed {seed} for {defect:?} in tests/sim/main.rs to shorten this test");
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 /// What one seed did: what, and how often. `trace` is a digest of all that happened.
 pub type Report = BTreeMap<String, u64>;
@@ -19,33 +19,38 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// How long it may take to get that much, and how long it may stand still: others may have the processors.
 const LONGEST: Duration = Duration::from_secs(1800);
 /// What a sum of reports says besides: how many there were.
-pub const SEEDS: &str = "seeds";
-/// So many seeds run also when there is no time.
-const AT_LEAST: u64 = 10;
+const SEEDS: &str = "seeds";
 const TICK: Duration = Duration::from_millis(5);
 /// In front of a line of the report in what a child says.
 const MARK: &str = "did\t";
 /// Where the child finds what to run.
 const WHAT: &str = "DFS_SIM_RUN";
 
+/// How many seeds a test runs in `scripts/test full` and in the gate.
+#[derive(Clone, Copy)]
+pub struct Count {
+    pub full: u64,
+    pub short: u64,
+}
+
 /// The seeds to run: those that the environment names, or the first so many.
-pub fn chosen(usual: u64) -> Range<u64> {
-    match number("DFS_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => {
-            let first = number("DFS_SIM_FIRST_SEED").unwrap_or(1);
-            first..first + number("DFS_SIM_SEEDS").unwrap_or(usual)
-        }
+pub fn chosen(count: Count) -> Range<u64> {
+    if let Some(seed) = number("DFS_SIM_SEED") {
+        return seed..seed + 1;
     }
+    let short = std::env::var("DFS_TEST_SIZE").is_ok_and(|size| size == "short");
+    let first = number("DFS_SIM_FIRST_SEED").unwrap_or(1);
+    first..first + number("DFS_SIM_SEEDS").unwrap_or(if short { count.short } else { count.full })
 }
 
-/// Whether no more seeds are to begin: `DFS_SIM_UNTIL`, in seconds since 1970, has come.
-fn time_is_up() -> bool {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    number("DFS_SIM_UNTIL").is_some_and(|until| now.as_secs() >= until)
+/// Asserts that each of these faults and events occurred: one that never did was not tested. The repetition of one seed is exempt.
+pub fn assert_fired<'a>(report: &Report, expected: impl IntoIterator<Item = &'a str>) {
+    let fired = |what: &&str| report.get(*what).is_some_and(|count| *count > 0);
+    let never: Vec<_> = expected.into_iter().filter(|what| !fired(what)).collect();
+    assert!(never.is_empty() || number("DFS_SIM_SEED").is_some(), "never: {never:?}: {report:?}");
 }
 
-/// Runs seeds side by side, and adds up what they did; fewer of them, but some, when there is no more time. How many: `seeds`.
+/// Runs seeds side by side, and adds up what they did.
 ///
 /// # Panics
 /// One fails: with what it said and how to repeat it.
@@ -54,9 +59,6 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
     let (sum, failed) = (Mutex::new(Report::new()), Mutex::new(None));
     let lane = || {
         loop {
-            if next.load(Ordering::Relaxed) >= seeds.start + AT_LEAST && time_is_up() {
-                return;
-            }
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end || failed.lock().unwrap_or_else(PoisonError::into_inner).is_some() {
                 return;
@@ -84,9 +86,7 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
         panic!("{why}\nrepeat: DFS_SIM_SEED={seed} cargo test -p dfs-tests --test sim {}", scenario.test());
     }
     let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
-    if sum[SEEDS] < seeds.end - seeds.start {
-        println!("{scenario:?}: only {} of {} seeds, the time was up", sum[SEEDS], seeds.end - seeds.start);
-    }
+    assert_eq!(sum.get(SEEDS), Some(&(seeds.end - seeds.start)), "{scenario:?}: not every seed ran");
     sum
 }
 

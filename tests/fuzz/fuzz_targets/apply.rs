@@ -11,7 +11,8 @@ use prost::Message;
 fn cluster() -> MemKv {
     let kv = MemKv::new();
     let hash_key = bytes::Bytes::from_static(&[7; 16]);
-    let init = system::Op::Init(v1::Init { hash_key, replicas: 3, chunk_size: 1 << 20, ..Default::default() });
+    let init =
+        system::Op::Init(v1::Init { hash_key, replicas: 3, chunk_size: 1 << 20, ..Default::default() });
     let open = system::Op::OpenSession(v1::OpenSession::default());
     let commands = [init, open].map(|op| v1::Command {
         body: Some(Body::System(v1::System { op: Some(op) })),

@@ -1,0 +1,116 @@
+"""Builds in a target directory that clones share, so that dependencies are compiled once."""
+
+import fcntl
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Any
+
+from .part import SetupError
+from .paths import CACHE, ROOT, TARGET
+
+# One profile and always the whole workspace: any other choice selects other features, and compiles the dependencies again.
+PROFILE = "checked"
+WORKSPACE = ["--locked", "--profile", PROFILE, "--workspace"]
+PROGRAMS = ["dfs", "dfs-master", "dfs-chunkd", "dfs-mount"]
+BUILD_SECONDS = 3600
+LOCK_SECONDS = 2 * 3600
+
+
+@dataclass
+class TestBinary:
+    """`name` is the package's folder for its unit tests, and `folder/target` for other tests."""
+
+    name: str
+    path: Path
+    package: Path
+
+
+def _cargo(*arguments: str, cwd: Path = ROOT) -> str:
+    """Returns cargo's standard output. Its diagnostics go to the terminal."""
+    try:
+        done = subprocess.run(["cargo", *arguments], cwd=cwd, stdout=subprocess.PIPE, text=True, timeout=BUILD_SECONDS, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise SetupError(f"cargo {arguments[0]}: {error}") from error
+    if done.returncode != 0:
+        raise SetupError(f"cargo {' '.join(arguments)} failed")
+    return done.stdout
+
+
+def lock_target() -> IO[str]:
+    """Reserves the target directory until the returned file is closed: another run would replace the programs under test."""
+    TARGET.mkdir(parents=True, exist_ok=True)
+    os.environ["CARGO_TARGET_DIR"] = str(TARGET)
+    lock = (TARGET / "test.lock").open("w")
+    for waited in range(LOCK_SECONDS):
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if waited == 0:
+                print(f"waiting for another run that uses {TARGET}")
+            time.sleep(1)
+        else:
+            return lock
+    raise SetupError(f"another run has used {TARGET} for {LOCK_SECONDS} s")
+
+
+def adopt(clone: Path = ROOT) -> None:
+    """Removes what another clone has built of the project's own crates.
+
+    Cargo names their artifacts by the path inside the workspace and compares modification times, so it would take the newer build of
+    another clone for that of this one.
+    """
+    stamp = TARGET / "built-from"
+    identity = f"{clone} {(clone / 'Cargo.toml').stat().st_ctime_ns}\n"
+    if stamp.exists() and stamp.read_text() == identity:
+        return
+    for profile in (PROFILE, "release"):
+        _cargo("clean", "-q", "--locked", "--workspace", "--profile", profile, cwd=clone)
+    shutil.rmtree(TARGET / "doc", ignore_errors=True)
+    stamp.write_text(identity)
+
+
+def build_tests() -> list[TestBinary]:
+    """Builds every test binary, and the programs in the same profile."""
+    output = _cargo("build", "-q", *WORKSPACE, "--bins", "--tests", "--message-format=json-render-diagnostics")
+    messages: list[dict[str, Any]] = [json.loads(line) for line in output.splitlines()]
+    binaries = []
+    for message in messages:
+        if message["reason"] == "compiler-artifact" and message["profile"]["test"]:
+            package, target = Path(message["manifest_path"]).parent, message["target"]
+            name = package.name if target["kind"] == ["lib"] else f"{package.name}/{target['name']}"
+            binaries.append(TestBinary(name, Path(message["executable"]), package))
+    return sorted(binaries, key=lambda binary: binary.name)
+
+
+def build_release(clone: Path = ROOT) -> Path:
+    """Builds the programs as they are shipped, and returns their directory."""
+    _cargo("build", "-q", "--locked", "--release", "--workspace", "--bins", cwd=clone)
+    return TARGET / "release"
+
+
+def released_programs(commit: str) -> Path:
+    """The programs of an earlier release, built once from the repository's history."""
+    programs = CACHE / "releases" / commit
+    if programs.exists():
+        return programs
+    print(f"building release {commit}")
+    programs.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=programs.parent) as work:
+        source, built = Path(work, "source"), Path(work, "programs")
+        source.mkdir()
+        built.mkdir()
+        export = ["bash", "-o", "pipefail", "-c", 'git archive "$0" | tar -xm -C "$1"', commit, str(source)]
+        if subprocess.run(export, cwd=ROOT, timeout=BUILD_SECONDS, check=False).returncode != 0:
+            raise SetupError(f"this clone lacks commit {commit}: run git fetch --unshallow")
+        adopt(source)
+        release = build_release(source)
+        for name in PROGRAMS:
+            shutil.copy(release / name, built)
+        built.rename(programs)
+    return programs

@@ -1,0 +1,83 @@
+"""Static checks: formatting, lints, types, documentation, units and licences."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+from . import cargo, tools
+from .part import Part, SetupError
+from .paths import CACHE, ROOT
+
+EXEMPT = Path(__file__).with_name("lint-exempt.txt")
+GATE = ["format", "clippy", "doc", "shellcheck", "ruff", "mypy", "units", "bench-table", "runner"]
+FULL = [*GATE, "deny"]
+
+
+def language(path: Path) -> str | None:
+    """Whether a file is "shell" or "python", by its suffix or its first line."""
+    if path.suffix:
+        return {".sh": "shell", ".py": "python"}.get(path.suffix)
+    with path.open("rb") as file:
+        interpreter = re.match(rb"#!.*\b(?:(python)3?|(?:ba|da)?sh)\b", file.readline(200))
+    return ("python" if interpreter[1] else "shell") if interpreter else None
+
+
+def linted(wanted: str) -> list[str]:
+    """The files of a language that are not exempt, including those that are not committed yet."""
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    listed = subprocess.run(listing, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
+    if listed.returncode != 0:
+        raise SetupError(f"git ls-files: {listed.stderr.strip()}")
+    names = set(listed.stdout.split("\0")) - set(EXEMPT.read_text().splitlines())
+    return sorted(name for name in names if (ROOT / name).is_file() and language(ROOT / name) == wanted)
+
+
+def part(check: str, processors: int) -> Part:
+    """Installs what the check needs."""
+    env: dict[str, str] = {}
+    program = None
+    match check:
+        case "format":
+            command = ["cargo", "fmt", "--all", "--check"]
+        case "clippy":
+            # With the fuzz targets. What follows `--` applies to the project's own crates only.
+            command = ["cargo", "clippy", "-q", *cargo.WORKSPACE, "--all-targets", "--features", "dfs-fuzz/targets"]
+            command += ["--", "-D", "warnings", "--cfg", "fuzzing"]
+        case "doc":
+            command = ["cargo", "doc", "-q", *cargo.WORKSPACE, "--no-deps"]
+            env = {"RUSTDOCFLAGS": "-D warnings --cfg tokio_unstable"}
+        case "shellcheck":
+            tools.debian({"shellcheck": "shellcheck"})
+            command = ["shellcheck", *linted("shell")]
+        case "ruff":
+            command = [str(tools.python_linters() / "ruff"), "check", "--no-cache", *linted("python")]
+        case "mypy":
+            command = [str(tools.python_linters() / "mypy"), "--strict", "--scripts-are-modules", "--cache-dir", str(CACHE / "mypy")]
+            command += [name for name in linted("python") if not name.startswith("tests/")]
+        case "units":
+            program = "systemd-analyze"
+            tools.debian({program: "systemd"})
+            command = [str(ROOT / "tests/checks/units.sh")]
+        case "bench-table":
+            command = [str(ROOT / "scripts/bench-table"), "--self-test"]
+        case "runner":
+            command = ["python3", "-B", "tests/checks/runner.py"]
+            env = {"PYTHONPATH": os.fspath(ROOT / "scripts")}
+        case "deny":
+            program = "cargo-deny"
+            tools.crate(program)
+            # Advisories need a database from the network: `cargo deny check advisories`.
+            command = ["cargo", "deny", "--locked", "check", "--hide-inclusion-graph", "licenses", "bans", "sources"]
+        case _:
+            raise ValueError(check)
+    compiles = check in ("clippy", "doc")
+    return Part(
+        f"check/{check}",
+        command,
+        timeout=3600 if compiles else 600,
+        load=processors / 2 if compiles else 0.5,
+        background=compiles,
+        env=env,
+        unavailable=tools.missing(program or command[0]),
+    )

@@ -1,0 +1,74 @@
+"""A part of a test run: one command, and how its output is judged."""
+
+import enum
+import re
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from .paths import ROOT
+
+# The exit status of a scenario that cannot run here, as in Automake. It prints a `SKIP: reason` line first.
+SKIP_STATUS = 77
+
+
+class SetupError(Exception):
+    """The run cannot begin. The message names the cause."""
+
+
+class Counting(enum.Enum):
+    """How many tests a part stands for."""
+
+    WHOLE = enum.auto()
+    LIBTEST = enum.auto()  # as many as the "test result" line of a Rust test binary says
+
+
+@dataclass
+class Part:
+    name: str
+    command: list[str]
+    # Seconds until the part is stopped and fails.
+    timeout: float = 1200
+    # The processors it keeps busy on average. The scheduler runs parts side by side while their sum fits the machine.
+    load: float = 1
+    # It runs at idle priority beside the others, and so must not depend on real time.
+    background: bool = False
+    counting: Counting = Counting.WHOLE
+    env: dict[str, str] = field(default_factory=dict)
+    cwd: Path = ROOT
+    # Why it cannot run here, if it cannot.
+    unavailable: str | None = None
+
+
+@dataclass
+class Outcome:
+    name: str
+    seconds: float = 0
+    passed: int = 0
+    failed: int = 0
+    skips: list[str] = field(default_factory=list)
+    # Why it failed, in a few words.
+    cause: str = ""
+    output: str = ""
+
+
+def judge(part: Part, status: int, output: str) -> Outcome:
+    """Counts the tests of a part that has ended. A `SKIP:` line is a skipped test, also where the rest of the part passed."""
+    outcome = Outcome(part.name, output=output, skips=re.findall(r"^SKIP: (.+)$", output, re.MULTILINE))
+    if status == SKIP_STATUS and outcome.skips:
+        return outcome
+    if status != 0:
+        outcome.cause = f"status {status}"
+    if part.counting is Counting.LIBTEST:
+        # The last such line: a failed test may quote the output of another test binary.
+        results = re.findall(r"^test result: \w+\. (\d+) passed; (\d+) failed; \d+ ignored; \d+ measured; (\d+) filtered", output, re.MULTILINE)
+        if results:
+            outcome.passed, outcome.failed, filtered = map(int, results[-1])
+            if filtered:
+                outcome.cause = outcome.cause or f"{filtered} tests were filtered out"
+        else:
+            outcome.cause = outcome.cause or "no test result"
+    elif status == 0:
+        outcome.passed = 1
+    if outcome.cause:
+        outcome.failed = max(outcome.failed, 1)
+    return outcome

@@ -1,0 +1,8 @@
+"""Where the clone is, and where the runner keeps what outlives a clone."""
+
+import os
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "dfs"
+TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or CACHE / "target")

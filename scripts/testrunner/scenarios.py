@@ -1,0 +1,61 @@
+"""Scenarios: the scripts in tests/cluster and tests/posix, which start real clusters."""
+
+from . import tools
+from .part import Part
+from .paths import ROOT
+
+FAMILIES = ["cluster", "posix"]
+# The release that cluster/rolling_upgrade starts from. Building it is too slow for the gate.
+PREVIOUS_RELEASE = "9fe006f"
+NEED_PREVIOUS_RELEASE = {"cluster/rolling_upgrade"}
+
+# The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
+LOADS = {
+    "cluster/dead_cluster": 0.25,
+    "cluster/cut": 1,
+    "cluster/two_mounts": 0.5,
+    "cluster/chaos": 1,
+    "posix/stress": 1,
+    "posix/promises": 0.5,
+    "posix/programs": 1,
+    "posix/fsx": 1,
+    "posix/model": 1,
+    "cluster/quickstart_tree": 1,
+}
+USUAL_LOAD = 0.5
+
+PACKAGES = {
+    "fusermount3": "fuse3",
+    "sqlite3": "sqlite3",
+    "nft": "nftables",
+    "ip": "iproute2",
+    "rsync": "rsync",
+    "setfacl": "acl",
+    "setfattr": "attr",
+    "stress-ng": "stress-ng",
+    "openssl": "openssl",
+    "mke2fs": "e2fsprogs",
+    "pgrep": "procps",
+    "xz": "xz-utils",
+    "/usr/lib/postgresql/15/bin/postgres": "postgresql-15",
+}
+CRATES = {"posix/pjdfstest": "pjdfstest", "posix/fsx": "fsx", "cluster/chaos": "fsx"}
+
+
+def names(*, full: bool) -> list[str]:
+    scripts = (script for family in FAMILIES for script in (ROOT / "tests" / family).glob("*.sh"))
+    found = {f"{script.parent.name}/{script.stem}" for script in scripts if not script.stem.endswith("lib")}
+    if not full:
+        found -= NEED_PREVIOUS_RELEASE
+    return [name for name in LOADS if name in found] + sorted(found - LOADS.keys())
+
+
+def install(selected: list[str]) -> None:
+    """A scenario checks by itself that its programs are there."""
+    tools.debian(PACKAGES)
+    for name in sorted({CRATES[scenario] for scenario in selected if scenario in CRATES}):
+        tools.crate(name)
+
+
+def part(name: str, env: dict[str, str]) -> Part:
+    return Part(name, [str(ROOT / "tests" / f"{name}.sh")], load=LOADS.get(name, USUAL_LOAD), env=env)

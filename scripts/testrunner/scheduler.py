@@ -1,0 +1,98 @@
+"""Runs parts side by side within the machine's processors, each within its time limit."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+
+from .part import Outcome, Part, judge
+
+# Seconds between SIGTERM and SIGKILL: a scenario unmounts and stops its daemons meanwhile.
+GRACE = 60
+# With autogroups the kernel shares processors between sessions first, so idle priority alone would not yield.
+IDLE_PRIORITY = ["bash", "-c", 'echo 19 2>/dev/null >/proc/self/autogroup; exec chrt --idle 0 "$@"', "idle"]
+
+
+class Running:
+    """A part's process, which leads a session of its own."""
+
+    def __init__(self, part: Part) -> None:
+        self.part = part
+        self.began = time.monotonic()
+        self.stopped_at: float | None = None
+        with contextlib.ExitStack() as on_error:
+            self.log = on_error.enter_context(tempfile.TemporaryFile())
+            self.process = subprocess.Popen(
+                [*(IDLE_PRIORITY if part.background else []), *part.command],
+                cwd=part.cwd,
+                env=os.environ | part.env,
+                stdin=subprocess.DEVNULL,
+                stdout=self.log,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+            )
+            on_error.pop_all()
+
+    def stop(self) -> None:
+        if self.stopped_at is None:
+            self.stopped_at = time.monotonic()
+            self._signal(signal.SIGTERM)
+
+    def _signal(self, number: int) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, number)
+
+    def poll(self) -> Outcome | None:
+        """The outcome, once the process has ended. Enforces the time limit."""
+        now = time.monotonic()
+        if self.process.poll() is None:
+            if now > self.began + self.part.timeout:
+                self.stop()
+            if self.stopped_at is not None and now > self.stopped_at + GRACE:
+                self._signal(signal.SIGKILL)
+            return None
+        with self.log:
+            self.log.seek(0)
+            outcome = judge(self.part, self.process.returncode, self.log.read().decode(errors="replace"))
+        outcome.seconds = now - self.began
+        if self.stopped_at is not None:
+            outcome.passed, outcome.failed = 0, max(outcome.failed, 1)
+            outcome.cause = f"not finished within {self.part.timeout:g} s"
+        return outcome
+
+
+def fits(part: Part, running: list[Running], processors: int) -> bool:
+    """Background parts have the same budget once more: they take only what the others leave."""
+    loads = [other.part.load for other in running if other.part.background == part.background]
+    return not loads or sum(loads) + part.load <= processors
+
+
+def run(parts: Iterable[Part], processors: int, finished: Callable[[Outcome], None]) -> None:
+    """Starts each part, in order, as soon as it fits. An exception or a signal stops those that run, and waits for their clean-up."""
+    waiting = list(parts)
+    running: list[Running] = []
+    try:
+        while waiting or running:
+            for part in list(waiting):
+                if part.unavailable:
+                    waiting.remove(part)
+                    finished(Outcome(part.name, skips=[part.unavailable]))
+                elif fits(part, running, processors):
+                    waiting.remove(part)
+                    try:
+                        running.append(Running(part))
+                    except OSError as error:
+                        finished(Outcome(part.name, failed=1, cause=str(error)))
+            time.sleep(0.05)
+            for one in list(running):
+                if outcome := one.poll():
+                    running.remove(one)
+                    finished(outcome)
+    finally:
+        for one in running:
+            one.stop()
+        while running := [one for one in running if one.poll() is None]:
+            time.sleep(0.05)

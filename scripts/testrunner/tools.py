@@ -1,0 +1,90 @@
+"""Installs the programs that tests need: Debian packages as root, everything else in the user's cache directory.
+
+What cannot be installed stays missing, and the parts that need it are skipped by name.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from .paths import CACHE
+
+TOOLS = CACHE / "tools"
+INSTALL_SECONDS = 1800
+PYTHON_LINTERS = ["ruff==0.17.8", "mypy==2.5.0"]
+CRATES = {"pjdfstest": "0.2.2", "fsx": "0.3.2", "cargo-deny": "0.19.0"}
+
+
+def _install(what: str, *commands: list[str]) -> bool:
+    print(f"installing {what}")
+    for command in commands:
+        try:
+            done = subprocess.run(
+                command,
+                env=os.environ | {"DEBIAN_FRONTEND": "noninteractive"},
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                errors="replace",
+                timeout=INSTALL_SECONDS,
+                check=False,
+            )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            print(f"cannot install {what}: {error}")
+            return False
+        if done.returncode != 0:
+            print(f"cannot install {what}:", *done.stdout.splitlines()[-8:], sep="\n    ")
+            return False
+    return True
+
+
+def _apt(packages: list[str]) -> None:
+    if packages and os.geteuid() == 0 and shutil.which("apt-get"):
+        # A failed update is no reason to give up: the lists that are there may do.
+        install = 'apt-get update -qq; exec apt-get install -y -qq -o DPkg::Lock::Timeout=300 "$@"'
+        _install(" ".join(packages), ["sh", "-c", install, "sh", *packages])
+
+
+def debian(programs: dict[str, str]) -> None:
+    """Installs the package of each program that is missing."""
+    _apt(sorted({package for program, package in programs.items() if not shutil.which(program)}))
+
+
+def _add_to_path(directory: Path) -> None:
+    os.environ["PATH"] = f"{directory}{os.pathsep}{os.environ['PATH']}"
+
+
+def crate(name: str) -> None:
+    """Puts the pinned version of a Rust program on PATH."""
+    version = CRATES[name]
+    prefix = TOOLS / f"{name}-{version}"
+    program = prefix / "bin" / name
+    # conda-forge has this one prebuilt, which saves a long compilation.
+    if name == "cargo-deny" and not program.exists() and shutil.which("micromamba"):
+        _install(name, ["micromamba", "create", "-y", "-q", "-p", str(prefix), "-c", "conda-forge", f"{name}={version}"])
+    if not program.exists():
+        build = TOOLS / "build"
+        _install(name, ["cargo", "install", "-q", "--locked", "--root", str(prefix), "--target-dir", str(build), "--version", version, name])
+    _add_to_path(program.parent)
+
+
+def python_linters() -> Path:
+    """Installs ruff and mypy in a virtual environment, and returns its directory of programs."""
+    prefix = TOOLS / "-".join([f"python{sys.version_info.major}.{sys.version_info.minor}", *PYTHON_LINTERS]).replace("==", "")
+    complete = prefix / "complete"
+    # The environment links to an interpreter, which may have been removed since.
+    if not (complete.exists() and (prefix / "bin" / "python").exists()):
+        if subprocess.run([sys.executable, "-c", "import ensurepip"], capture_output=True, check=False).returncode != 0:
+            _apt(["python3-venv"])
+        create = [sys.executable, "-m", "venv", "--clear", str(prefix)]
+        if _install("ruff and mypy", create, [str(prefix / "bin" / "pip"), "install", "-q", *PYTHON_LINTERS]):
+            complete.touch()
+    return prefix / "bin"
+
+
+def missing(program: str) -> str | None:
+    """Why a part that runs this program cannot run, if it cannot."""
+    return None if shutil.which(program) else f"{Path(program).name} is not installed"

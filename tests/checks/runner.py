@@ -1,0 +1,99 @@
+"""The test runner cannot pass without testing."""
+
+import contextlib
+import io
+import os
+import tempfile
+import unittest
+from pathlib import Path
+
+from testrunner import checks, scenarios, scheduler
+from testrunner.__main__ import select
+from testrunner.part import Counting, Part
+from testrunner.report import Report
+
+RESULT = "test result: ok. {} passed; {} failed; 0 ignored; 0 measured; {} filtered out"
+
+
+def shell(script, **settings):
+    return Part(script, ["sh", "-c", script], **settings)
+
+
+def run(*parts, ci=False):
+    """Whether the run passed, and the lines that it printed."""
+    report = Report(verbose=False, skips_fail=ci)
+    with contextlib.redirect_stdout(io.StringIO()) as printed:
+        scheduler.run(parts, 2, report.add)
+        passed = report.close()
+    return passed, printed.getvalue().splitlines()
+
+
+class Verdicts(unittest.TestCase):
+    def check(self, parts, passes, totals, ci=False):
+        passed, lines = run(*parts, ci=ci)
+        self.assertEqual((passed, lines[-1]), (passes, totals))
+        return lines
+
+    def test_one_failure_fails_the_run(self):
+        self.check([shell("true"), shell("true", background=True)], True, "2 passed, 0 failed, 0 skipped")
+        self.check([shell("true"), shell("false", background=True)], False, "1 passed, 1 failed, 0 skipped")
+
+    def test_skips_are_named_and_fail_in_ci(self):
+        skipping = [shell("echo SKIP: no disk; exit 77"), shell("echo SKIP: one step"), shell("true", unavailable="no tool")]
+        lines = self.check(skipping, True, "1 passed, 0 failed, 3 skipped")
+        self.assertEqual({line.split(": ")[-1] for line in lines if line.startswith("skipped: ")}, {"no disk", "one step", "no tool"})
+        self.check(skipping, False, "1 passed, 0 failed, 3 skipped", ci=True)
+
+    def test_a_run_in_which_nothing_ran_fails(self):
+        self.check([], False, "0 passed, 0 failed, 0 skipped")
+        self.check([shell("echo SKIP: no disk; exit 77")], False, "0 passed, 0 failed, 1 skipped")
+
+    def test_a_skip_without_a_reason_fails(self):
+        self.check([shell("exit 77")], False, "0 passed, 1 failed, 0 skipped")
+
+    def test_a_part_that_cannot_start_fails(self):
+        self.check([Part("gone", ["/nonexistent"])], False, "0 passed, 1 failed, 0 skipped")
+
+    def test_a_part_that_is_stopped_fails_even_with_status_0(self):
+        self.check([shell("trap 'exit 0' TERM; sleep 600 & wait", timeout=1)], False, "0 passed, 1 failed, 0 skipped")
+
+    def test_rust_tests_count_one_by_one(self):
+        for script, passes, totals in [
+            (f"echo '{RESULT.format(7, 0, 0)}'", True, "7 passed, 0 failed"),
+            (f"echo '{RESULT.format(5, 2, 0)}'; exit 101", False, "5 passed, 2 failed"),
+            (f"echo '{RESULT.format(7, 0, 0)}'; kill -ABRT $$", False, "7 passed, 1 failed"),
+            (f"echo '{RESULT.format(1, 0, 6)}'", False, "1 passed, 1 failed"),
+            ("true", False, "0 passed, 1 failed"),
+        ]:
+            with self.subTest(script):
+                self.check([shell(script, counting=Counting.LIBTEST)], passes, f"{totals}, 0 skipped")
+
+
+class Selection(unittest.TestCase):
+    def test_names_select_parts_and_families(self):
+        known = ["unit", "posix/a", "posix/b", "cluster/a"]
+        self.assertEqual(select(known, []), known)
+        self.assertEqual(select(known, ["posix", "unit"]), known[:3])
+        self.assertEqual(select(known, ["cluster/a"]), ["cluster/a"])
+        with self.assertRaises(LookupError):
+            select(known, ["unit", "posix/c"])
+
+    def test_the_tables_name_scenarios_that_exist(self):
+        known = set(scenarios.names(full=True))
+        self.assertLessEqual(scenarios.LOADS.keys() | scenarios.CRATES.keys(), known)
+        for name in known:
+            self.assertTrue(os.access(scenarios.part(name, {}).command[0], os.X_OK), name)
+
+    def test_new_scripts_are_linted_and_released_ones_are_not(self):
+        self.assertIn("tests/checks/runner.py", checks.linted("python"))
+        self.assertIn("tests/checks/units.sh", checks.linted("shell"))
+        self.assertNotIn("scripts/quickstart", checks.linted("shell"))
+        with tempfile.TemporaryDirectory() as folder:
+            script = Path(folder, "script")
+            for line, language in [("#!/bin/sh -e", "shell"), ("#!/usr/bin/env bash", "shell"), ("#!/usr/bin/python3", "python"), ("sh", None)]:
+                script.write_text(f"{line}\n")
+                self.assertEqual(checks.language(script), language)
+
+
+if __name__ == "__main__":
+    unittest.main()
