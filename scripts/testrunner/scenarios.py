@@ -12,11 +12,13 @@ NEED_PREVIOUS_RELEASE = {"cluster/rolling_upgrade"}
 # The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
 LOADS = {
     "cluster/dead_cluster": 0.25,
-    "cluster/cut": 1,
     "cluster/two_mounts": 0.5,
-    "cluster/chaos": 1,
-    "posix/stress": 1,
+    "cluster/cut": 0.75,
+    "cluster/repair": 0.25,
+    "cluster/set": 0.25,
     "posix/promises": 0.5,
+    "posix/stress": 1,
+    "cluster/chaos": 1,
     "posix/programs": 1,
     "posix/fsx": 1,
     "posix/model": 1,

@@ -1,7 +1,6 @@
 """What a stranger may send to a port: garbage, floods, messages that are too long, cut off or absurd. Prints a line for each case.
 
 usage: garbage.py HOST:PORT master|chunkd        Raw HTTP/2 (RFC 9113) and gRPC frames, no library that minds its manners."""
-import os
 import os, random, socket, struct, sys, time
 
 address, kind = sys.argv[1], sys.argv[2]

@@ -2,7 +2,8 @@
 # Everything is killed right after an fsync returned: every fsynced byte and name is there after the restart.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 short_sessions
-up
+# The writer that kills the cluster waits for this time-out when it exits.
+up -o "timeout=$(size 60 12)"
 
 for round in $(seq "$(size 3 1)"); do
     step "round $round"

@@ -787,7 +787,7 @@ class Times(Base):
     def test_what_changed_looks_so_although_somebody_else_looked_at_it_just_before(self):
         """His answer is in the kernel's cache only once he gets a processor, which may be after the change."""
         write("f")
-        turns, processor = 40, {min(os.sched_getaffinity(0))}
+        turns, processor = 10 if os.environ.get("DFS_TEST_SIZE") == "short" else 40, {min(os.sched_getaffinity(0))}
         asks, together = multiprocessing.Semaphore(0), multiprocessing.Barrier(2, timeout=60)
 
         def keep_busy():
