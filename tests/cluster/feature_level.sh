@@ -3,8 +3,9 @@
 # shellcheck source-path=SCRIPTDIR
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 OLD=${DFS_OLD_BIN_DIR:-}
-[[ $OLD ]] || { echo "SKIP: DFS_OLD_BIN_DIR does not name the programs of 9fe006f"; exit 77; }
-. "$ROOT/tests/cluster/daemons.bash"
+[[ $OLD ]] || skip "DFS_OLD_BIN_DIR does not name the programs of 9fe006f"
+. "$ROOT/tests/cluster/daemons_lib.sh"
+need_fuse
 peers=''
 for id in 1 2 3; do
     configure_master m$id ''

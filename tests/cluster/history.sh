@@ -2,7 +2,8 @@
 # The only master starts on an empty directory: chunk daemons and mounts refuse it, nothing is lost, and all go on with the real one.
 # shellcheck source-path=SCRIPTDIR
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-. "$ROOT/tests/cluster/daemons.bash"
+. "$ROOT/tests/cluster/daemons_lib.sh"
+need_fuse
 configure_master m1 $'replicas = 2\ndead_after_s = 10'
 export DFS_MASTERS=${ADDRESS[m1]}
 configure_chunkd c1

@@ -2,7 +2,7 @@
 # Chunk daemons start while their disks are not mounted: nothing is written to the mount points, the operator is told, nothing is lost.
 # shellcheck source-path=SCRIPTDIR
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-. "$ROOT/tests/cluster/daemons.bash"
+. "$ROOT/tests/cluster/daemons_lib.sh"
 unmount_disk() { mv "$WORK/$1" "$WORK/$1.disk"; }
 mount_disk() { rm -r "${WORK:?}/$1" && mv "$WORK/$1.disk" "$WORK/$1"; }
 configure_master m1 'replicas = 2'
