@@ -55,6 +55,8 @@ pub struct Config {
     pub dead_after: Duration,
     /// How long bytes that no file has any more are kept on the chunk daemons at least, for a restore from a backup.
     pub keep_deleted: Duration,
+    /// Copies that must be durable before a write is acknowledged; 0: half the replication factor, rounded up.
+    pub min_replicas: u32,
     /// The same for the compaction of half-dead chunks, and for how long nothing of one may have been removed before.
     pub compaction_bandwidth: u64,
     pub compact_after_ms: u64,
@@ -110,6 +112,7 @@ struct File {
     dead_after_s: u64,
     #[serde(default)]
     keep_deleted_s: u64,
+    min_replicas: Option<u32>,
     #[serde(default = "compaction_bandwidth")]
     compaction_bandwidth: ByteSize,
     #[serde(default = "compact_after_s")]
@@ -195,6 +198,7 @@ impl Config {
             repair_bandwidth: repair_bandwidth().get(),
             dead_after: Duration::from_secs(dead_after_s()),
             keep_deleted: Duration::ZERO,
+            min_replicas: 0,
             compaction_bandwidth: compaction_bandwidth().get(),
             compact_after_ms: compact_after_s() * 1000,
             raft_heartbeat_ms: raft_heartbeat_ms(),
@@ -325,6 +329,13 @@ impl File {
                 return Err(ConfigError(format!("[[peers]] lists id {} twice", peer.id)));
             }
         }
+        if let Some(copies) = self.min_replicas.filter(|copies| !(1..=limits::REPLICAS_MAX).contains(copies))
+        {
+            return Err(ConfigError(format!(
+                "min_replicas = {copies} is not between 1 and {}",
+                limits::REPLICAS_MAX
+            )));
+        }
         let newest = FeatureLevel::NEWEST;
         let level = self.initial_level.unwrap_or(newest.get());
         let initial_level = FeatureLevel::supported(level)
@@ -352,6 +363,7 @@ impl File {
             repair_bandwidth: self.repair_bandwidth.get(),
             dead_after: Duration::from_secs(self.dead_after_s),
             keep_deleted: Duration::from_secs(self.keep_deleted_s),
+            min_replicas: self.min_replicas.unwrap_or(0),
             compaction_bandwidth: self.compaction_bandwidth.get(),
             compact_after_ms: compact_after
                 .ok_or_else(|| ConfigError("compact_after_s is too large".to_owned()))?,
@@ -447,6 +459,7 @@ mod tests {
             ("chunk_size = \"7\"\n", "chunk_size = 7 is not between 8 B and 4 GiB"),
             ("reserve = \"1MiB\"\n", "reserve = 1048576 is not between 4194304 and"),
             ("chunk_size = \"many\"\n", "\"many\" is not a size"),
+            ("min_replicas = 0\n", "min_replicas = 0 is not between 1 and 9"),
             ("session_ttl_s = 0\n", "session_ttl_s = 0 s is not between 1 and 3600"),
             ("dead_after_s = 9\n", "dead_after_s = 9 s is not between 10 and 86400"),
             ("advertise = \"nowhere\"\n", "advertise = \"nowhere\" is not host:port"),

@@ -10,8 +10,10 @@ pub mod defragment;
 pub mod leases;
 pub mod operate;
 pub mod placement;
+pub mod quorum;
 pub mod raft;
 pub mod repair;
+mod restore_check;
 pub mod review;
 pub mod seal;
 pub mod server;
@@ -69,6 +71,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         root_squash: config.root_squash,
         repair_bandwidth: config.repair_bandwidth,
         dead_after: config.dead_after,
+        min_replicas: config.min_replicas,
         keep_deleted: config.keep_deleted,
         compaction_bandwidth: config.compaction_bandwidth,
         compact_after: Duration::from_millis(config.compact_after_ms),

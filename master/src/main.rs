@@ -4,10 +4,12 @@ use clap::Parser;
 use clap::error::ErrorKind;
 use dfs_env::Env;
 use dfs_master::{Config, Master, StartError, operate};
+use dfs_proto::limits::BACKUP_KEEP_MAX_S;
 use sd_notify::NotifyState;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
@@ -42,6 +44,9 @@ enum Command {
         /// Where to; there must be no such file yet
         #[arg(value_name = "FILE")]
         out: PathBuf,
+        /// How long the cluster keeps the file data that the backup refers to, as 12h or 7d; 0: not at all (default: 48h)
+        #[arg(long, value_name = "DURATION", value_parser = keep)]
+        keep: Option<Duration>,
     },
     /// Make this master's empty data directory from a backup, as a group of one
     Restore {
@@ -62,6 +67,17 @@ enum Command {
     ForgetNewer,
     /// Print the certificate by which clients know this cluster when tls = true; it is no secret
     Authority,
+}
+
+fn keep(text: &str) -> Result<Duration, String> {
+    match humantime::parse_duration(text.trim()) {
+        Ok(keep) if keep.as_secs() > BACKUP_KEEP_MAX_S => {
+            Err(format!("at most {} days", BACKUP_KEEP_MAX_S / 86_400))
+        }
+        Ok(keep) if keep.subsec_nanos() > 0 => Err("a whole number of seconds is needed".to_owned()),
+        Ok(keep) => Ok(keep),
+        Err(_) => Err("a duration with a unit is needed, as in 90m, 12h or 7d".to_owned()),
+    }
 }
 
 const FAILED: u8 = 1;
@@ -130,13 +146,13 @@ fn main() -> ExitCode {
         },
     };
     // Blocking calls that hang on a dying disk must not keep the process.
-    runtime.shutdown_timeout(std::time::Duration::from_secs(2));
+    runtime.shutdown_timeout(Duration::from_secs(2));
     code
 }
 
 async fn carry_out(env: Env, config: &Config, command: Command) -> Result<String, StartError> {
     match command {
-        Command::Backup { out } => operate::backup(&env, config, &out).await,
+        Command::Backup { out, keep } => operate::backup_and_keep(&env, config, &out, keep).await,
         Command::Restore { file, discard_newer } => {
             operate::restore(&env, config, &file, discard_newer).await
         }

@@ -5,12 +5,15 @@
 
 use crate::raft::{self, Restore};
 use crate::server::backup::{PART, part_bytes};
-use crate::{Config, StartError};
+use crate::{Config, StartError, restore_check};
 use dfs_env::Env;
 use dfs_env::rpc::{Tuning, connect};
 use dfs_proto::limits::{BACKUP_PROGRESS_MS, MESSAGE_MAX};
 use dfs_proto::v1::admin_client::AdminClient;
-use dfs_proto::v1::{BackupPart, BackupRequest, ForgetNewerRequest, StatusReply, StatusRequest};
+use dfs_proto::v1::{
+    BackupAndKeepRequest, BackupHold, BackupPart, BackupRequest, ForgetNewerRequest, StatusReply,
+    StatusRequest,
+};
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -30,21 +33,45 @@ fn failed(text: impl std::fmt::Display) -> StartError {
 }
 
 /// Writes a backup of the running cluster's state to a file that does not exist yet; answers a line for people. The file is
-/// complete, checked and durable, or not there.
+/// complete, checked and durable, or not there. The cluster keeps the chunks that it refers to for the default time.
 ///
 /// # Errors
 /// `Usage` when the file exists; `Failed` when no leader gives a whole backup or the file cannot be written.
 pub async fn backup(env: &Env, config: &Config, out: &Path) -> Result<String, StartError> {
+    backup_and_keep(env, config, out, None).await
+}
+
+/// As [`backup`]; with `keep`, the cluster keeps the backup's chunks for so long.
+///
+/// # Errors
+/// As [`backup`]; `Failed` also when the cluster's feature level is too low for `keep`.
+pub async fn backup_and_keep(
+    env: &Env,
+    config: &Config,
+    out: &Path,
+    keep: Option<Duration>,
+) -> Result<String, StartError> {
+    let keep_s = keep.map(|keep| keep.as_secs());
     let shown = out.display();
     if out.try_exists().map_err(|error| failed(format!("{shown}: {error}")))? {
         return Err(StartError::Usage(format!("{shown} exists already: a backup overwrites nothing")));
     }
     let draft = Draft::new(env, out)?;
     let begin = async |mut master: AdminClient<Channel>, now_ms, proof| {
-        let parts = master.backup(BackupRequest { now_ms, proof }).await?;
+        let parts = match keep_s {
+            Some(keep_s) => master.backup_and_keep(BackupAndKeepRequest { keep_s, now_ms, proof }).await,
+            None => master.backup(BackupRequest { now_ms, proof }).await,
+        };
+        let parts = parts.map_err(|status| match status.code() {
+            Code::Unimplemented => {
+                Status::failed_precondition("this master is too old for --keep: upgrade it")
+            }
+            _ => status,
+        })?;
         Ok((now_ms, parts.into_inner()))
     };
-    let (address, (now_ms, mut parts)) = order(env, config, "backup", begin).await?;
+    let purpose = keep_s.map_or(("backup", 0), |keep_s| ("backup and keep", keep_s));
+    let (address, (now_ms, mut parts)) = order(env, config, purpose, begin).await?;
     let mut at = 0;
     while let Some(part) = next_part(&mut parts, &address).await? {
         if !config.key.verify(PART, &part_bytes(now_ms, at, part.last, &part.data), &part.proof) {
@@ -55,10 +82,24 @@ pub async fn backup(env: &Env, config: &Config, out: &Path) -> Result<String, St
         if part.last {
             let cluster = config.key.cluster_id();
             let index = draft.finish(env, out, cluster).await?;
-            return Ok(format!("{shown}: {at} bytes, everything up to log entry {index}"));
+            let kept = retention(part.hold, keep_s);
+            return Ok(format!("{shown}: {at} bytes, everything up to log entry {index}; {kept}"));
         }
     }
     Err(failed(format!("{address}: the backup ended before its last part")))
+}
+
+/// For how long a backup can be restored whole.
+fn retention(hold: Option<BackupHold>, keep_s: Option<u64>) -> String {
+    match hold {
+        Some(BackupHold { id, until, .. }) => {
+            let until = humantime::format_rfc3339_seconds(until.unwrap_or_default().to_system());
+            format!("its file data is kept until {until} (backup {id})")
+        }
+        None if keep_s.is_some() => "its file data is kept only for keep_deleted_s".to_owned(),
+        None => "WARNING: its file data is kept only for keep_deleted_s until `dfs cluster upgrade` has run"
+            .to_owned(),
+    }
 }
 
 async fn next_part(
@@ -151,8 +192,13 @@ pub async fn restore(
     discard_newer: bool,
 ) -> Result<String, StartError> {
     let done = restore_of(env, config, file, discard_newer).run(env).await?;
+    let path = file.to_owned();
+    let checked = match env.blocking(move || raft::Inventory::read(&path)).await {
+        Ok(inventory) => restore_check::run(env, &config.key, &inventory).await,
+        Err(error) => format!("its chunks were not checked ({error}): run `dfs fsck`"),
+    };
     Ok(format!(
-        "{}: {} files and {} chunks as of log entry {}; this master is a group of one",
+        "{}: {} files and {} chunks as of log entry {}; this master is a group of one; {checked}",
         config.data.display(),
         done.files,
         done.chunks,
@@ -202,7 +248,7 @@ pub async fn forget_newer(env: &Env, config: &Config) -> Result<String, StartErr
     let forget = async |mut master: AdminClient<Channel>, now_ms, proof| {
         master.forget_newer(ForgetNewerRequest { now_ms, proof }).await
     };
-    order(env, config, "forget newer", forget).await?;
+    order(env, config, ("forget newer", 0), forget).await?;
     Ok("chunks made after the backup are being deleted".to_owned())
 }
 
@@ -210,14 +256,14 @@ pub async fn forget_newer(env: &Env, config: &Config) -> Result<String, StartErr
 async fn order<T>(
     env: &Env,
     config: &Config,
-    what: &str,
+    (what, number): (&str, u64),
     call: impl AsyncFn(AdminClient<Channel>, u64, bytes::Bytes) -> Result<T, Status>,
 ) -> Result<(String, T), StartError> {
     let mut tries = 0;
     loop {
         let Leader { address, challenge, client } = leader(env, config).await?;
         let now_ms = env.clock.system_ms();
-        let proof = config.key.proof(what, 0, now_ms, challenge).to_vec().into();
+        let proof = config.key.proof(what, number, now_ms, challenge).to_vec().into();
         tries += 1;
         match timeout(ANSWER, call(client, now_ms, proof)).await {
             Ok(Ok(answer)) => return Ok((address, answer)),

@@ -133,6 +133,18 @@ impl<'a> Replicas<'a> {
         }
     }
 
+    /// The replicas that a copy can read from, damaged ones included.
+    fn sources(&self) -> impl Iterator<Item = &Holder> {
+        let is_missing = |holder: &Holder| self.flaws.get(&holder.node).is_some_and(|flaw| flaw.missing);
+        self.holders.iter().filter(move |holder| holder.health != Health::Dead && !is_missing(holder))
+    }
+
+    /// Whether there is a replica to copy from.
+    #[must_use]
+    pub fn has_source(&self) -> bool {
+        self.sources().next().is_some()
+    }
+
     /// Whether enough daemons that are up have good replicas.
     #[must_use]
     pub fn is_whole(&self) -> bool {
@@ -255,12 +267,7 @@ impl<'a> Replicas<'a> {
         capacity: ByteLen,
         random: &mut dyn FnMut() -> u64,
     ) -> Option<Step> {
-        let mut sources: Vec<&Holder> = self
-            .holders
-            .iter()
-            .filter(|holder| holder.health != Health::Dead)
-            .filter(|holder| self.flaws.get(&holder.node).is_none_or(|flaw| !flaw.missing))
-            .collect();
+        let mut sources: Vec<&Holder> = self.sources().collect();
         // The damaged ones last: together they may still have every record.
         sources.sort_by_key(|holder| (self.flaws.contains_key(&holder.node), holder.health));
         let may =

@@ -18,6 +18,14 @@ pub const FLAG_APPEND: u32 = 0x20;
 /// Only owners remove what is in a directory with this bit.
 pub const STICKY: u32 = 0o1000;
 
+impl crate::v1::SetAttr {
+    /// Whether it changes the storage policy: the replication factor, the write quorum or the chunk size.
+    #[must_use]
+    pub const fn sets_policy(&self) -> bool {
+        self.replicas.is_some() || self.min_replicas.is_some() || self.chunk_size.is_some()
+    }
+}
+
 impl Attr {
     /// Whether whoever runs it gets rights that others gave it: somebody else's bytes end that.
     #[must_use]
@@ -100,6 +108,7 @@ impl Attr {
             version: 1,
             flags: 0,
             replicas: self.replicas,
+            min_replicas: self.min_replicas,
             chunk_size: self.chunk_size,
             parent: if kind == Kind::Dir { self.ino } else { 0 },
             has_acl: false,

@@ -40,6 +40,11 @@ pub const CHUNK_SIZE_MIN: u64 = 8;
 pub const CHUNK_SIZE_MAX: u64 = 4 << 30;
 /// The most replicas a chunk may have.
 pub const REPLICAS_MAX: u32 = 9;
+/// How long the cluster keeps the chunks that a backup refers to, in seconds: by default, and at most.
+pub const BACKUP_KEEP_S: u64 = 48 * 3600;
+pub const BACKUP_KEEP_MAX_S: u64 = 3660 * 24 * 3600;
+/// The most backups whose chunks are kept at one time.
+pub const BACKUP_HOLDS_MAX: usize = 1024;
 /// The unit of checksums within a record, counted from the record's beginning.
 pub const CHECKSUM_UNIT: usize = 16 << 10;
 /// The longest payload of one record, and of one read.

@@ -44,7 +44,7 @@ fn human(reply: &GcReply, dry_run: bool) -> String {
     let compact = if dry_run { "would be" } else { "are being" };
     // No order makes deletion sooner: somebody may still read there, or need the bytes for a backup.
     let mut text = format!(
-        "{} chunks that no file uses are deleted when session_ttl_s and keep_deleted_s are over: {}\n\
+        "{} chunks that no file uses are deleted when session_ttl_s and keep_deleted_s are over and no backup holds them: {}\n\
          {} half-dead chunks {compact} compacted: {}, copying {}\n",
         reply.dead_chunks,
         format::size(reply.dead_bytes),

@@ -1,6 +1,7 @@
 //! The commands, one a file.
 
 mod append;
+mod backup;
 mod cat;
 mod client;
 mod cluster;
@@ -82,7 +83,7 @@ enum Command {
     Mv(mv::Args),
     /// Show everything about files
     Stat(stat::Args),
-    /// Set how files and directories are kept: replicas, chunk size
+    /// Set how files and directories are kept: replicas, minimum replicas, chunk size
     Set(set::Args),
     /// Show how much space there is
     Df(df::Args),
@@ -94,6 +95,9 @@ enum Command {
     /// Show, add and remove masters
     #[command(subcommand)]
     Master(master::Command),
+    /// Show and release the file data that backups hold; `dfs-master backup` takes one
+    #[command(subcommand)]
+    Backup(backup::Command),
     /// Upgrade the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -158,6 +162,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Status(args) => status::run(&context, args).await,
         Command::Node(command) => node::run(&context, command).await,
         Command::Master(command) => master::run(&context, command).await,
+        Command::Backup(command) => backup::run(&context, command).await,
         Command::Cluster(command) => cluster::run(&context, command).await,
         Command::Fsck(args) => fsck::run(&context, args).await,
         Command::Gc(args) => gc::run(&context, args).await,

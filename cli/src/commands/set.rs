@@ -2,7 +2,7 @@
 
 use super::{Context, Each};
 use crate::Result;
-use crate::error::About;
+use crate::error::{About, CliError};
 use crate::format;
 use crate::remote::{Last, Remote, join};
 use dfs_client::InodeNo;
@@ -14,12 +14,16 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 #[derive(clap::Args, Debug)]
-#[command(group(clap::ArgGroup::new("what").required(true).multiple(true).args(["replicas", "chunk_size"])))]
+#[command(group(clap::ArgGroup::new("what").required(true).multiple(true).args(["replicas", "min_replicas", "chunk_size"])))]
 pub struct Args {
     /// Copies of every byte, those included that are there already: repair makes and removes them afterwards, in the background.
     /// `default`: as many as the cluster's default. What several files share has as many as the one wants that wants most
     #[arg(long, value_name = "N", value_parser = replicas)]
     replicas: Option<u32>,
+    /// Copies that must be durable before a write is acknowledged; with fewer chunk daemons up, a write waits and then fails.
+    /// `default`: as the masters' settings say
+    #[arg(long, value_name = "N", value_parser = replicas)]
+    min_replicas: Option<u32>,
     /// Bytes of each chunk that is written from now on, as 64MiB; `default`: the cluster's default
     #[arg(long, value_name = "SIZE", value_parser = chunk_size)]
     chunk_size: Option<u64>,
@@ -78,9 +82,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn change(remote: &Remote, ino: InodeNo, path: &[u8], args: &Args) -> Result {
-    let Args { replicas, chunk_size, .. } = *args;
-    let change = SetAttr { ino: ino.get(), replicas, chunk_size, ..SetAttr::default() };
-    remote.client.setattr(&remote.cred, change).await.about(format::name(path)).map(drop)
+    let Args { replicas, min_replicas, chunk_size, .. } = *args;
+    let change = SetAttr { ino: ino.get(), replicas, min_replicas, chunk_size, ..SetAttr::default() };
+    let attr = remote.client.setattr(&remote.cred, change).await.about(format::name(path))?;
+    // A master of level 1 ignores the field.
+    if min_replicas.is_some_and(|wanted| wanted != attr.min_replicas) {
+        return Err(CliError::Failed(
+            "the leading master is too old for --min-replicas: upgrade it".to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 /// What is in a directory.

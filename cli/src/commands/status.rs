@@ -1,6 +1,6 @@
 //! `dfs status`
 
-use super::{Context, cluster};
+use super::{Context, backup, cluster};
 use crate::Result;
 use crate::error::CliError;
 use crate::format;
@@ -243,6 +243,7 @@ fn human(status: &StatusReply) -> String {
             cache.hits * 100 / cache.watched
         ));
     }
+    text.push_str(&backup::status_line(status));
     text.push_str(&cluster::level_lines(status));
     if !status.history.is_empty() {
         text.push_str(&format!("history   {}\n", status.history));
@@ -280,9 +281,9 @@ pub fn master_table(masters: &[MasterStatus]) -> String {
     table(&[">MASTER", "ADDRESS", "ROLE", ">LOG"], &rows)
 }
 
-/// A supported level for JSON: null where the leader does not know it.
-fn known(max_level: u32) -> Option<u32> {
-    (max_level > 0).then_some(max_level)
+/// A number for JSON: null where the leader reports none.
+fn known(number: u32) -> Option<u32> {
+    (number > 0).then_some(number)
 }
 
 /// The masters, for programs.
@@ -386,7 +387,7 @@ fn to_json(status: &StatusReply) -> Value {
                             "defragmented": compaction.defragmented});
     let cache = status.state_cache.unwrap_or_default();
     let cache = json!({"watched": cache.watched, "hits": cache.hits});
-    json!({
+    let mut value = json!({
         "state_cache": cache, "compaction": compaction, "repair": repair, "cluster_id": status.cluster_id, "term": status.term, "applied": status.applied,
         "snapshot": status.snapshot, "masters": master_json(&status.masters), "nodes": node_json(&status.nodes), "sessions": sessions,
         "files": status.files, "chunks": status.chunks, "live_bytes": status.live_bytes,
@@ -397,7 +398,12 @@ fn to_json(status: &StatusReply) -> Value {
         "level": FeatureLevel::of(status.level).get(), "max_level": FeatureLevel::of(status.max_level).get(),
         "upgrade_available": cluster::upgrade_available(status), "upgrade_blockers": status.upgrade_blockers,
         "history": Some(&status.history).filter(|history| !history.is_empty()),
-    })
+    });
+    value["min_replicas"] = json!(known(status.min_replicas));
+    value["lost_chunks"] = json!(status.lost_chunks);
+    value["backups"] = backup::to_json(status);
+    value["backup_held_bytes"] = json!(status.backup_held_bytes);
+    value
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::read::{ReadState, Reader};
 use crate::session::Place;
 pub use crate::write::Under;
 use crate::write::driver::{Hooks, Writer};
-use crate::write::{Policy, Settings};
+use crate::write::{PoolPolicy, Settings};
 use bytes::{Bytes, BytesMut};
 use dfs_env::Env;
 use dfs_proto::limits;
@@ -257,7 +257,7 @@ impl DataPlane {
     pub fn set_policy(&self, ino: InodeNo, attr: &Attr, defaults: crate::master::Defaults) {
         let replicas = if attr.replicas == 0 { defaults.replicas } else { attr.replicas };
         let chunk_size = if attr.chunk_size == 0 { defaults.chunk_size } else { attr.chunk_size };
-        self.writer.set_policy(ino, Policy { replicas, chunk_size });
+        self.writer.set_policy(ino, PoolPolicy { replicas, chunk_size, min_replicas: attr.min_replicas });
     }
 
     /// Reads `[offset, offset + len)`, cut at the end of the file that `attr` tells of (uncommitted bytes included), of that

@@ -188,7 +188,7 @@ impl Client {
             change.kill_priv = true;
         }
         let resized = change.size.is_some();
-        let policy = change.replicas.is_some() || change.chunk_size.is_some();
+        let policy = change.sets_policy();
         let (made, answer) =
             self.inner.change(cred, mutation::Op::SetAttr(change), Touched::inode(ino)).await;
         if resized {

@@ -1,6 +1,6 @@
 //! The chunks that this session appends to, and the pools that they are taken from. Pure.
 
-use super::Policy;
+use super::PoolPolicy;
 use super::burst::{BURST_BYTES, Burst, Held};
 use super::room::Full;
 use dfs_proto::limits::TOKEN_TTL_MS;
@@ -35,7 +35,7 @@ const SYNC_RATE: u64 = 8 << 20;
 #[derive(Debug)]
 pub struct OpenChunk {
     pub access: ChunkAccess,
-    pub policy: Policy,
+    pub policy: PoolPolicy,
     /// Where the next record goes; all below is sent.
     pub end: u64,
     /// Every replica has it up to here.
@@ -63,7 +63,8 @@ pub struct OpenChunk {
 
 impl OpenChunk {
     #[must_use]
-    pub fn new(spare: Spare, policy: Policy, now: Duration) -> Self {
+    pub fn new(spare: Spare, policy: impl Into<PoolPolicy>, now: Duration) -> Self {
+        let policy = policy.into();
         Self {
             access: spare.access,
             policy,
@@ -224,16 +225,16 @@ pub struct Pool {
 impl Pool {
     /// How many chunks to ask for: what the queue needs, and one ahead.
     #[must_use]
-    pub fn wanted(&self, policy: Policy, most: u32) -> u32 {
-        let needed = self.queued.div_ceil(policy.chunk_size.max(1)) + 1;
+    pub fn wanted(&self, policy: impl Into<PoolPolicy>, most: u32) -> u32 {
+        let needed = self.queued.div_ceil(policy.into().chunk_size.max(1)) + 1;
         u32::try_from(needed).unwrap_or(u32::MAX).clamp(2, most)
     }
 
     /// Whether there is too little ahead.
     #[must_use]
-    pub fn is_short(&self, policy: Policy) -> bool {
+    pub fn is_short(&self, policy: impl Into<PoolPolicy>) -> bool {
         let spares = self.spares.len() as u64;
-        spares == 0 || (self.queued > spares.saturating_mul(policy.chunk_size) && spares < 64)
+        spares == 0 || (self.queued > spares.saturating_mul(policy.into().chunk_size) && spares < 64)
     }
 
     /// Waits longer after each failure in a row, up to a second; the first one costs nothing.

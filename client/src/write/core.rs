@@ -7,7 +7,7 @@ use super::commit;
 use super::inode::{Committing, Inode, Record};
 use super::prepared::{Ahead, Fate, Prepared};
 use super::weather::{SMALL, Weather};
-use super::{Action, CommitId, Policy, RunNo, Settings, Waiter};
+use super::{Action, CommitId, PoolPolicy, RunNo, Settings, Waiter};
 use crate::session::Place;
 use bytes::Bytes;
 use dfs_proto::error::ErrorCode;
@@ -44,13 +44,13 @@ pub struct Dirty {
 #[derive(Debug)]
 pub struct Core {
     pub(super) settings: Settings,
-    pub(super) default_policy: Policy,
+    pub(super) default_policy: PoolPolicy,
     /// Policies of inodes that have one of their own; a bounded memory, the default serves when it has forgotten.
-    policies: lru::LruCache<InodeNo, Policy>,
+    policies: lru::LruCache<InodeNo, PoolPolicy>,
     /// Inodes with something that is not committed or not reported. Ordered, so that a run repeats from its seed.
     pub(super) inodes: BTreeMap<InodeNo, Inode>,
     pub(super) chunks: HashMap<ChunkId, OpenChunk>,
-    pub(super) pools: BTreeMap<Policy, Pool>,
+    pub(super) pools: BTreeMap<PoolPolicy, Pool>,
     /// Inodes with queued runs: each sends a record in turn.
     pub(super) line: VecDeque<InodeNo>,
     /// Inodes that nobody waits for in a hurry. All are synced and committed together: when somebody wants a sync, when they are
@@ -93,7 +93,8 @@ fn not_stored(cause: Option<&FsError>, otherwise: &str) -> FsError {
 
 impl Core {
     #[must_use]
-    pub fn new(settings: Settings, default_policy: Policy) -> Self {
+    pub fn new(settings: Settings, default_policy: impl Into<PoolPolicy>) -> Self {
+        let default_policy = default_policy.into();
         Self {
             settings,
             default_policy,
@@ -157,12 +158,13 @@ impl Core {
     }
 
     /// The cluster's policy, for inodes that have none.
-    pub fn set_default_policy(&mut self, policy: Policy) {
-        self.default_policy = policy;
+    pub fn set_default_policy(&mut self, policy: impl Into<PoolPolicy>) {
+        self.default_policy = policy.into();
     }
 
     /// An inode's own policy, for what is written from now on.
-    pub fn set_policy(&mut self, ino: InodeNo, policy: Policy) {
+    pub fn set_policy(&mut self, ino: InodeNo, policy: impl Into<PoolPolicy>) {
+        let policy = policy.into();
         if policy == self.default_policy {
             self.policies.pop(&ino);
         } else {

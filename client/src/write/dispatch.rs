@@ -6,7 +6,7 @@ use super::chunk::{
 };
 use super::core::Core;
 use super::inode::Record;
-use super::{Action, Policy};
+use super::{Action, PoolPolicy};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::ALLOC_CHUNKS_MAX;
@@ -114,7 +114,7 @@ impl Core {
     /// that are not committed, if there is little room.
     fn pick(
         &mut self,
-        policy: Policy,
+        policy: PoolPolicy,
         last: Option<ChunkId>,
         len: usize,
         most: Option<u64>,
@@ -169,7 +169,7 @@ impl Core {
     }
 
     /// Another chunk for what follows in a file, on other disks than this one. One that is nearly idle, so that long pieces go there.
-    fn beside(&mut self, busy: ChunkId, len: usize, policy: Policy, now: Duration) -> Option<ChunkId> {
+    fn beside(&mut self, busy: ChunkId, len: usize, policy: PoolPolicy, now: Duration) -> Option<ChunkId> {
         let (busy, pool) = (self.chunks.get(&busy)?, self.pools.get_mut(&policy)?);
         // What was opened beyond these is for small files, which would wait behind the stream again.
         let mut open = pool.open.iter().take(STRIPES).filter_map(|id| self.chunks.get(id));
@@ -186,7 +186,7 @@ impl Core {
     }
 
     /// Begins a chunk that was allocated ahead.
-    fn open_spare(&mut self, policy: Policy, now: Duration) -> Option<ChunkId> {
+    fn open_spare(&mut self, policy: PoolPolicy, now: Duration) -> Option<ChunkId> {
         if self.chunks.len() >= CHUNKS_MAX || self.seals >= SEALS_MAX {
             return None;
         }
@@ -313,7 +313,13 @@ impl Core {
     }
 
     /// The master answered a request for chunks.
-    pub fn allocated(&mut self, policy: Policy, result: FsResult<Vec<ChunkAccess>>, now: Duration) {
+    pub fn allocated(
+        &mut self,
+        policy: impl Into<PoolPolicy>,
+        result: FsResult<Vec<ChunkAccess>>,
+        now: Duration,
+    ) {
+        let policy = policy.into();
         let pool = self.pools.entry(policy).or_default();
         pool.allocating = false;
         match result {

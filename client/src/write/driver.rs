@@ -5,7 +5,7 @@ use super::attrs::AttrSet;
 use super::awake::Awake;
 use super::core::{Core, Dirty};
 use super::unheard::{Loss, Unheard};
-use super::{Action, CommitId, Policy, Settings, Waiter};
+use super::{Action, CommitId, PoolPolicy, Settings, Waiter};
 use crate::data::links::{AppendEvent, AppendLink, Task};
 use crate::master::{Defaults, Master};
 use crate::session::Place;
@@ -80,8 +80,8 @@ pub(crate) struct Writer {
     this: Weak<Self>,
 }
 
-fn policy_of(defaults: Defaults) -> Policy {
-    Policy { replicas: defaults.replicas, chunk_size: defaults.chunk_size }
+fn policy_of(defaults: Defaults) -> PoolPolicy {
+    PoolPolicy { replicas: defaults.replicas, chunk_size: defaults.chunk_size, min_replicas: 0 }
 }
 
 impl Writer {
@@ -293,13 +293,14 @@ impl Writer {
         });
     }
 
-    fn alloc(&self, policy: Policy, count: u32) {
+    fn alloc(&self, policy: PoolPolicy, count: u32) {
         self.spawn(|this| async move {
             let request = v1::AllocChunks {
                 count,
                 replicas: policy.replicas,
                 chunk_size: policy.chunk_size,
                 placements: Vec::new(),
+                min_replicas: policy.min_replicas,
             };
             let answer = this.master.mutate(&Cred::default(), mutation::Op::AllocChunks(request)).await;
             let result = answer.and_then(|body| match body {
@@ -567,7 +568,7 @@ impl Writer {
         self.lock().core.keep_priv(ino);
     }
 
-    pub(crate) fn set_policy(&self, ino: InodeNo, policy: Policy) {
+    pub(crate) fn set_policy(&self, ino: InodeNo, policy: PoolPolicy) {
         self.lock().core.set_policy(ino, policy);
     }
 

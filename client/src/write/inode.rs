@@ -3,7 +3,7 @@
 use super::attrs::{AttrSet, Pending};
 use super::extents::{Extents, Run};
 use super::prepared::{Ahead, Fate, Prepared};
-use super::{CommitId, Policy, RunNo, Waiter};
+use super::{CommitId, PoolPolicy, RunNo, Waiter};
 use crate::session::Place;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Timestamp};
@@ -77,7 +77,7 @@ impl Committing {
 /// Everything about an inode with bytes that are not committed.
 #[derive(Debug)]
 pub struct Inode {
-    pub policy: Policy,
+    pub policy: PoolPolicy,
     /// What the file shows beyond what is committed.
     pub extents: Extents,
     /// The last run cut.
@@ -121,7 +121,8 @@ pub struct Inode {
 
 impl Inode {
     #[must_use]
-    pub fn new(policy: Policy, now: Duration) -> Self {
+    pub fn new(policy: impl Into<PoolPolicy>, now: Duration) -> Self {
+        let policy = policy.into();
         Self {
             policy,
             extents: Extents::default(),

@@ -69,6 +69,24 @@ pub struct Policy {
     pub chunk_size: u64,
 }
 
+/// A [`Policy`] with its write quorum. Inodes with the same one share a pool of chunks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct PoolPolicy {
+    /// Replicas a chunk shall have.
+    pub replicas: u32,
+    /// Payload bytes a chunk holds.
+    pub chunk_size: u64,
+    /// Replicas a chunk must have; 0: as the cluster's settings say.
+    pub min_replicas: u32,
+}
+
+impl From<Policy> for PoolPolicy {
+    fn from(Policy { replicas, chunk_size }: Policy) -> Self {
+        Self { replicas, chunk_size, min_replicas: 0 }
+    }
+}
+
 /// Who waits until bytes are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Waiter {
@@ -113,7 +131,7 @@ pub enum Action {
         made: Vec<v1::CommitSlice>,
     },
     /// Ask the master for chunks; answer with [`core::Core::allocated`].
-    Alloc { policy: Policy, count: u32 },
+    Alloc { policy: PoolPolicy, count: u32 },
     /// Tell the master that nothing more is appended to a chunk; answer with [`core::Core::sealed`].
     Seal { chunk: ChunkId, failed: bool, suspects: Vec<NodeId> },
     /// What somebody waits for is committed, or lost.

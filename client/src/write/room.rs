@@ -9,7 +9,7 @@
 //! that wait for a chunk are given up when the masters have said it for [`FULL_MS`], on a hard mount too. As long as they say
 //! something else, the bytes wait for the operation time-out, as for a cluster that does not answer.
 
-use super::Policy;
+use super::PoolPolicy;
 use super::chunk::{OpenChunk, Pool};
 use super::core::Core;
 use super::inode::Inode;
@@ -58,7 +58,7 @@ impl OpenChunk {
 
 impl Core {
     /// A daemon had no room for a record.
-    pub(super) fn run_short(&mut self, policy: Policy) {
+    pub(super) fn run_short(&mut self, policy: PoolPolicy) {
         let Some(pool) = self.pools.get_mut(&policy) else { return };
         pool.tight = Some(0);
         // Nobody may have asked for what is in them to be stored, and whatever came next would wait for that.

@@ -5,7 +5,7 @@
 //! heard for a moment that suggests that they will: a cluster that has just lost its power says nothing. While answers come in all the
 //! time, nobody needs to wait for a small file, and many of them are stored side by side.
 
-use super::Policy;
+use super::PoolPolicy;
 use super::core::Core;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::ROOMY_BYTES;
@@ -46,7 +46,7 @@ fn within(at: Option<Duration>, bound: Duration, now: Duration) -> bool {
 
 impl Core {
     /// The daemons that hold a chunk said how many bytes all of them take besides.
-    pub(super) fn learn_room(&mut self, policy: Policy, free_bytes: u64, now: Duration) {
+    pub(super) fn learn_room(&mut self, policy: PoolPolicy, free_bytes: u64, now: Duration) {
         let pool = self.pools.entry(policy).or_default();
         pool.roomy_at = (free_bytes >= ROOMY_BYTES).then_some(now);
         pool.ease(free_bytes, self.settings.memory);

@@ -8,10 +8,11 @@ use super::proofs::Bad;
 use super::repairing::Progress;
 use super::term::Term;
 use super::{Gone, Shared, store_failed};
-use super::{admission, backup, clocks, fsck, upgrade};
-use crate::state;
+use super::{admission, backup, clocks, fsck, retention, upgrade};
+use crate::{quorum, state};
 use bytes::Bytes;
 use dfs_env::Seldom;
+use dfs_proto::limits::BACKUP_KEEP_S;
 use dfs_proto::v1::change_node_request::Change;
 use dfs_proto::v1::{
     self, CompactionStatus, MasterStatus, NodeStatus, RepairStatus, SessionStatus, StateCacheStatus,
@@ -94,11 +95,31 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<Self::BackupStream>, Status> {
         let v1::BackupRequest { now_ms, proof } = request.into_inner();
         let term = self.obeying("backup", 0, now_ms, proof).await?;
-        let alone = Arc::clone(&term.backup).try_acquire_owned();
-        let alone = alone.map_err(|_| Status::resource_exhausted("another backup is being taken"))?;
-        let (parts, outgoing) = mpsc::channel(1);
-        tokio::spawn(backup::run(term, now_ms, parts, alone));
-        Ok(Response::new(ReceiverStream::new(outgoing)))
+        // A cluster at level 1 cannot hold chunks. Its backups still work, and the last part shows no hold.
+        let level = self.shared.level().map_err(|error| Status::internal(error.to_string()))?;
+        backup::start(term, now_ms, if level >= FeatureLevel::V2 { BACKUP_KEEP_S } else { 0 })
+            .map(Response::new)
+    }
+
+    type BackupAndKeepStream = Self::BackupStream;
+
+    async fn backup_and_keep(
+        &self,
+        request: Request<v1::BackupAndKeepRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        let v1::BackupAndKeepRequest { keep_s, now_ms, proof } = request.into_inner();
+        let term = self.obeying("backup and keep", keep_s, now_ms, proof).await?;
+        backup::start(term, now_ms, keep_s).map(Response::new)
+    }
+
+    async fn release_backup(
+        &self,
+        request: Request<v1::ReleaseBackupRequest>,
+    ) -> Result<Response<v1::ReleaseBackupReply>, Status> {
+        let v1::ReleaseBackupRequest { id, now_ms, proof } = request.into_inner();
+        let term = self.obeying("release backup", id, now_ms, proof).await?;
+        let existed = retention::release(&term, id, "an operator's command").await?;
+        Ok(Response::new(v1::ReleaseBackupReply { existed }))
     }
 
     async fn forget_newer(
@@ -255,6 +276,9 @@ fn overview(term: &Term) -> Result<StatusReply, Status> {
     }
     let space = term.nodes.space();
     let (parked, _) = term.jobs.sealing();
+    let backups =
+        state::retention::holds(&*kv).map_err(|error| failed("reading the holds of backups", error))?;
+    let min_replicas = quorum::required(shared.settings.min_replicas, term.replicas, nodes.len());
     let replicas = u64::from(term.replicas.max(1));
     let masters: Vec<MasterStatus> = raft
         .members
@@ -276,7 +300,7 @@ fn overview(term: &Term) -> Result<StatusReply, Status> {
         snapshot: raft.snapshot,
         warnings: [
             super::masters::warnings(&masters, |id| shared.node.is_silent(id)),
-            warnings(term, &nodes, &census, parked),
+            warnings(term, &nodes, &census, parked, min_replicas),
         ]
         .concat(),
         masters,
@@ -296,6 +320,10 @@ fn overview(term: &Term) -> Result<StatusReply, Status> {
         orphans: orphans as u64,
         repair: Some(repair(&term.repairs.progress(term.now()))),
         compaction: Some(compaction(&term.compactions.progress())),
+        backup_held_bytes: if backups.is_empty() { 0 } else { census.held_bytes },
+        backups,
+        min_replicas: u32::try_from(min_replicas).unwrap_or(u32::MAX),
+        lost_chunks: census.lost,
         challenge: term.challenge,
         state_cache: Some(StateCacheStatus { watched: cache.watched, hits: cache.hits }),
         ..StatusReply::default()
@@ -348,6 +376,7 @@ fn warnings(
     nodes: &[(NodeStatus, u64, Vec<String>)],
     census: &Census,
     parked: usize,
+    min_replicas: usize,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     let wanted = usize::try_from(term.replicas).unwrap_or(1);
@@ -356,6 +385,12 @@ fn warnings(
     let hosts: BTreeSet<&str> = up.iter().map(|node| node.host.as_str()).collect();
     if up.is_empty() {
         warnings.push("no chunk daemon is up: nothing can be written, and files cannot be read".to_owned());
+    } else if up.len() < min_replicas {
+        warnings.push(format!(
+            "a write needs {min_replicas} replicas (min_replicas), but only {} of {} chunk daemons are up: writes wait, then fail",
+            up.len(),
+            nodes.len()
+        ));
     } else if up.len() < wanted {
         warnings.push(format!(
             "{} of the {wanted} chunk daemons needed for {wanted} replicas are up: new chunks have fewer replicas",
@@ -380,7 +415,7 @@ fn warnings(
         }
         if node.flawed > 0 {
             warnings.push(format!(
-                "chunk daemon {:016x} has {} damaged or missing replicas, which are being made anew",
+                "chunk daemon {:016x} has {} damaged or missing replicas",
                 node.node, node.flawed
             ));
         }
@@ -399,6 +434,12 @@ fn warnings(
     }
     if census.unavailable > 0 {
         warnings.push(format!("{} chunks have no replica on a living daemon", census.unavailable));
+    }
+    if census.lost > 0 {
+        warnings.push(format!(
+            "{} chunks cannot be repaired: no live chunk daemon has a replica; `dfs fsck` names the files",
+            census.lost
+        ));
     }
     if parked > 0 {
         warnings.push(format!("{parked} chunks wait for a daemon that has all their bytes, or for room"));

@@ -1,13 +1,15 @@
 //! Sends a backup of the state to whoever shows that he has the cluster key.
 
+use super::retention;
 use super::term::Term;
 use crate::raft::Backup;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::token::ClusterKey;
-use dfs_proto::v1::BackupPart;
+use dfs_proto::v1::{BackupHold, BackupPart};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 /// What the proof of a part is made of.
@@ -24,24 +26,47 @@ pub fn part_bytes(call_ms: u64, offset: u64, last: bool, data: &[u8]) -> Vec<u8>
     bytes
 }
 
-/// Sends a backup, until it is complete, nobody listens or takes anything, or this master leads no more. `_alone`: what
-/// changes meanwhile is kept in memory, so there is one at a time.
-pub async fn run(
+/// Begins a backup whose chunks are kept for `keep_s` seconds. One runs at a time, as rows that change meanwhile are kept in memory.
+pub fn start(
     term: Arc<Term>,
     call_ms: u64,
-    parts: mpsc::Sender<Result<BackupPart, Status>>,
-    _alone: OwnedSemaphorePermit,
+    keep_s: u64,
+) -> Result<ReceiverStream<Result<BackupPart, Status>>, Status> {
+    let alone = Arc::clone(&term.backup).try_acquire_owned();
+    let alone = alone.map_err(|_| Status::resource_exhausted("another backup is being taken"))?;
+    let (parts, outgoing) = mpsc::channel(1);
+    // In a task of its own: a caller that goes away must not leave a hold behind.
+    tokio::spawn(async move {
+        match retention::begin(&term, keep_s).await {
+            Ok(hold) => run(&term, call_ms, hold, &parts).await,
+            Err(status) => drop(parts.try_send(Err(status))),
+        }
+        drop(alone);
+    });
+    Ok(ReceiverStream::new(outgoing))
+}
+
+/// Sends a backup, until it is complete, nobody listens or takes anything, or this master leads no more.
+async fn run(
+    term: &Arc<Term>,
+    call_ms: u64,
+    hold: Option<BackupHold>,
+    parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) {
     let mut ended = term.ended();
     let result = tokio::select! {
-        result = send(&term, call_ms, &parts) => result,
+        result = send(term, call_ms, hold, parts) => result,
         _ = ended.wait_for(|ended| *ended) => Err(Status::unavailable("this master does not lead any more")),
     };
     match result {
-        Ok(bytes) => tracing::info!(bytes, "a backup was taken"),
+        Ok(bytes) => tracing::info!(bytes, backup = hold.map(|hold| hold.id), "a backup was taken"),
         Err(status) => {
             tracing::warn!(error = status.message(), "a backup was not completed");
-            // Whoever asked may have gone, and takes nothing more if he stands still.
+            if let Some(hold) = hold {
+                // After a change of leader this fails, and the hold stays until it expires or is released.
+                drop(retention::release(term, hold.id, "the backup was not completed").await);
+            }
+            // The caller may have gone, or may have stopped reading.
             drop(parts.try_send(Err(status)));
         }
     }
@@ -50,6 +75,7 @@ pub async fn run(
 async fn send(
     term: &Arc<Term>,
     call_ms: u64,
+    hold: Option<BackupHold>,
     parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<u64, Status> {
     term.shared.confirm().await.map_err(|_| Status::unavailable("this master does not lead any more"))?;
@@ -69,7 +95,7 @@ async fn send(
         }
         let length = data.len() as u64;
         let proof = prove(&term.shared.key, call_ms, offset, last, &data);
-        let part = BackupPart { data, last, proof };
+        let part = BackupPart { data, last, proof, hold: hold.filter(|_| last) };
         let bound = Duration::from_millis(BACKUP_PROGRESS_MS);
         match tokio::time::timeout(bound, parts.send(Ok(part))).await {
             Ok(Ok(())) => {}

@@ -28,6 +28,10 @@ pub struct Census {
     pub surplus: u64,
     /// Chunks that are fenced and not sealed yet.
     pub fenced: u64,
+    /// Sealed chunks with live bytes that repair has no source for.
+    pub lost: u64,
+    /// Bytes of all replicas of the chunks that only backups hold.
+    pub held_bytes: u64,
 }
 
 /// Walks until the term ends.
@@ -52,7 +56,12 @@ pub async fn run(term: Arc<Term>) {
                 }
                 term.compactions.note(chunk, term.now());
                 if chunk.phase() == Phase::Sealed && needed {
-                    super::repairing::consider_state(&term, chunk, &candidates);
+                    let has_source = super::repairing::consider_state(&term, chunk, &candidates);
+                    if chunk.live > 0 {
+                        census.lost += u64::from(!has_source);
+                    } else if super::space::is_held(&term, ChunkId(chunk.chunk)) {
+                        census.held_bytes += chunk.committed * chunk.nodes.len() as u64;
+                    }
                 }
                 if chunk.phase() == Phase::Sealed && chunk.committed == 0 {
                     empty.insert(ChunkId(chunk.chunk));
@@ -107,7 +116,10 @@ fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: &[Candidate
         candidate.is_open() && !holds && candidate.free.get() >= chunk.capacity
     };
     let too_few = chunk.nodes.len() < usize::try_from(chunk.wanted_replicas).unwrap_or(usize::MAX);
-    chunk.live > 0 && (holders.iter().any(leaves) || (too_few && candidates.iter().any(could)))
+    // A spare chunk from a time when fewer daemons were registered must not take writes below today's quorum.
+    let below_quorum = chunk.nodes.len() < crate::quorum::default_for(chunk.wanted_replicas) as usize;
+    let could_grow = too_few && candidates.iter().any(could);
+    (chunk.live > 0 && holders.iter().any(leaves)) || (could_grow && (chunk.live > 0 || below_quorum))
 }
 
 #[cfg(test)]
@@ -149,6 +161,7 @@ mod tests {
         let daemons = [candidate(1, 0), candidate(2, 500), candidate(3, 99), candidate(4, 100)];
         assert!(needs_another(&chunk(&[1, 2], 7), &[], &daemons));
         assert!(!needs_another(&chunk(&[1, 2], 0), &[], &daemons), "nobody has a byte there");
+        assert!(needs_another(&chunk(&[1], 0), &[], &daemons), "it is below the write quorum");
         assert!(!needs_another(&chunk(&[2, 4], 7), &[], &daemons), "the others have no room");
         assert!(!needs_another(&chunk(&[1, 2, 3], 7), &[], &daemons), "as many as are wanted");
     }

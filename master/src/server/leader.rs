@@ -4,8 +4,8 @@ use super::jobs::Lane;
 use super::memory::Session;
 use super::term::Term;
 use super::{
-    Gone, Shared, census, change, compacting, defragmenting, masters, node_log, repairing, sealing, space,
-    upgrade, wishing,
+    Gone, Shared, census, change, compacting, defragmenting, masters, node_log, repairing, retention,
+    sealing, space, upgrade, wishing,
 };
 use crate::leases::buckets::Buckets;
 use crate::leases::table::Kind;
@@ -83,6 +83,7 @@ pub async fn run(shared: Arc<Shared>) {
             work.spawn(census::run(Arc::clone(term)));
             work.spawn(masters::run(Arc::clone(term)));
             work.spawn(upgrade::run(Arc::clone(term)));
+            work.spawn(retention::run(Arc::clone(term)));
             work.spawn(node_log::run(Arc::clone(term)));
         }
         let retry = leading && term.is_none();

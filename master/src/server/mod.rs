@@ -27,6 +27,7 @@ mod proofs;
 mod questions;
 mod repairing;
 mod requests;
+mod retention;
 mod sealing;
 mod session;
 mod space;
@@ -91,6 +92,8 @@ pub struct Settings {
     pub dead_after: Duration,
     /// How long chunks that nobody uses are kept at least.
     pub keep_deleted: Duration,
+    /// The write quorum of files that have none of their own; 0: the default of their replication factor.
+    pub min_replicas: u32,
     /// The same for compaction, and for how long nothing of a chunk may have been removed before it is compacted.
     pub compaction_bandwidth: u64,
     pub compact_after: Duration,

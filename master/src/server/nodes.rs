@@ -355,7 +355,8 @@ impl Nodes {
 
     /// Whether all daemons that take chunks have said that they have less room than this. One that was there lately counts, too:
     /// it may come back before whoever writes gives up.
-    pub fn are_full(&self, least: ByteLen) -> bool {
+    /// With a `quorum` above 1 it suffices that fewer daemons than that have space.
+    pub fn are_full(&self, least: ByteLen, quorum: usize) -> bool {
         let now = self.clock.boot();
         let gone = Duration::from_millis(OPERATION_MS);
         let table = self.table();
@@ -365,7 +366,12 @@ impl Nodes {
             .filter(|node| !node.row.draining && now.saturating_sub(node.seen) < gone)
             .peekable();
         let is_full = |node: &Node| node.heartbeat.as_ref().is_some_and(|beat| free_for(beat, least) < least);
-        taking.peek().is_some() && taking.all(is_full)
+        taking.peek().is_some() && taking.filter(|node| !is_full(node)).count() < quorum
+    }
+
+    /// How many daemons are registered, whether this leader has heard from them or not.
+    pub fn registered(&self) -> usize {
+        self.table().nodes.len()
     }
 
     /// The daemons that hold a chunk's replicas. One that nobody knows is dead.
@@ -634,19 +640,19 @@ mod tests {
             change(node, &|node| node.heartbeat = Some(heartbeat.clone()));
         };
         beat(1, 9);
-        assert!(!nodes.are_full(ByteLen(10)), "one has said nothing yet");
+        assert!(!nodes.are_full(ByteLen(10), 1), "one has said nothing yet");
         beat(2, 9);
-        assert!(nodes.are_full(ByteLen(10)) && !nodes.are_full(ByteLen(9)));
+        assert!(nodes.are_full(ByteLen(10), 1) && !nodes.are_full(ByteLen(9), 1));
         beat(2, 10);
         change(2, &|node| node.seen = seconds(50.0));
-        assert!(!nodes.are_full(ByteLen(10)), "it may come back");
+        assert!(!nodes.are_full(ByteLen(10), 1), "it may come back");
         change(2, &|node| node.seen = seconds(40.0));
-        assert!(nodes.are_full(ByteLen(10)), "it has been away for too long");
+        assert!(nodes.are_full(ByteLen(10), 1), "it has been away for too long");
         change(2, &|node| node.seen = seconds(100.0));
         nodes.set_draining(NodeId(2), true);
-        assert!(nodes.are_full(ByteLen(10)), "it takes nothing");
+        assert!(nodes.are_full(ByteLen(10), 1), "it takes nothing");
         nodes.set_draining(NodeId(1), true);
-        assert!(!nodes.are_full(ByteLen(10)), "there is none that could be full");
+        assert!(!nodes.are_full(ByteLen(10), 1), "there is none that could be full");
     }
 
     #[test]
@@ -658,7 +664,7 @@ mod tests {
         nodes.table().nodes.values_mut().for_each(|node| node.heartbeat = Some(heartbeat.clone()));
         let free = |least| nodes.candidates_for(ByteLen(least))[0].free;
         assert_eq!((free(0), free(9), free(10)), (ByteLen(17), ByteLen(17), ByteLen(0)));
-        assert!(nodes.are_full(ByteLen(10)) && !nodes.are_full(ByteLen(9)));
+        assert!(nodes.are_full(ByteLen(10), 1) && !nodes.are_full(ByteLen(9), 1));
     }
 
     #[tokio::test]

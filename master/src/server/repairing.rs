@@ -570,10 +570,14 @@ pub fn consider(term: &Term, id: ChunkId) {
 }
 
 /// The same for a sealed chunk that was just read; also if one of its replicas should rather be on one of `candidates`.
-pub fn consider_state(term: &Term, chunk: &ChunkState, candidates: &[Candidate]) {
+/// Returns false, and queues nothing, if repair has no source for it.
+pub fn consider_state(term: &Term, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
     let id = ChunkId(chunk.chunk);
     let (holders, flaws) = (term.nodes.holders(chunk), term.repairs.flaws(id));
     let replicas = Replicas::new(chunk, &holders, &flaws);
+    if !replicas.has_source() {
+        return false;
+    }
     let better = || replicas.better_place(candidates).map(|(_, urgency)| urgency);
     match replicas.urgency().or_else(better) {
         // Few at a time: each move makes the next one less needed.
@@ -581,6 +585,7 @@ pub fn consider_state(term: &Term, chunk: &ChunkState, candidates: &[Candidate])
         Some(urgency) => term.repairs.add(id, urgency, term.now()),
         None => {}
     }
+    true
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use super::{Gone, failed, steps, store_failed};
 use crate::leases::buckets::{NEIGHBOURS, bucket_of};
 use crate::leases::opens::{Access, Ticket};
 use crate::leases::table::{Clock, Kind};
-use crate::placement::{NoPlace, least_room};
+use crate::placement::{Candidate, NoPlace, least_room};
+use crate::quorum;
 use crate::state::{self, Applied};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, EARLIER_SESSIONS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
 use dfs_proto::v1::{
@@ -369,9 +370,15 @@ impl Drop for Creating {
 async fn place(term: &Term, alloc: &mut v1::AllocChunks) -> Result<(), FsError> {
     alloc.count = alloc.count.clamp(1, ALLOC_CHUNKS_MAX);
     let replicas = if alloc.replicas == 0 { term.replicas } else { alloc.replicas.min(REPLICAS_MAX) };
-    let replicas = usize::try_from(replicas).unwrap_or(1);
+    // Not logged: a master of level 1 does not know the field.
+    let setting = match std::mem::take(&mut alloc.min_replicas) {
+        0 => term.shared.settings.min_replicas,
+        own => own,
+    };
     let capacity = ByteLen(if alloc.chunk_size == 0 { term.chunk_size } else { alloc.chunk_size });
-    let mut candidates = arrived(term, replicas, capacity).await;
+    let mut candidates = arrived(term, replicas as usize, capacity).await;
+    let quorum = quorum::required(setting, replicas, term.nodes.registered());
+    let replicas = replicas as usize;
     alloc.placements.clear();
     for _ in 0..alloc.count {
         let mut random = || term.shared.env.random();
@@ -380,8 +387,9 @@ async fn place(term: &Term, alloc: &mut v1::AllocChunks) -> Result<(), FsError> 
             // Chunks allocated ahead of need must neither make the cluster look full nor have fewer replicas than the first.
             (Ok(places), Some(first)) if places.len() < first.nodes.len() => break,
             (Err(_), Some(_)) => break,
-            (Ok(places), _) => places,
-            (Err(error), None) => return Err(no_place(term, error, capacity)),
+            (Ok(places), _) if places.len() >= quorum => places,
+            (Ok(places), _) => return Err(no_quorum(term, &candidates, places.len(), quorum, capacity)),
+            (Err(error), None) => return Err(no_place(term, error, 1, capacity)),
         };
         for candidate in candidates.iter_mut().filter(|candidate| places.contains(&candidate.node)) {
             candidate.free = ByteLen(candidate.free.get().saturating_sub(capacity.get()));
@@ -392,11 +400,29 @@ async fn place(term: &Term, alloc: &mut v1::AllocChunks) -> Result<(), FsError> 
     Ok(())
 }
 
+/// Why only `possible` replicas can be placed: for lack of space if enough daemons are up, else for lack of daemons.
+fn no_quorum(
+    term: &Term,
+    candidates: &[Candidate],
+    possible: usize,
+    quorum: usize,
+    capacity: ByteLen,
+) -> FsError {
+    let error = quorum::unreachable(possible, quorum, term.nodes.registered());
+    if candidates.iter().filter(|candidate| candidate.is_open()).count() < quorum {
+        return error;
+    }
+    FsError::new(
+        no_place(term, NoPlace::Full, quorum, capacity).code,
+        format!("{}; the others are full", error.message),
+    )
+}
+
 /// Why there is no chunk. ERROR_NO_SPACE says that waiting does not help, and programs are told soon: so no daemon is away that
 /// may have room, and none is about to delete what files have given up. Of those that were removed before an election that is
 /// known once it is settled who has them open.
-fn no_place(term: &Term, error: NoPlace, capacity: ByteLen) -> FsError {
-    let are_full = term.nodes.are_full(least_room(capacity));
+fn no_place(term: &Term, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
+    let are_full = term.nodes.are_full(least_room(capacity), quorum);
     if are_full && term.is_reclaimed() && !term.coming.is_near(term.now()) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
@@ -411,7 +437,7 @@ fn no_place(term: &Term, error: NoPlace, capacity: ByteLen) -> FsError {
 
 /// The daemons to choose from. Right after an election they are only coming back: a chunk should not be born with too
 /// few replicas because of that.
-async fn arrived(term: &Term, replicas: usize, capacity: ByteLen) -> Vec<crate::placement::Candidate> {
+async fn arrived(term: &Term, replicas: usize, capacity: ByteLen) -> Vec<Candidate> {
     let mut links = term.nodes.links();
     loop {
         links.borrow_and_update();

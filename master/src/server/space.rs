@@ -1,7 +1,8 @@
 //! Gives space back: sealed chunks that no file uses any more are dropped, and their replicas deleted.
 //!
 //! A chunk stays for a grace of a session's time to live after its last byte lost its last user, so that whoever looked
-//! up its slices before can still read them, and for `keep_deleted`, so that a backup which is not older can be restored. First the drop is committed, only then a replica is deleted.
+//! up its slices before can still read them, for `keep_deleted`, and while a backup holds it ([`retention`]).
+//! First the drop is committed, only then a replica is deleted.
 //! What is kept for a backup is repaired and moved off drained daemons like what files use ([`is_needed`]).
 //! Who finds no room meanwhile is told to wait for that.
 
@@ -9,7 +10,7 @@ use super::jobs::Job;
 use super::sealing;
 use super::term::Term;
 use crate::compact;
-use crate::state::{self, restored};
+use crate::state::{self, restored, retention};
 use dfs_proto::limits::{OPERATION_MS, RECORD_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, Timestamp, system, system_answer};
@@ -116,7 +117,7 @@ pub async fn run(term: Arc<Term>) {
             let grace_of = |chunk: &ChunkId| if empty.contains(chunk) { settings.session_ttl } else { grace };
             let due =
                 page.into_iter().filter(|(chunk, since)| idle.is_over(*chunk, *since, grace_of(chunk), now));
-            let due: Vec<ChunkId> = due.map(|(chunk, _)| chunk).filter(|id| !is_kept(&term, *id)).collect();
+            let due: Vec<ChunkId> = due.map(|(chunk, _)| chunk).filter(|id| may_drop(&term, *id)).collect();
             // Nobody would remember what is left of a chunk that is dropped and does not fit into the queue: it stays idle.
             if !due.is_empty() && !term.jobs.is_behind() && drop_chunks(&term, &due).await.is_err() {
                 return;
@@ -130,8 +131,20 @@ pub async fn run(term: Arc<Term>) {
 
 /// What dropping an idle chunk gives back on each of its daemons, in bytes.
 fn returned_by(term: &Term, id: ChunkId) -> u64 {
-    let chunk = sealing::read(term, id).filter(|_| !is_kept(term, id));
+    let chunk = sealing::read(term, id).filter(|_| may_drop(term, id));
     chunk.map_or(0, |chunk| chunk.committed)
+}
+
+fn may_drop(term: &Term, id: ChunkId) -> bool {
+    !is_held(term, id) && !is_kept(term, id)
+}
+
+/// Whether a chunk is idle and a backup holds it.
+pub fn is_held(term: &Term, id: ChunkId) -> bool {
+    retention::is_held(&*term.kv(), id).unwrap_or_else(|error| {
+        super::store_failed("reading the holds of backups", &error);
+        true
+    })
 }
 
 /// Whether a chunk is kept though no file uses it, because a newer backup than the one that was restored may need it.
@@ -153,10 +166,10 @@ pub fn is_kept(term: &Term, id: ChunkId) -> bool {
 /// this state knows. A copy would be too short, and closing them for it would cut them.
 pub fn is_needed(term: &Term, chunk: &ChunkState) -> bool {
     let settings = &term.shared.settings;
-    let keeps = settings.keep_deleted > settings.session_ttl;
+    let keeps = || settings.keep_deleted > settings.session_ttl || is_held(term, ChunkId(chunk.chunk));
     let has_bytes = chunk.phase() == Phase::Sealed && chunk.committed > 0;
     let may_be_longer = || restored::was_open(chunk) && is_kept(term, ChunkId(chunk.chunk));
-    chunk.live > 0 || (keeps && has_bytes && !may_be_longer())
+    chunk.live > 0 || (has_bytes && keeps() && !may_be_longer())
 }
 
 /// What may be deleted or compacted now.

@@ -72,10 +72,10 @@ async fn steps(link: &Link, command: &Command) -> Vec<Step> {
 
 /// Of a truncation.
 async fn cuts(link: &Link, whole: &v1::SetAttr) -> io::Result<Vec<Step>> {
-    let others = (whole.mode, whole.uid, whole.gid, whole.flags, whole.replicas, whole.chunk_size);
+    let others = (whole.mode, whole.uid, whole.gid, whole.flags);
     let times = (whole.atime, whole.mtime);
     // Whether anything else may be set is judged each time.
-    let is_plain = others == (None, None, None, None, None, None) && times == (None, None);
+    let is_plain = others == (None, None, None, None) && !whole.sets_policy() && times == (None, None);
     let Some(size) = whole.size.filter(|_| is_plain) else { return Ok(Vec::new()) };
     let cut =
         |end| Step { op: Op::SetAttr(v1::SetAttr { size: Some(end), ..*whole }), rest: Op::SetAttr(*whole) };

@@ -28,6 +28,7 @@
 //! 16   session                                 EndedRow: it ended without a goodbye, its answers are kept
 //! 17   seconds since 1970, session             nothing: the session ended then
 //! 18   chunk, ino                              nothing: a commit of bytes of the chunk is prepared in the inode's row
+//! 19   seconds since 1970, id                  BackupHold, from level 2: chunks of the backup taken then are kept
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -61,6 +62,7 @@ pub mod tag {
     pub const ENDED: u8 = 0x16;
     pub const ENDED_AT: u8 = 0x17;
     pub const PREPARED: u8 = 0x18;
+    pub const HOLD: u8 = 0x19;
 }
 
 /// A range of keys: from the first, up to but without the second.
@@ -74,6 +76,12 @@ fn key(tag: u8, numbers: &[u64], tail: &[u8]) -> Vec<u8> {
     }
     key.extend_from_slice(tail);
     key
+}
+
+/// The hold of a backup that was taken in this second.
+#[must_use]
+pub fn hold(seconds: u64, id: u64) -> Vec<u8> {
+    key(tag::HOLD, &[seconds, id], &[])
 }
 
 /// The least key above this one.

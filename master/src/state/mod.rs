@@ -17,6 +17,7 @@ mod ops;
 mod query;
 pub mod read;
 pub mod restored;
+pub mod retention;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -251,6 +252,9 @@ fn apply_system(s: &mut State<'_>, op: &v1::System) -> OpResult<system_answer::B
         Some(system::Op::Reviewed(op)) => wish::reviewed(s, op),
         Some(system::Op::Relocate(op)) => relocate::relocate(s, op),
         Some(system::Op::Defragment(op)) => defragment::defragment(s, op),
+        Some(system::Op::BeginHold(op)) => retention::begin(s, op),
+        Some(system::Op::BoundHold(op)) => retention::bound(s, op),
+        Some(system::Op::ReleaseHold(op)) => retention::release(s, op),
         Some(system::Op::RequireClients(op)) => {
             level::require_clients(&mut s.cluster, op);
             Ok(system_answer::Body::Empty(v1::Empty {}))

@@ -3,7 +3,7 @@
 use crate::session::Place;
 use crate::write::attrs::AttrSet;
 use crate::write::core::Core;
-use crate::write::{Action, CommitId, Policy, Settings, Waiter};
+use crate::write::{Action, CommitId, PoolPolicy, Settings, Waiter};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{RECORD_MAX, ROOMY_BYTES};
 use dfs_proto::v1::{self, AppendReply, ChunkAccess, Failure, Replica, Timestamp};
@@ -64,7 +64,7 @@ pub struct World {
     pub forgets: bool,
     pub session: SessionId,
     pub next_place: u64,
-    pub allocs: Vec<(Policy, u32)>,
+    pub allocs: Vec<(PoolPolicy, u32)>,
     pub seals: usize,
     /// What programs wrote and what is committed; the bytes are the numbers of the writes.
     pub written: HashMap<InodeNo, Vec<u8>>,
@@ -104,7 +104,7 @@ fn settings(memory: u64) -> Settings {
 
 impl World {
     pub fn new(capacity: u64, memory: u64) -> Self {
-        let policy = Policy { replicas: 2, chunk_size: capacity };
+        let policy = PoolPolicy { replicas: 2, chunk_size: capacity, min_replicas: 0 };
         Self {
             core: Core::new(settings(memory), policy),
             now: Duration::from_secs(100),

@@ -218,6 +218,11 @@ impl Found {
             Some(tag::PREPARED) => {
                 self.prepared.insert((at(0)?, at(1)?));
             }
+            Some(tag::HOLD) => {
+                if super::retention::key_of(&decode(key, value)?) != key {
+                    return Err(corrupt(key, "the hold of a backup under another key"));
+                }
+            }
             _ => return Err(corrupt(key, "a row of no table")),
         }
         Ok(())

@@ -33,6 +33,7 @@ pub fn set_attr(s: &mut State<'_>, by: &Caller<'_>, op: &v1::SetAttr) -> OpResul
     set_times(s, &mut inode, op);
     inode.attr.flags = op.flags.unwrap_or(inode.attr.flags);
     inode.attr.replicas = op.replicas.unwrap_or(inode.attr.replicas);
+    inode.attr.min_replicas = op.min_replicas.unwrap_or(inode.attr.min_replicas);
     inode.attr.chunk_size = op.chunk_size.unwrap_or(inode.attr.chunk_size);
     inode.changed(s.now);
     if op.replicas.is_some() && inode.mapped.get() > 0 {
@@ -49,12 +50,7 @@ pub fn set_with_bytes(
     inode: &mut Inode,
     op: &v1::SetAttr,
 ) -> OpResult<()> {
-    if op.by_handle
-        || op.size.is_some()
-        || op.flags.is_some()
-        || op.replicas.is_some()
-        || op.chunk_size.is_some()
-    {
+    if op.by_handle || op.size.is_some() || op.flags.is_some() || op.sets_policy() {
         return refused(ErrorCode::ErrorInvalid, "only mode, owner and times are set together with bytes");
     }
     check_flags(inode, op)?;
@@ -139,12 +135,8 @@ fn times_set(op: &v1::SetAttr) -> bool {
 }
 
 fn check_flags(inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
-    let changes = op.mode.is_some()
-        || op.uid.is_some()
-        || op.gid.is_some()
-        || op.replicas.is_some()
-        || op.chunk_size.is_some()
-        || times_set(op);
+    let changes =
+        op.mode.is_some() || op.uid.is_some() || op.gid.is_some() || op.sets_policy() || times_set(op);
     let touches = op.atime_now || op.mtime_now;
     if (changes && inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND))
         || (touches && inode.has_flag(FLAG_IMMUTABLE))
@@ -214,9 +206,7 @@ fn check_times(tx: &Tx<'_>, cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpR
 
 /// Flags of chattr(1), and how a file's chunks are to be made.
 fn check_policy(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
-    if (op.flags.is_some() || op.replicas.is_some() || op.chunk_size.is_some())
-        && !access::owns(cred, &inode.attr)
-    {
+    if (op.flags.is_some() || op.sets_policy()) && !access::owns(cred, &inode.attr) {
         return refused(ErrorCode::ErrorNotPermitted, "only the owner may change this");
     }
     if let Some(flags) = op.flags {
@@ -229,7 +219,7 @@ fn check_policy(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
         }
     }
     let sizes = CHUNK_SIZE_MIN..=CHUNK_SIZE_MAX;
-    if op.replicas.is_some_and(|replicas| replicas > REPLICAS_MAX)
+    if op.replicas.max(op.min_replicas).is_some_and(|replicas| replicas > REPLICAS_MAX)
         || op.chunk_size.is_some_and(|size| size != 0 && !sizes.contains(&size))
     {
         return refused(ErrorCode::ErrorInvalid, "replicas or chunk size out of range");

@@ -7,9 +7,9 @@
 
 use super::slices::note_idle;
 use super::{Caller, State, prepared};
-use crate::state::keys;
 use crate::state::query::chunk_access;
 use crate::state::rows::{OpResult, refused};
+use crate::state::{keys, retention};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REAP_ROWS_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, answer, system_answer};
@@ -161,7 +161,7 @@ pub fn drop_replica(s: &mut State<'_>, op: &v1::DropReplica) -> OpResult<system_
     Ok(system_answer::Body::Fenced(state))
 }
 
-/// Forgets sealed chunks that nothing uses; answers which it forgot.
+/// Forgets sealed chunks that no file uses and no backup holds; answers which it forgot.
 pub fn drop_chunks(s: &mut State<'_>, op: &v1::DropChunks) -> OpResult<system_answer::Body> {
     if op.chunks.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
@@ -169,7 +169,7 @@ pub fn drop_chunks(s: &mut State<'_>, op: &v1::DropChunks) -> OpResult<system_an
     let mut dropped = Vec::new();
     for id in op.chunks.iter().copied().map(ChunkId) {
         let Some(state) = s.tx.find_chunk(id)? else { continue };
-        if state.phase() != Phase::Sealed || state.live > 0 {
+        if state.phase() != Phase::Sealed || state.live > 0 || retention::covers(&s.tx, id)? {
             continue;
         }
         for node in &state.nodes {

@@ -2,10 +2,11 @@
 
 use super::slices::{self, Placed};
 use super::{Caller, State, attr, entry, prepared, wish};
+use crate::quorum;
 use crate::state::rows::{Inode, OpResult, corrupt, refused};
 use crate::state::{keys, past};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
-use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
+use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, CommitSlice, ErrorCode, Kind, SliceRow, Timestamp, answer::Body};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
@@ -71,8 +72,32 @@ fn check(s: &State<'_>, by: &Caller<'_>, inode: &Inode, slices: &[CommitSlice]) 
             return refused(ErrorCode::ErrorNotPermitted, "the append-only flag is set");
         }
         check_appendable(s, by, slice)?;
+        if inode.attr.min_replicas != 0 {
+            check_quorum(s, inode, slice)?;
+        }
     }
     Ok(())
+}
+
+/// Enforces a file's own `min_replicas` where the chunk was allocated without it: by an older client, or before it was set. The client
+/// sends the bytes again, to a new chunk.
+fn check_quorum(s: &State<'_>, inode: &Inode, slice: &CommitSlice) -> OpResult<()> {
+    let copies = chunk_of(s, slice)?.nodes.len();
+    let required =
+        |registered| quorum::required(inode.attr.min_replicas, wish::of(&s.cluster, &inode.attr), registered);
+    if copies >= required(usize::MAX) {
+        return Ok(());
+    }
+    let registered = s.tx.collect(&keys::table(keys::tag::NODE), REPLICAS_MAX as usize, |_, _| Ok(()))?.len();
+    match required(registered) {
+        required if copies < required => refused(
+            ErrorCode::ErrorStaleEpoch,
+            format!(
+                "a write to this file needs {required} replicas (min_replicas), but its chunk has {copies}"
+            ),
+        ),
+        _ => Ok(()),
+    }
 }
 
 /// Makes a commit that was prepared; [`done`] is to follow.

@@ -215,7 +215,7 @@ impl World {
 
     fn alloc(&self, count: usize) -> Vec<ChunkAccess> {
         let placements = vec![v1::Placement { nodes: vec![1, 2, 3] }; count];
-        let op = v1::AllocChunks { count: 1, replicas: 3, chunk_size: 0, placements };
+        let op = v1::AllocChunks { count: 1, replicas: 3, placements, ..Default::default() };
         match self.mutate(&root(), mutation::Op::AllocChunks(op)).unwrap() {
             answer::Body::Chunks(chunks) => chunks.chunks,
             other => panic!("{other:?}"),

@@ -1,0 +1,49 @@
+//! The inventory of a backup file: the chunks that its files need, and the chunk daemons that it knows.
+
+use super::snapshot::{RowIter, SnapshotData};
+use crate::state::keys::tag;
+use dfs_proto::v1::{ChunkState, NodeRow};
+use prost::Message;
+use std::io;
+use std::path::Path;
+
+/// A chunk with live bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Needed {
+    pub chunk: u64,
+    /// Its committed bytes.
+    pub length: u64,
+    /// The daemons that had its replicas.
+    pub nodes: Vec<u64>,
+}
+
+/// What a backup refers to.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    pub chunks: Vec<Needed>,
+    pub daemons: Vec<NodeRow>,
+}
+
+impl Inventory {
+    /// Reads a backup file. Blocks.
+    ///
+    /// # Errors
+    /// When it cannot be read or is damaged.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        let mut inventory = Self::default();
+        for row in RowIter::from(SnapshotData::file(path)?.open()?) {
+            let (key, value) = row?;
+            match key.first().copied() {
+                Some(tag::CHUNK) => {
+                    let ChunkState { chunk, committed, nodes, live, .. } = ChunkState::decode(&*value)?;
+                    if live > 0 {
+                        inventory.chunks.push(Needed { chunk, length: committed, nodes });
+                    }
+                }
+                Some(tag::NODE) => inventory.daemons.push(NodeRow::decode(&*value)?),
+                _ => {}
+            }
+        }
+        Ok(inventory)
+    }
+}

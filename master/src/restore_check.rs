@@ -1,0 +1,126 @@
+//! The check after a restore: do the chunk daemons still have the chunks that the backup refers to?
+//!
+//! No master runs at that time, so this asks the daemons directly. It reads the last committed byte of each chunk: first from the
+//! daemons that the backup lists for it, then from the others, since a replica may have moved.
+
+use crate::raft::{Inventory, Needed};
+use dfs_env::Env;
+use dfs_env::rpc::{Tuning, connect};
+use dfs_proto::limits::MESSAGE_MAX;
+use dfs_proto::token::{ClusterKey, Rights};
+use dfs_proto::v1::chunk_client::ChunkClient;
+use dfs_proto::v1::{ErrorCode, NodeRow, ReadRequest};
+use dfs_proto::{ChunkId, PROTOCOL_VERSION, SessionId};
+use futures::future::join_all;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_stream::wrappers::ReceiverStream;
+
+/// How long the whole check may take, and how long a daemon may be silent.
+const CHECK_TIME: Duration = Duration::from_secs(60);
+const SILENCE: Duration = Duration::from_secs(5);
+/// Reads in flight to one daemon.
+const WINDOW: usize = 64;
+const TOKEN_LIFETIME_MS: u64 = 600_000;
+
+struct Check<'a> {
+    env: &'a Env,
+    key: &'a ClusterKey,
+    deadline: Instant,
+    found: RefCell<BTreeSet<u64>>,
+}
+
+/// Checks a backup's chunks; returns the result in a few words.
+pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
+    let check = Check { env, key, deadline: Instant::now() + CHECK_TIME, found: RefCell::default() };
+    let mut answering: Vec<&NodeRow> = inventory.daemons.iter().collect();
+    for listed in [true, false] {
+        let answered = join_all(answering.iter().map(|daemon| {
+            let wanted =
+                inventory.chunks.iter().filter(move |chunk| chunk.nodes.contains(&daemon.node) == listed);
+            timeout_at(check.deadline, check.ask(&daemon.address, wanted))
+        }));
+        let mut answered = answered.await.into_iter();
+        answering.retain(|_| answered.next() == Some(Ok(Some(()))));
+    }
+    let chunks = inventory.chunks.len();
+    summary(chunks, chunks - check.found.borrow().len(), inventory.daemons.len() - answering.len())
+}
+
+impl Check<'_> {
+    /// Asks one daemon for those of the chunks that are not found yet. None: it did not answer for all of them.
+    async fn ask(&self, address: &str, chunks: impl Iterator<Item = &Needed>) -> Option<()> {
+        let mut chunks = chunks.filter(|needed| !self.found.borrow().contains(&needed.chunk)).peekable();
+        if chunks.peek().is_none() {
+            return Some(());
+        }
+        let channel = timeout(SILENCE, connect(self.env, address, Tuning::default())).await.ok()?.ok()?;
+        let mut client = ChunkClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
+        let (requests, outgoing) = mpsc::channel(WINDOW);
+        let mut replies =
+            timeout(SILENCE, client.read(ReceiverStream::new(outgoing))).await.ok()?.ok()?.into_inner();
+        let mut in_flight = 0;
+        loop {
+            for needed in chunks.by_ref().take(WINDOW - in_flight) {
+                requests.send(self.last_byte(needed)).await.ok()?;
+                in_flight += 1;
+            }
+            if in_flight == 0 {
+                return Some(());
+            }
+            let reply = timeout(SILENCE, replies.message()).await.ok()?.ok()??;
+            in_flight -= 1;
+            match reply.failure.map(|failure| failure.code()) {
+                None if !reply.data.is_empty() => drop(self.found.borrow_mut().insert(reply.id)),
+                // The daemon refuses this program; that says nothing about the chunk.
+                Some(ErrorCode::ErrorBadToken | ErrorCode::ErrorVersion) => return None,
+                _ => {}
+            }
+        }
+    }
+
+    fn last_byte(&self, needed: &Needed) -> ReadRequest {
+        let expiry_ms = self.env.clock.system_ms() + TOKEN_LIFETIME_MS;
+        ReadRequest {
+            id: needed.chunk,
+            version: PROTOCOL_VERSION,
+            chunk: needed.chunk,
+            offset: needed.length.saturating_sub(1),
+            length: 1,
+            token: self.key.issue(SessionId(0), ChunkId(needed.chunk), Rights::READ, expiry_ms).into(),
+            files: false,
+        }
+    }
+}
+
+fn summary(chunks: usize, not_found: usize, silent: usize) -> String {
+    match (not_found, silent) {
+        (0, _) => format!("all {chunks} chunks with file data are on the chunk daemons"),
+        (_, 0) => format!(
+            "DATA IS MISSING: {not_found} of {chunks} chunks with file data are on none of the chunk daemons that the backup knows; \
+             `dfs fsck` names the files"
+        ),
+        _ => format!(
+            "DATA MAY BE MISSING: {not_found} of {chunks} chunks with file data were not found, and {silent} chunk daemons did not \
+             answer in time; run `dfs fsck` when they are up"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_daemon_that_does_not_answer_is_not_taken_for_missing_data() {
+        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let daemon = NodeRow { node: 1, address: closed.to_string(), ..NodeRow::default() };
+        let inventory =
+            Inventory { chunks: vec![Needed { chunk: 7, length: 9, nodes: vec![1] }], daemons: vec![daemon] };
+        let line = run(&Env::real(), &ClusterKey::new(&[7; 32]).unwrap(), &inventory).await;
+        assert!(line.starts_with("DATA MAY BE MISSING: 1 of 1 chunks"), "{line}");
+    }
+}

@@ -1,0 +1,95 @@
+//! Backup retention: a chunk that a backup refers to is not dropped while the backup's *hold* exists (I14).
+//!
+//! A backup refers only to chunks that existed and had live bytes when it was taken. So a hold needs no list of them: it covers the
+//! chunks below its bound that became idle after it began.
+//!
+//! ```text
+//!   BeginHold ──▶ unbounded ──BoundHold──▶ bounded ──ReleaseHold──▶ gone
+//!                 the backup is exported   chunks made from here on are not covered
+//! ```
+//!
+//! The state machine has no clock: the leader releases a hold when it expires (`server/retention.rs`).
+
+use super::keys::{self, tag};
+use super::kv::{Kv, Tx};
+use super::ops::State;
+use super::rows::{OpResult, decode, refused};
+use dfs_proto::ChunkId;
+use dfs_proto::limits::BACKUP_HOLDS_MAX;
+use dfs_proto::v1::{self, BackupHold, ErrorCode, Timestamp, system_answer::Body};
+use std::io;
+
+/// The bound of a hold whose backup may still be being exported.
+pub const UNBOUNDED: u64 = u64::MAX;
+
+/// Whole seconds: a hold also covers what became idle earlier in the second in which it began.
+fn seconds(time: Option<Timestamp>) -> u64 {
+    time.map_or(0, |time| u64::try_from(time.seconds).unwrap_or(0))
+}
+
+/// The key of a hold's row.
+#[must_use]
+pub fn key_of(hold: &BackupHold) -> Vec<u8> {
+    keys::hold(seconds(hold.taken), hold.id)
+}
+
+fn all(tx: &Tx<'_>) -> io::Result<Vec<BackupHold>> {
+    tx.collect(&keys::table(tag::HOLD), BACKUP_HOLDS_MAX, decode)
+}
+
+/// Every hold, the oldest first.
+///
+/// # Errors
+/// When the store cannot be read.
+pub fn holds(kv: &dyn Kv) -> io::Result<Vec<BackupHold>> {
+    all(&Tx::new(kv))
+}
+
+/// Whether a hold covers a chunk. False for one that is not idle.
+///
+/// # Errors
+/// When the store cannot be read.
+pub fn is_held(kv: &dyn Kv, chunk: ChunkId) -> io::Result<bool> {
+    covers(&Tx::new(kv), chunk)
+}
+
+pub(super) fn covers(tx: &Tx<'_>, chunk: ChunkId) -> io::Result<bool> {
+    let Some(idle_since) = tx.row::<Timestamp>(&keys::idle(chunk))? else { return Ok(false) };
+    // Backups are taken one after another, so the newest hold before that time has a bound above all that the earlier backups name.
+    let (from, to) = (keys::table(tag::HOLD).0, keys::hold(seconds(Some(idle_since)) + 1, 0));
+    let Some((key, value)) = tx.last(&from, &to)? else { return Ok(false) };
+    Ok(chunk.get() < decode::<BackupHold>(&key, &value)?.chunk_bound)
+}
+
+pub(super) fn begin(s: &mut State<'_>, op: &v1::BeginHold) -> OpResult<Body> {
+    if all(&s.tx)?.len() >= BACKUP_HOLDS_MAX {
+        let text =
+            format!("{BACKUP_HOLDS_MAX} backups hold chunks already: release some with `dfs backup release`");
+        return refused(ErrorCode::ErrorTooBig, text);
+    }
+    s.cluster.last_hold += 1;
+    let hold =
+        BackupHold { id: s.cluster.last_hold, taken: Some(s.now), until: op.until, chunk_bound: UNBOUNDED };
+    s.tx.put_row(key_of(&hold), &hold);
+    Ok(Body::Hold(hold))
+}
+
+fn find(s: &State<'_>, id: u64) -> OpResult<BackupHold> {
+    match all(&s.tx)?.into_iter().find(|hold| hold.id == id) {
+        Some(hold) => Ok(hold),
+        None => refused(ErrorCode::ErrorNotFound, format!("backup {id} holds nothing")),
+    }
+}
+
+pub(super) fn bound(s: &mut State<'_>, op: &v1::BoundHold) -> OpResult<Body> {
+    let mut hold = find(s, op.id)?;
+    hold.chunk_bound = hold.chunk_bound.min(s.cluster.next_chunk);
+    s.tx.put_row(key_of(&hold), &hold);
+    Ok(Body::Hold(hold))
+}
+
+pub(super) fn release(s: &mut State<'_>, op: &v1::ReleaseHold) -> OpResult<Body> {
+    let hold = find(s, op.id)?;
+    s.tx.delete(key_of(&hold));
+    Ok(Body::Hold(hold))
+}
