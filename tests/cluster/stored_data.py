@@ -1,0 +1,172 @@
+"""Opens each fixture of tests/fixtures/ with the programs under test. usage: stored_data.py WORK"""
+
+import glob
+import json
+import os
+import shutil
+import struct
+import sys
+
+import manifest
+from loopback import Cluster, fsync_path, isolate, step
+from namespaces import run
+
+FIXTURES = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "fixtures")
+MASTERS, CHUNKDS = 3, 3
+FULL = os.environ.get("DFS_TEST_SIZE", "full") == "full"
+# The row tags of the first release, which every fixture has. Tag 00 is a checkpoint's header, not one of its rows.
+ROW_TAGS = {f"{tag:02x}" for tag in [*range(0x01, 0x13), 0x16, 0x17, 0x18]}
+# The fixture's sessions hold leases until they expire.
+SETTINGS = {"session_ttl_s": 3}
+
+
+def row_tags(path):
+    """The tags of the rows in a checkpoint or a backup file (layout: docs/FORMATS.md)."""
+    with open(path, "rb") as file:
+        data = file.read()
+    assert data[:8] == b"dfsSNAP1", f"{path} is no checkpoint"
+    at = 12 + struct.unpack_from("<I", data, 8)[0] + 4
+    tags, rows = set(), 0
+    while length := struct.unpack_from("<I", data, at)[0]:
+        at, end = at + 4, at + 4 + length
+        while at < end:
+            key, value = struct.unpack_from("<II", data, at)
+            tags.add(f"{data[at + 8]:02x}")
+            at, rows = at + 8 + key + value, rows + 1
+        at += 4
+    assert rows == struct.unpack_from("<Q", data, at + 4)[0], f"{path}: the row count differs"
+    return tags
+
+
+def checkpoints(data):
+    return sorted(glob.glob(f"{data}/snapshots/*.snapshot"))
+
+
+def chunk_is_sealed(path):
+    with open(path, "rb") as file:
+        # The header's flag (docs/formats/chunk.md).
+        return file.read(64)[48] == 1
+
+
+def inventory(home):
+    """What an unpacked fixture contains."""
+    masters = [f"{home}/data/master-{n}" for n in range(1, MASTERS + 1)]
+    for data in masters:
+        assert checkpoints(data) and glob.glob(f"{data}/log/*.wal"), f"{data} lacks a checkpoint or a log"
+    sealed = [chunk_is_sealed(path) for path in glob.glob(f"{home}/data/chunkd-*/chunks/*/*.chunk")]
+    found = {
+        "backup_tags": sorted(row_tags(f"{home}/backup")),
+        "checkpoint_tags": sorted(row_tags(checkpoints(f"{home}/data/master-2")[-1])),
+        "open_replicas": sealed.count(False),
+        "sealed_replicas": sealed.count(True),
+    }
+    for key in ("backup_tags", "checkpoint_tags"):
+        assert ROW_TAGS <= set(found[key]), f"{key} lacks {sorted(ROW_TAGS - set(found[key]))}"
+    assert found["open_replicas"] and found["sealed_replicas"], found
+    return found
+
+
+def unpack(archive, home):
+    shutil.rmtree(home, ignore_errors=True)
+    os.makedirs(home)
+    run("tar", "-xJf", archive, "-C", home)
+
+
+def verify(cluster, tree):
+    """Compares through a new mount, which has nothing cached."""
+    manifest.compare(tree, manifest.describe(cluster.mount("reader")))
+    cluster.stop("reader")
+    cluster.fsck()
+
+
+def modify(cluster):
+    """Changes old files and adds a new one. Returns the tree that results."""
+    top = cluster.mount("writer")
+    added, shared = os.urandom(100_000), f"{top}/data/original"
+    with open(shared, "rb") as file:
+        before = file.read()
+    for path, mode in ((f"{top}/added", "wb"), (shared, "ab")):
+        with open(path, mode) as file:
+            file.write(added)
+    os.rename(f"{top}/names", f"{top}/renamed")
+    os.unlink(f"{top}/data/clone")
+    fsync_path(top)
+    tree = manifest.describe(top)
+    cluster.stop("writer")
+    for path, data in (("./added", added), ("./data/original", before + added)):
+        assert tree[path]["extents"] == [[0, len(data), manifest.digest(data)]], f"{path} has the wrong bytes"
+    inodes = [entry["ino"] for entry in tree.values()]
+    assert inodes.count(tree["./added"]["ino"]) == 1, "a new file got an inode number that is in use"
+    return tree
+
+
+def make_leader(cluster, wanted):
+    """A leader that stops hands over to a follower: with the third master down, that is the wanted one."""
+    for _ in range(10):
+        cluster.wait_replicated()
+        leader = cluster.leader()
+        if leader == wanted:
+            return
+        (third,) = set(cluster.masters) - {leader, wanted}
+        cluster.stop(third)
+        cluster.dfs("stat", "/")
+        cluster.stop(leader)
+        cluster.start(leader, third)
+    raise AssertionError(f"{wanted} does not become the leader")
+
+
+def open_directories(cluster, tree):
+    cluster.start(*cluster.masters, *cluster.chunkds)
+    cluster.wait_ready()
+    # The masters get their state in different ways (see tests/fixtures/make.py), and only a leader shows its own.
+    first = cluster.leader()
+    others = [name for name in cluster.masters if name != first] if FULL else []
+    for name in [first, *others]:
+        make_leader(cluster, name)
+        verify(cluster, tree)
+        step(f"{name} leads: {len(tree)} paths are equal, fsck is clean")
+    # Programs without feature levels check a fixture when they make it.
+    if cluster.dfs("cluster", "--help", check=False).returncode == 0:
+        cluster.dfs("cluster", "upgrade")
+        verify(cluster, tree)
+        step("the same after dfs cluster upgrade")
+    verify(cluster, modify(cluster))
+    step("old files can be changed and new ones written")
+
+
+def restore_backup(cluster, tree):
+    for data in glob.glob(f"{cluster.home}/data/master-*"):
+        shutil.rmtree(data)
+    cluster.run("dfs-master", "restore", "--config", cluster.config("master-1"), f"{cluster.home}/backup")
+    cluster.start(*cluster.masters, *cluster.chunkds)
+    cluster.wait_ready()
+    verify(cluster, tree)
+    verify(cluster, modify(cluster))
+    step("the restored backup is equal and can be changed, fsck is clean")
+
+
+def check(archive, work, programs):
+    with open(archive.removesuffix(".tar.xz") + ".json") as file:
+        expected = json.load(file)
+    home = f"{work}/home"
+    unpack(archive, home)
+    found = inventory(home)
+    assert found == expected["inventory"], f"the archive has {found}, its manifest says {expected['inventory']}"
+    step(f"{os.path.basename(archive)}: row tags {' '.join(found['checkpoint_tags'])}")
+    with Cluster(home, programs, MASTERS, CHUNKDS, SETTINGS, logs=f"{work}/log") as cluster:
+        open_directories(cluster, expected["tree"])
+    unpack(archive, home)
+    with Cluster(home, programs, 1, CHUNKDS, SETTINGS, logs=f"{work}/log") as cluster:
+        restore_backup(cluster, expected["tree"])
+
+
+def main():
+    isolate()
+    archives = sorted(glob.glob(f"{FIXTURES}/*.tar.xz"))
+    assert archives, f"no fixture in {FIXTURES}"
+    for archive in archives:
+        check(archive, sys.argv[1], os.environ["DFS_BIN_DIR"])
+
+
+if __name__ == "__main__":
+    main()
