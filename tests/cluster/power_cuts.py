@@ -1,0 +1,281 @@
+"""Cuts the power of a master's real storage under load. usage: power_cuts.py WORK CUTS [SEED]
+
+    master's data directory: ext4 ── loop device ── disk.img on a carrier (ext4 ── loop device ── a file in WORK)
+
+A cut freezes the carrier. That stops all writes to disk.img at one instant, and flushes nothing from the page cache of the file system
+above it. The master runs on for a moment, so that an acknowledgement that does not wait for the disk reaches the client. Then master
+and mount are killed, and disk.img is copied to the other carrier. The master restarts on the copy with another boot id.
+
+The master is a group of one and the mount dies with it: no other process can supply what the disk lost.
+Not modelled: a disk that loses or reorders completed writes in its own volatile cache.
+"""
+
+import fcntl
+import itertools
+import os
+import random
+import sys
+import threading
+import time
+
+from loopback import Cluster, fsync_path, isolate, simulate_reboot, step
+from namespaces import mounted, run
+
+FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
+MASTER, WRITERS, NAMES = "master-1", 4, 12
+# After each cut the new mount waits until the session of the dead one has expired.
+SETTINGS = {"replicas": 1, "chunk_size": "1MiB", "snapshot_every": 100, "session_ttl_s": 2}
+# When the power goes: at a random moment, or right after the event. The short form has the first five.
+MOMENTS = ["random", "checkpoint", "new log file", "log purge", "start", *["random", "checkpoint"] * 2, "random"]
+
+
+class Disk:
+    """The master's file system, of which a cut leaves only what has reached the block device."""
+
+    def __init__(self, work, place):
+        self.place, self.carriers = place, [f"{work}/carrier-{n}" for n in (0, 1)]
+        self.data = f"{place}/data"
+
+    def image(self, carrier=0):
+        return f"{self.carriers[carrier]}/disk.img"
+
+    def create(self):
+        for carrier in self.carriers:
+            self.format(f"{carrier}.img", "640M", "-O", "^has_journal")
+            self.mount(f"{carrier}.img", carrier)
+        self.format(self.image(), "512M", "-J", "size=4")
+        self.mount(self.image(), self.place)
+
+    @staticmethod
+    def format(image, size, *options):
+        run("mkfs.ext4", "-q", "-F", "-b", "4096", "-N", "4096", "-E", "lazy_itable_init=0", *options, image, size)
+
+    @staticmethod
+    def mount(image, place):
+        os.makedirs(place, exist_ok=True)
+        # The kernel releases a loop device that mount(8) set up when it is unmounted.
+        run("mount", "-t", "ext4", "-o", "loop", image, place)
+
+    def control(self, request):
+        fd = os.open(self.carriers[0], os.O_RDONLY)
+        try:
+            fcntl.ioctl(fd, request, 0)
+        finally:
+            os.close(fd)
+
+    def cut(self, kill):
+        """Stops the disk, calls `kill`, and keeps a copy of the disk as it was when it stopped."""
+        with open(f"{self.place}/unsynced", "w") as file:
+            file.write("only in the page cache")
+        try:
+            self.control(FIFREEZE)
+            time.sleep(0.03)
+            kill()
+            run("cp", "--sparse=always", self.image(), self.image(1))
+        finally:
+            self.control(FITHAW)
+
+    def reboot(self):
+        """Mounts the copy. Returns whether the cut lost the unsynced file."""
+        run("umount", self.place)
+        os.unlink(self.image())
+        self.carriers.reverse()
+        self.mount(self.image(), self.place)
+        simulate_reboot(self.data)
+        with open(f"{self.place}/unsynced", "a+") as file:
+            lost = file.tell() == 0
+        os.unlink(f"{self.place}/unsynced")
+        return lost
+
+    def listing(self, directory):
+        return set(os.listdir(f"{self.data}/{directory}"))
+
+    def log_files(self):
+        return {name for name in self.listing("log") if name.endswith(".wal")}
+
+    def remove(self):
+        for place in (self.place, *self.carriers):
+            if mounted(place):
+                run("umount", "-l", place, check=False)
+
+
+class Writer:
+    """Makes one atomic change at a time in its own directory, and syncs it.
+
+    A state maps each name to a file's bytes, a symlink's target or None for a directory, and "." to the directory's xattr.
+    After a cut the directory must be in the `acknowledged` state, or in the `attempted` one that follows it.
+    """
+
+    def __init__(self, top, seed):
+        self.top, self.random = top, random.Random(seed)
+        self.acknowledged = self.attempted = {".": b""}
+        self.changes, self.error, self.thread = 0, None, None
+        self.numbers = itertools.count()
+
+    def create(self):
+        os.mkdir(self.top)
+        os.setxattr(self.top, "user.value", b"")
+        fsync_path(self.top)
+
+    def start(self):
+        self.error = None
+        self.thread = threading.Thread(target=self.work, daemon=True)
+        self.thread.start()
+
+    def work(self):
+        try:
+            while True:
+                self.attempted = dict(self.acknowledged)
+                self.change(self.attempted)
+                fsync_path(self.top)
+                self.acknowledged = self.attempted
+                self.changes += 1
+        except OSError as error:
+            self.error = error
+
+    def change(self, state):
+        """Applies a random change to `state` first, then to the directory."""
+        rng, new = self.random, f"n{next(self.numbers)}"
+        names = sorted(state.keys() - {"."})
+        files = [name for name in names if isinstance(state[name], bytes)]
+        kind = rng.choice(["xattr"] * 4 + ["write", "write", "rename", "add" if len(names) < NAMES else "remove"])
+        if kind == "xattr":
+            # Large entries fill log files quickly, and take many sectors.
+            state["."] = rng.randbytes(rng.randrange(40_000, 65_000))
+            os.setxattr(self.top, "user.value", state["."])
+        elif kind == "remove":
+            name = rng.choice(names)
+            (os.rmdir if state.pop(name) is None else os.unlink)(f"{self.top}/{name}")
+        elif kind == "add" or not files:
+            state[new] = rng.choice([b"", b"", None, f"target of {new}"])
+            if state[new] is None:
+                os.mkdir(f"{self.top}/{new}")
+            elif state[new]:
+                os.symlink(state[new], f"{self.top}/{new}")
+            else:
+                os.mknod(f"{self.top}/{new}")
+        elif kind == "rename":
+            name = rng.choice(names)
+            state[new] = state.pop(name)
+            os.rename(f"{self.top}/{name}", f"{self.top}/{new}")
+        else:
+            # Within one page, so that the kernel sends one request.
+            name, data = rng.choice(files), rng.randbytes(rng.randrange(1, 1000))
+            offset = rng.randint(0, min(len(state[name]), 3000))
+            state[name] = state[name][:offset] + data + state[name][offset + len(data) :]
+            with open(f"{self.top}/{name}", "r+b", buffering=0) as file:
+                assert os.pwrite(file.fileno(), data, offset) == len(data)
+                os.fsync(file.fileno())
+
+    def verify(self):
+        found = {".": os.getxattr(self.top, "user.value")}
+        for entry in os.scandir(self.top):
+            if entry.is_symlink():
+                found[entry.name] = os.readlink(entry)
+            elif entry.is_dir():
+                found[entry.name] = None
+            else:
+                with open(entry, "rb") as file:
+                    found[entry.name] = file.read()
+        if found not in (self.acknowledged, self.attempted):
+            names = found.keys() | self.acknowledged.keys()
+            wrong = sorted(name for name in names if found.get(name, 0) != self.acknowledged.get(name, 0))
+            raise AssertionError(f"acknowledged changes are lost in {self.top}: {wrong} differ")
+        self.acknowledged = self.attempted = found
+
+
+def load_until(moment, disk, writers, rng):
+    def changes():
+        return sum(writer.changes for writer in writers)
+
+    enough, logs, checkpoints = changes() + rng.randrange(10, 300), disk.log_files(), disk.listing("snapshots")
+    reached = {
+        "random": lambda: changes() >= enough,
+        "checkpoint": lambda: disk.listing("snapshots") != checkpoints,
+        "new log file": lambda: disk.log_files() - logs,
+        "log purge": lambda: logs - disk.log_files(),
+    }[moment]
+    for writer in writers:
+        writer.start()
+    deadline = time.monotonic() + 120
+    while not reached():
+        for writer in writers:
+            assert writer.thread.is_alive(), f"a writer failed before the cut: {writer.error}"
+        assert time.monotonic() < deadline, f"not within 120 s: {moment}"
+        time.sleep(0.002)
+    time.sleep(rng.choice([0, 0.002, 0.02]) * rng.random())
+
+
+def cut_power(cluster, disk, writers):
+    def kill():
+        # Threads of the master that wait for the disk exit only after the thaw, but none of them acknowledges anything more.
+        cluster.processes[MASTER].kill()
+        if "mount" in cluster.processes:
+            cluster.processes["mount"].kill()
+            for writer in writers:
+                writer.thread.join(30)
+                assert not writer.thread.is_alive(), "a writer outlives its mount"
+            cluster.kill("mount")
+
+    disk.cut(kill)
+    cluster.kill(MASTER)
+    return disk.reboot()
+
+
+def recover(cluster, writers):
+    cluster.start(MASTER)
+    cluster.wait_ready()
+    cluster.mount("mount")
+    for writer in writers:
+        writer.verify()
+    cluster.fsck()
+
+
+def exercise(cluster, disk, cuts, seed):
+    rng = random.Random(seed)
+    cluster.configure(MASTER, SETTINGS | {"data": disk.data})
+    cluster.start(MASTER, *cluster.chunkds)
+    cluster.wait_ready()
+    top = cluster.mount("mount")
+    writers = [Writer(f"{top}/{number}", rng.random()) for number in range(WRITERS)]
+    for writer in writers:
+        writer.create()
+    lost, logs, moments = 0, set(), [MOMENTS[number % len(MOMENTS)] for number in range(cuts)]
+    for number, (moment, following) in enumerate(zip(moments, [*moments[1:], None]), 1):
+        try:
+            if moment == "start":
+                cluster.start(MASTER)
+                time.sleep(rng.uniform(0, 0.15))
+            else:
+                load_until(moment, disk, writers, rng)
+            lost += cut_power(cluster, disk, writers)
+            logs |= disk.log_files()
+            if following != "start":
+                recover(cluster, writers)
+        except (AssertionError, OSError) as error:
+            raise AssertionError(f"cut {number} ({moment}, seed {seed}): {error}") from error
+        if number % 10 == 0:
+            step(f"{number} cuts")
+    purged = len(logs - disk.log_files())
+    changes = sum(writer.changes for writer in writers)
+    step(f"{cuts} cuts, {changes} acknowledged changes, none lost; {purged} log files purged; {lost} cuts lost an unsynced file")
+    assert purged and cluster.status()["snapshot"], "no checkpoint was written, or no log file purged"
+    # The kernel may write it back by itself just before a cut.
+    assert lost > cuts // 2, "the cuts do not lose the page cache"
+
+
+def main():
+    isolate()
+    work, cuts = sys.argv[1], int(sys.argv[2])
+    seed = int(sys.argv[3]) if len(sys.argv) > 3 else random.randrange(1 << 32)
+    disk = Disk(work, f"{work}/disk")
+    try:
+        disk.create()
+        with Cluster(work, os.environ["DFS_BIN_DIR"], 1, 1, SETTINGS) as cluster:
+            exercise(cluster, disk, cuts, seed)
+    finally:
+        disk.remove()
+
+
+if __name__ == "__main__":
+    main()
