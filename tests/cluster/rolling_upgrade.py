@@ -1,0 +1,217 @@
+"""Replaces the programs of a running cluster one at a time, under writers. usage: rolling_upgrade.py WORK OLD_PROGRAMS"""
+
+import hashlib
+import os
+import random
+import sys
+import threading
+import time
+
+from loopback import Cluster, fsync_path, isolate, step
+from namespaces import run
+
+STALL_MAX_S = 3
+# Frequent checkpoints and small chunks: each release has to read the other's checkpoints and sealed chunks.
+SETTINGS = {"snapshot_every": 100, "chunk_size": "1MiB"}
+
+
+def check_file(top, name, digest):
+    with open(f"{top}/{name}", "rb") as file:
+        assert hashlib.sha256(file.read()).digest() == digest, f"{top}/{name} does not have the bytes that were synced"
+
+
+class Writer(threading.Thread):
+    """Writes, syncs and renames files on one mount, and reads back what the writers of all mounts have synced."""
+
+    def __init__(self, top, synced):
+        super().__init__(daemon=True)
+        self.top, self.synced, self.stopping = top, synced, threading.Event()
+        self.rounds, self.longest, self.error = 0, 0.0, None
+        self.start()
+
+    def run(self):
+        try:
+            while not self.stopping.wait(0.05):
+                began = time.monotonic()
+                self.round()
+                self.longest = max(self.longest, time.monotonic() - began)
+                self.rounds += 1
+        except (OSError, AssertionError) as error:
+            self.error = error
+
+    def round(self):
+        name, data = os.urandom(8).hex(), random.randbytes(random.choice([0, 1, 100, 4096, 70_000, 400_000]))
+        with open(f"{self.top}/{name}.tmp", "xb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        os.rename(f"{self.top}/{name}.tmp", f"{self.top}/{name}")
+        with open(f"{self.top}/{name}.deleted", "xb") as file:
+            file.write(data)
+        os.unlink(f"{self.top}/{name}.deleted")
+        fsync_path(self.top)
+        self.synced.append((name, hashlib.sha256(data).digest()))
+        check_file(self.top, *random.choice(self.synced[-5:]))
+        check_file(self.top, *random.choice(self.synced))
+
+    def check(self, what):
+        assert self.error is None, f"{what}: the writer on {self.top} failed: {self.error}"
+        assert self.longest <= STALL_MAX_S, f"{what}: the writer on {self.top} stalled for {self.longest:.2f} s"
+
+
+class Rollout:
+    def __init__(self, cluster, old, new):
+        self.cluster, self.programs = cluster, {"old": old, "new": new}
+        self.writers, self.synced, self.longest = {}, [], 0.0
+
+    def start(self, name, release):
+        if name in self.cluster.address:
+            self.cluster.start(name, programs=self.programs[release])
+        else:
+            self.writers[name] = Writer(self.cluster.mount(name, programs=self.programs[release]), self.synced)
+
+    def stop(self, name):
+        if writer := self.writers.pop(name, None):
+            writer.stopping.set()
+            writer.join(90)
+            assert not writer.is_alive(), f"the writer on {name} hangs"
+            writer.check(f"{name} stops")
+            self.longest = max(self.longest, writer.longest)
+        self.cluster.stop(name)
+
+    def progress(self, what):
+        """Every writer completes a round that began after this call."""
+        goals = {writer: writer.rounds + 2 for writer in self.writers.values()}
+
+        def reached():
+            for writer in goals:
+                writer.check(what)
+            return all(writer.rounds >= goal for writer, goal in goals.items())
+
+        self.cluster.wait(90, f"the writers go on ({what})", reached)
+        self.longest = max(self.longest, *(writer.longest for writer in goals))
+
+    def replace(self, names, release):
+        for name in names:
+            self.stop(name)
+            self.progress(f"{name} is stopped")
+            self.start(name, release)
+            self.cluster.wait_replicated()
+            self.progress(f"{name} is {release}")
+        step(f"{release}: {' '.join(names)} ({len(self.synced)} files, longest round so far {self.longest:.2f} s)")
+
+    def checkpoint(self):
+        """Every master writes a checkpoint with the programs that it runs now."""
+        cluster = self.cluster
+
+        def listing(name):
+            return {file for file in os.listdir(f"{cluster.data(name)}/snapshots") if file.endswith(".snapshot")}
+
+        before = {name: listing(name) for name in cluster.masters}
+        cluster.wait(120, "every master writes a checkpoint", lambda: all(listing(n) - old for n, old in before.items()))
+
+    def leader_first(self):
+        leader = self.cluster.leader()
+        return sorted(self.cluster.masters, key=lambda name: name != leader)
+
+    def upgrade(self, status, why):
+        result = self.cluster.dfs("cluster", "upgrade", programs=self.programs["new"], check=False)
+        said = (result.stdout + result.stderr).strip()
+        assert result.returncode == status, f"{why}: dfs cluster upgrade exited with {result.returncode}, not {status}: {said}"
+        step(f"{why}: exit {status}: {said}")
+        self.progress(why)
+
+    def verify(self, release):
+        top = self.cluster.mount("reader", programs=self.programs[release])
+        for name, digest in self.synced[:]:
+            check_file(top, name, digest)
+        self.cluster.stop("reader")
+
+
+def old_command_works(cluster, old):
+    cluster.dfs("mkdir", "/by-old-command", programs=old)
+    cluster.dfs("put", "-", "/by-old-command/file", programs=old, input="written by the old command")
+    assert cluster.dfs("cat", "/by-old-command/file", programs=old).stdout == "written by the old command"
+    assert "file" in cluster.dfs("ls", "/by-old-command", programs=old).stdout
+    cluster.dfs("status", programs=old)
+    cluster.dfs("rm", "-r", "/by-old-command", programs=old)
+
+
+def old_master_refuses(rollout, name):
+    cluster = rollout.cluster
+
+    def contents():
+        return sorted(run("find", cluster.data(name), "-type", "f", "-exec", "sha256sum", "{}", "+").stdout.splitlines())
+
+    rollout.stop(name)
+    before = contents()
+    result = cluster.run("dfs-master", "--config", cluster.config(name), programs=rollout.programs["old"], check=False, timeout=20)
+    lines = (result.stdout + result.stderr).strip().splitlines()
+    assert result.returncode in (1, 2) and len(lines) == 1, f"the old master exited with {result.returncode}: {lines}"
+    assert contents() == before, "the old master changed the data directory"
+    step(f"an old master exits with {result.returncode}: {lines[0]}")
+    rollout.start(name, "new")
+    cluster.wait_replicated()
+
+
+def exercise(cluster, old, new):
+    rollout, mounts, chunkds = Rollout(cluster, old, new), ["mount-1", "mount-2"], cluster.chunkds
+    cluster.start(*cluster.masters, *chunkds)
+    cluster.wait_ready()
+    # "mount-old" is never replaced.
+    for name in (*mounts, "mount-old"):
+        rollout.start(name, "old")
+    rollout.checkpoint()
+    rollout.upgrade(1, "everything is old")
+
+    rollout.replace(rollout.leader_first(), "new")
+    rollout.replace(chunkds[:-1], "new")
+    rollout.upgrade(1, "one chunk daemon is old")
+    rollout.replace([chunkds[-1], *mounts], "new")
+    rollout.checkpoint()
+
+    step("going back")
+    rollout.replace(rollout.leader_first(), "old")
+    rollout.replace([*chunkds, *mounts], "old")
+    rollout.verify("old")
+    cluster.fsck(90)
+
+    step("forward again, masters last")
+    rollout.replace([*mounts, *chunkds], "new")
+    leader, *followers = rollout.leader_first()
+    rollout.replace(followers, "new")
+    rollout.upgrade(1, "the master that led is old")
+    rollout.replace([leader], "new")
+    follower = rollout.leader_first()[-1]
+    rollout.replace([follower], "old")
+    rollout.upgrade(1, "a follower is old again")
+    rollout.replace([follower], "new")
+    cluster.programs = new
+    rollout.upgrade(0, "every daemon is new")
+    rollout.upgrade(0, "the level is raised already")
+
+    rollout.checkpoint()
+    old_command_works(cluster, old)
+    rollout.replace(["mount-1"], "old")
+    for name in rollout.leader_first():
+        old_master_refuses(rollout, name)
+        rollout.progress(f"{name} is back")
+    rollout.replace(chunkds, "new")
+
+    for name in list(rollout.writers):
+        rollout.stop(name)
+    rollout.verify("old")
+    rollout.verify("new")
+    cluster.fsck(90)
+    step(f"{len(rollout.synced)} files, 0 errors, longest round {rollout.longest:.2f} s")
+
+
+def main():
+    isolate()
+    work, old = sys.argv[1:]
+    with Cluster(work, old, 3, 4, SETTINGS) as cluster:
+        exercise(cluster, old, os.environ["DFS_BIN_DIR"])
+
+
+if __name__ == "__main__":
+    main()
