@@ -280,9 +280,11 @@ impl Chunk {
         }
         let (dir, path) = (draft.dir(), draft.dir.chunk_path(self.id));
         let _call = dir.changes.begin();
-        // No sync of the file that was here may tell of the new one, and no reader may take one's index for the other.
+        // No sync of the file that was here may tell of the new one.
         let _alone = lock(&self.syncing);
-        lock(&self.state).generation = self.shared.next_generation();
+        // No reader may open the new file with the old state. Readers of a file on another disk do not wait for this one.
+        let replaces = old.place.as_ref().is_some_and(|(_, there)| *there == path);
+        let unlinking = replaces.then(|| lock(&self.unlinking));
         let disk = &*self.shared.env.disk;
         disk.rename(&draft.path, &path).map_err(|error| draft.disk_failed("renaming", error))?;
         draft.installed = true;
@@ -308,6 +310,7 @@ impl Chunk {
                 rotten: false,
             };
         }
+        drop(unlinking);
         self.shared.cache.forget((self.id, old.generation));
         if let Some((dir, _)) = &old.place {
             dir.account(0, old.file_bytes);

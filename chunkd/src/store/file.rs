@@ -32,7 +32,7 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::READ_MAX;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
@@ -55,7 +55,10 @@ pub struct Chunk {
     pub(super) index: Mutex<Vec<Entry>>,
     /// Held from an fdatasync until what it said is noted: the kernel tells of an error once, to whichever comes first.
     pub(super) syncing: Mutex<()>,
-    /// Lock order: the store's map, `jobs`, `syncs`, `syncing`, `state`, `index`.
+    /// Held from the unlink or replacement of the chunk's file until `state` reflects it. Readers only wait for it: they never
+    /// hold it across I/O.
+    pub(super) unlinking: Mutex<()>,
+    /// Lock order: the store's map, `jobs`, `syncs`, `syncing`, `unlinking`, `state`, `index`.
     pub(super) jobs: Mutex<Jobs>,
     pub(super) syncs: Mutex<durable::Syncs>,
     /// Counts what got done, so that those who wait can tell slow from stuck.
@@ -119,6 +122,7 @@ impl Chunk {
             jobs: Mutex::default(),
             syncs: Mutex::default(),
             syncing: Mutex::default(),
+            unlinking: Mutex::default(),
             progress: AtomicU64::new(0),
         }
     }
@@ -207,13 +211,17 @@ impl Chunk {
             return Ok(file);
         }
         let mode = if sealed { OpenMode::Read } else { OpenMode::Write };
-        let file = self.shared.env.disk.open(path, mode).map_err(|error| match error.kind() {
+        let file = self.open_path(state, path, mode)?.map_err(|error| match error.kind() {
             // Damage, which is reported and made good: others have the bytes.
             std::io::ErrorKind::NotFound if sealed => self.unreadable(0, &error),
             _ => failed("opening", path, error),
         })?;
         if sealed {
             self.shared.cache.keep_file((self.id, state.generation), Arc::clone(&file));
+            // A deletion may have cleared the cache just before. A cached descriptor would keep the file's space allocated.
+            if !self.is_current(state) {
+                self.shared.cache.forget((self.id, state.generation));
+            }
         } else {
             let mut now = lock(&self.state);
             // A copy may have been installed meanwhile.
@@ -222,6 +230,29 @@ impl Chunk {
             }
         }
         Ok(file)
+    }
+
+    /// Opens the file that `state` describes. The inner result is the disk's, and is about that very file.
+    ///
+    /// # Errors
+    /// ERROR_NO_CHUNK when the file was deleted or replaced since `state` was taken: a missing or different file is then no damage.
+    pub(super) fn open_path(
+        &self,
+        state: &State,
+        path: &Path,
+        mode: OpenMode,
+    ) -> FsResult<std::io::Result<Arc<dyn DiskFile>>> {
+        let opened = self.shared.env.disk.open(path, mode);
+        // If the open saw the effect of an unlink or a rename, the state shows it once this lock is free.
+        drop(lock(&self.unlinking));
+        if !self.is_current(state) {
+            return Err(self.error(ErrorCode::ErrorNoChunk, "it was deleted or replaced meanwhile"));
+        }
+        Ok(opened)
+    }
+
+    fn is_current(&self, state: &State) -> bool {
+        lock(&self.state).generation == state.generation
     }
 
     /// Refuses, with its cause, what follows a sync that failed.
@@ -273,8 +304,8 @@ impl Chunk {
         ChunkFile { file, chunk: self.id }
     }
 
-    /// Reads the chunk, and notes damage that is found. A copy may be installed meanwhile, or a seal cut the bytes
-    /// that are read: then what was read is judged again.
+    /// Reads the chunk, and notes damage that is found. A failed read is repeated if the chunk was deleted, replaced by a copy or
+    /// cut by a seal meanwhile.
     pub(super) fn noting<T>(&self, read: impl Fn() -> FsResult<T>) -> FsResult<T> {
         loop {
             let (generation, length) = {
@@ -284,9 +315,6 @@ impl Chunk {
             let result = read();
             let Err(error) = &result else { return result };
             let mut state = lock(&self.state);
-            if state.phase == Phase::Absent {
-                return result;
-            }
             if state.generation != generation || state.length < length {
                 continue;
             }

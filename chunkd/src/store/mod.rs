@@ -514,6 +514,8 @@ mod flip_tests;
 #[cfg(test)]
 mod hang_tests;
 #[cfg(test)]
+mod race_tests;
+#[cfg(test)]
 pub(crate) mod test_disk;
 #[cfg(test)]
 mod tests;

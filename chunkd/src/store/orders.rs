@@ -244,6 +244,7 @@ impl Chunk {
         let state = self.snapshot();
         let Some((dir, path)) = &state.place else { return Ok(()) };
         let _call = dir.changes.begin();
+        let _unlinking = lock(&self.unlinking);
         durable::remove(&*self.shared.env.disk, path).map_err(|error| failed("removing", path, error))?;
         dir.account(0, state.file_bytes);
         let gone = Self::absent(self.id, Arc::clone(&self.shared)).snapshot();

@@ -20,16 +20,19 @@ impl Chunk {
     /// payloads, footer. A chunk that is not sealed is left alone. Blocks.
     ///
     /// # Errors
-    /// ERROR_CORRUPT with the first damage; what the disk says.
+    /// ERROR_NO_CHUNK when it was deleted; ERROR_CORRUPT with the first damage; what the disk says.
     pub fn verify(&self) -> FsResult<Settled> {
         let state = self.snapshot();
+        if state.phase == Phase::Absent {
+            return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here"));
+        }
         let sealed = state.phase == Phase::Sealed;
         let settled = Settled { epoch: state.epoch, length: state.length, digest: state.digest, sealed };
         let Some((_, path)) = state.place.as_ref().filter(|_| state.phase == Phase::Sealed) else {
             return Ok(settled);
         };
         let io = |error| self.unreadable(0, &error);
-        let file = self.shared.env.disk.open(path, OpenMode::Read).map_err(io)?;
+        let file = self.open_path(&state, path, OpenMode::Read)?.map_err(io)?;
         file.forget_cached(0..state.file_bytes).map_err(io)?;
         match recovery::verify(&*file, self.id).map_err(io)? {
             Ok(found) if found == (state.length, state.digest) => Ok(settled),

@@ -58,8 +58,20 @@ struct Names {
     durable: BTreeMap<PathBuf, File>,
 }
 
+/// A point in a call of the disk at which a test interleaves another operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Point {
+    BeforeOpen,
+    AfterOpen,
+    /// After a removal or a rename.
+    AfterUnlink,
+}
+
+type Hook = (Point, Box<dyn FnOnce() + Send>);
+
 #[derive(Default)]
 pub struct Faults {
+    hook: Mutex<Option<Hook>>,
     /// Writes to paths below this one fail.
     pub write_below: Mutex<Option<(PathBuf, io::ErrorKind)>>,
     /// The disk is full: no file gets longer than this.
@@ -77,6 +89,18 @@ pub struct Faults {
 }
 
 impl Faults {
+    /// Runs `action` once, when a call next reaches `point`.
+    pub fn at(&self, point: Point, action: impl FnOnce() + Send + 'static) {
+        *lock(&self.hook) = Some((point, Box::new(action)));
+    }
+
+    fn reach(&self, point: Point) {
+        let hook = lock(&self.hook).take_if(|(at, _)| *at == point);
+        if let Some((_, action)) = hook {
+            action();
+        }
+    }
+
     fn may_hang(&self, path: &Path, is_sync: bool) {
         let mut hung = lock(&self.hung);
         let hangs = hung.as_ref().is_some_and(|below| path.starts_with(below));
@@ -155,6 +179,7 @@ impl TestDisk {
 
 impl Disk for TestDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        self.faults.reach(Point::BeforeOpen);
         let mut names = lock(&self.names);
         let content = match (names.live.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -162,6 +187,8 @@ impl Disk for TestDisk {
             (None, OpenMode::CreateNew) => Arc::clone(names.live.entry(path.to_owned()).or_default()),
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
         };
+        drop(names);
+        self.faults.reach(Point::AfterOpen);
         Ok(Arc::new(TestFile { content, path: path.to_owned(), faults: Arc::clone(&self.faults) }))
     }
     fn create_dir_all(&self, _path: &Path) -> io::Result<()> {
@@ -174,11 +201,15 @@ impl Disk for TestDisk {
         let mut names = lock(&self.names);
         let content = names.live.remove(from).ok_or(io::ErrorKind::NotFound)?;
         names.live.insert(to.to_owned(), content);
+        drop(names);
+        self.faults.reach(Point::AfterUnlink);
         Ok(())
     }
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.faults.change()?;
-        lock(&self.names).live.remove(path).map(|_| ()).ok_or_else(|| io::ErrorKind::NotFound.into())
+        lock(&self.names).live.remove(path).ok_or(io::ErrorKind::NotFound)?;
+        self.faults.reach(Point::AfterUnlink);
+        Ok(())
     }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.faults.may_hang(path, true);
