@@ -109,7 +109,7 @@ class Writer:
     def __init__(self, top, seed):
         self.top, self.random = top, random.Random(seed)
         self.acknowledged = self.attempted = {".": b""}
-        self.changes, self.error, self.thread = 0, None, None
+        self.changes, self.error, self.thread, self.xattr_weight = 0, None, None, 0
         self.numbers = itertools.count()
 
     def create(self):
@@ -117,8 +117,8 @@ class Writer:
         os.setxattr(self.top, "user.value", b"")
         fsync_path(self.top)
 
-    def start(self):
-        self.error = None
+    def start(self, xattr_weight):
+        self.error, self.xattr_weight = None, xattr_weight
         self.thread = threading.Thread(target=self.work, daemon=True)
         self.thread.start()
 
@@ -138,7 +138,8 @@ class Writer:
         rng, new = self.random, f"n{next(self.numbers)}"
         names = sorted(state.keys() - {"."})
         files = [name for name in names if isinstance(state[name], bytes)]
-        kind = rng.choice(["xattr"] * 4 + ["write", "write", "rename", "add" if len(names) < NAMES else "remove"])
+        kinds = ["write", "write", "rename", "add" if len(names) < NAMES else "remove"]
+        kind = rng.choice(kinds + ["xattr"] * self.xattr_weight)
         if kind == "xattr":
             # Large entries fill log files quickly, and take many sectors.
             state["."] = rng.randbytes(rng.randrange(40_000, 65_000))
@@ -196,7 +197,7 @@ def load_until(moment, disk, writers, rng):
         "log purge": lambda: logs - disk.log_files(),
     }[moment]
     for writer in writers:
-        writer.start()
+        writer.start(xattr_weight=30 if moment in ("new log file", "log purge") else 2)
     deadline = time.monotonic() + 120
     while not reached():
         for writer in writers:
