@@ -26,11 +26,19 @@ pub enum Defect {
     PreparedDropped,
     /// A daemon obeys the orders of a leader that was replaced.
     TermUnchecked,
+    /// A master with an empty disk acknowledges appends and read barriers at once.
+    WipedMasterCounts,
+    /// A master does not check whether its data directory is an older copy.
+    RollbackUnnoticed,
+    /// A leader sends an append again if it is not answered within a heartbeat interval.
+    SlowAppendResent,
+    /// A follower gets no heartbeats, and starts elections, while a large append or a snapshot is on its way.
+    SilentTransfer,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 15] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -42,6 +50,10 @@ impl Defect {
         Self::CutEarly,
         Self::PreparedDropped,
         Self::TermUnchecked,
+        Self::WipedMasterCounts,
+        Self::RollbackUnnoticed,
+        Self::SlowAppendResent,
+        Self::SilentTransfer,
     ];
 }
 

@@ -42,6 +42,19 @@ impl Default for Tuning {
 /// # Errors
 /// When nothing answers there within `tuning.connect`; the text names the address and the cause.
 pub async fn connect(env: &Env, address: &str, tuning: Tuning) -> std::io::Result<Channel> {
+    connect_queued(env, address, tuning, Duration::ZERO).await
+}
+
+/// [`connect`] for a connection whose keep-alive pings may wait behind data for up to `queued`.
+///
+/// # Errors
+/// As for [`connect`].
+pub async fn connect_queued(
+    env: &Env,
+    address: &str,
+    tuning: Tuning,
+    queued: Duration,
+) -> std::io::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| {
             std::io::Error::new(std::io::ErrorKind::InvalidInput, format!("{address}: {error}"))
@@ -51,7 +64,7 @@ pub async fn connect(env: &Env, address: &str, tuning: Tuning) -> std::io::Resul
         .max_frame_size(Some(tuning.frame))
         .http2_max_header_list_size(16 << 10)
         .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5))
+        .keep_alive_timeout(Duration::from_secs(5) + queued)
         .keep_alive_while_idle(true);
     let (net, target) = (Arc::clone(&env.net), address.to_owned());
     let connector = tower::service_fn(move |_: Uri| {

@@ -90,7 +90,10 @@ fn main() -> ExitCode {
         ("info", Some(_)) => "warn,openraft=error",
         (log, _) => log,
     };
-    let filter = match EnvFilter::try_new(log) {
+    // This module logs a line at "info" for nearly every sync of the Raft log. A filter that names the library is left as it is.
+    let quiet =
+        if log.contains("raft_log") { "" } else { "raft_log::raft_log::state_machine::payload_cache=off," };
+    let filter = match EnvFilter::try_new(format!("{quiet}{log}")) {
         Ok(filter) => filter,
         Err(error) => return fail(USAGE, &format!("--log {:?}: {error}", arguments.log)),
     };

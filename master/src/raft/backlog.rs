@@ -17,7 +17,7 @@ use tokio::time::sleep;
 const MOST_BYTES: u64 = 64 << 20;
 /// Entries that came after each other are counted together up to so many bytes.
 const TOGETHER_BYTES: u64 = 1 << 20;
-/// How often it is looked whether there is room by now, and how many times: the leader waits for a heartbeat's time.
+/// How often it is looked whether there is room by now, and how many times: heartbeats wait behind the append.
 const AGAIN: Duration = Duration::from_millis(10);
 const TIMES: u32 = 2;
 
@@ -93,7 +93,7 @@ pub async fn has_room(shared: &Shared, committed: Option<u64>) -> bool {
 mod tests {
     use super::*;
     use crate::raft::codec::{self, AppendRow, AppendedRow, Body};
-    use crate::raft::network::dispatch;
+    use crate::raft::dispatch::dispatch;
     use crate::raft::tests::{alone, auth};
     use crate::raft::types::{LogId, Vote};
     use crate::raft::{Node, RaftConfig, SimStorage, Storage};
@@ -136,6 +136,7 @@ mod tests {
                 previous: codec::log_id_row(index.checked_sub(1).map(id).as_ref()),
                 commit: codec::log_id_row(Some(&entry.log_id)),
                 entries: vec![codec::entry_row(&entry)],
+                mark: None,
             };
             dispatch(&node.raft, &node.shared, &auth, 2, Some(Body::Append(row)))
         };

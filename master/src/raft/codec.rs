@@ -135,6 +135,25 @@ pub struct AppendRow {
     pub commit: Option<LogIdRow>,
     #[prost(message, repeated, tag = "4")]
     pub entries: Vec<EntryRow>,
+    /// The sender's mark of the receiver.
+    #[prost(message, optional, tag = "5")]
+    pub mark: Option<MarkRow>,
+}
+
+/// What a master is known to have acknowledged (marks.rs). The first release neither sends nor reads it.
+#[derive(Clone, PartialEq, Message)]
+pub struct MarkRow {
+    #[prost(message, optional, tag = "1")]
+    pub leader: Option<VoteRow>,
+    #[prost(message, optional, tag = "2")]
+    pub committed: Option<LogIdRow>,
+}
+
+/// The file `PEERS`, before its CRC-32C.
+#[derive(Clone, PartialEq, Message)]
+pub struct MarksRow {
+    #[prost(btree_map = "uint64, message", tag = "1")]
+    pub marks: BTreeMap<u64, MarkRow>,
 }
 
 /// Exactly one of: success, partial success up to `matched`, conflict, or a higher vote.
@@ -156,6 +175,9 @@ pub struct VoteRequestRow {
     pub vote: Option<VoteRow>,
     #[prost(message, optional, tag = "2")]
     pub last: Option<LogIdRow>,
+    /// The sender's mark of the receiver.
+    #[prost(message, optional, tag = "3")]
+    pub mark: Option<MarkRow>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -169,6 +191,11 @@ pub struct VotedRow {
     /// Whoever asked is none of the masters any more.
     #[prost(bool, tag = "4")]
     pub removed: bool,
+    /// In the answer to a query (position.rs): the sender is joining, and its mark of the receiver.
+    #[prost(bool, tag = "5")]
+    pub joining: bool,
+    #[prost(message, optional, tag = "6")]
+    pub mark: Option<MarkRow>,
 }
 
 #[derive(Clone, PartialEq, Message)]

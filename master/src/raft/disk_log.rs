@@ -10,6 +10,7 @@
 //! * The last file has blocks beyond its end, so that a disk that somebody else fills takes what was let in before.
 
 use super::codec::invalid;
+use super::recover::REMEDY;
 use super::room::{Level, Room};
 use super::snapshot::drop_from_page_cache;
 use super::types::{LogId, StorageIOError, Vote};
@@ -294,11 +295,7 @@ impl DiskLog {
             // The cause in full: what raft-log was doing, and where.
             io::Error::new(
                 error.kind(),
-                format!(
-                    "the Raft log in {} is damaged or cannot be read ({error}): restore the directory, or remove it and \
-                     let this master rejoin the others",
-                    dir.display()
-                ),
+                format!("the Raft log in {} is damaged or cannot be read ({error}): {REMEDY}", dir.display()),
             )
         })?;
         let end = log.stat().open_chunk.global_end;
@@ -440,8 +437,7 @@ fn cut_torn_tail(path: &Path) -> io::Result<()> {
     let tail = &bytes[at..];
     let changed = || {
         invalid(format!(
-            "the Raft log is damaged at byte {at} of {} ({error}): it was written whole and has changed since; restore \
-             the directory, or remove it and let this master rejoin the others",
+            "the Raft log is damaged at byte {at} of {} ({error}): it was written whole and has changed since; {REMEDY}",
             path.display(),
         ))
     };
@@ -456,7 +452,7 @@ fn cut_torn_tail(path: &Path) -> io::Result<()> {
     if let Some(behind) = find_record(&tail[1..]) {
         return Err(invalid(format!(
             "the Raft log is damaged at byte {at} of {} ({error}) and whole entries follow at byte {}: refusing to drop \
-             them; restore the directory, or remove it and let this master rejoin the others",
+             them; {REMEDY}",
             path.display(),
             at + 1 + behind,
         )));

@@ -14,6 +14,8 @@ pub enum Bar {
     Leaving = 4,
     /// Its disk is full.
     NoRoom = 8,
+    /// The other masters have not been asked yet whether its data directory is an older copy (rollback.rs).
+    Starting = 16,
 }
 
 #[derive(Default)]

@@ -1,33 +1,45 @@
-//! A master with an empty disk does not vote until it has caught up.
+//! The state of a master that has an empty disk, or an older copy of its directory, until it has caught up.
 //!
-//! It may be one that lost its disk: it may have voted in this term, and it may have acknowledged entries that it no longer
-//! has. If it voted, it could help a master to the lead that lacks committed entries. So it is *joining*, noted durably
-//! before its directory is used, until it has applied everything up to a commit that the leader made in its own term:
-//! that is everything that was ever committed with this master's help.
+//! It may have voted in this term, and it may have acknowledged entries that it no longer has. So it is *joining*, recorded durably
+//! before its directory is used. A joining master neither votes nor leads. Its acknowledgements count once it is admitted
+//! (`admission.rs`). It is a member when it has also applied a commit that the leader made in its own term.
 //!
 //! ```text
-//! empty directory ──> joining ──(applied what a leader committed in its own term)──> member
-//!                        └──(all masters are empty: this one forms the cluster)───────^
+//! empty directory ──> unconfirmed ──(admission, or a vote for the founder)──> admitted ──(applied a commit)──> member
+//!                      │     ^─────────────────────(rollback.rs)─────────────────────────────────────────────────┤
+//!                      └──(all masters are empty: this one forms the cluster)────────────────────────────────────^
 //! ```
 //!
-//! While a cluster is formed all its masters are joining; a candidate that has no entry but the cluster's first may be
-//! voted for, as nothing was committed yet by anybody whom it could deceive.
+//! While a cluster is formed, all masters but its founder are joining. Only the founder can be a candidate whose log has nothing but
+//! the cluster's first entry, and nothing is committed at that time. So such a candidate gets the vote of a joining master, and that
+//! master has nothing to have forgotten: it is admitted, also after a restart.
 
 use super::sim::SimStorage;
 use super::sled_kv::sync_dir;
 use super::types::{LogId, Vote};
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
 
 const FILE: &str = "JOINING";
+/// The file's content once the master has voted for the founder. It is empty otherwise.
+const FOUNDING: &[u8] = b"founding\n";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Unconfirmed,
+    Admitted,
+    Member,
+}
 
 /// Whether this master is joining.
 pub struct Joining {
     place: Place,
-    active: AtomicBool,
+    stage: watch::Sender<Stage>,
+    /// The leader that the voters confirmed last, and the entry of the membership that they were counted by.
+    confirmed: Mutex<Option<(Vote, Option<LogId>)>>,
     /// What must be applied before this master may vote.
     goal: Mutex<Option<LogId>>,
 }
@@ -37,14 +49,20 @@ enum Place {
     Sim(Arc<SimStorage>),
 }
 
+fn write_note(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = fs::File::create(path)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    sync_dir(path.parent().unwrap_or(path))
+}
+
 impl Joining {
     /// Notes durably that the directory is a joining master's. Before anything else is written there.
     ///
     /// # Errors
     /// When the file cannot be made.
     pub fn begin(dir: &Path) -> io::Result<()> {
-        fs::File::create(dir.join(FILE))?.sync_all()?;
-        sync_dir(dir)
+        write_note(&dir.join(FILE), b"")
     }
 
     /// Whether the name in a data directory is this note.
@@ -58,18 +76,102 @@ impl Joining {
     /// When it cannot be read.
     pub fn of_dir(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
-        let active = AtomicBool::new(path.try_exists()?);
-        Ok(Self { place: Place::Disk(path), active, goal: Mutex::default() })
+        let note = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => Some(read?),
+        };
+        Ok(Self::new(Place::Disk(path), note.as_deref()))
     }
 
     /// What simulated storage says.
     pub fn of_sim(storage: &Arc<SimStorage>) -> Self {
-        let active = AtomicBool::new(storage.joining.load(Ordering::SeqCst));
-        Self { place: Place::Sim(Arc::clone(storage)), active, goal: Mutex::default() }
+        let note = storage.joining.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Self::new(Place::Sim(Arc::clone(storage)), note.as_deref())
+    }
+
+    fn new(place: Place, note: Option<&[u8]>) -> Self {
+        let stage = match note {
+            None => Stage::Member,
+            Some(FOUNDING) => Stage::Admitted,
+            Some(_) => Stage::Unconfirmed,
+        };
+        Self { place, stage: watch::Sender::new(stage), confirmed: Mutex::default(), goal: Mutex::default() }
     }
 
     pub fn active(&self) -> bool {
-        self.active.load(Ordering::Acquire)
+        *self.stage.borrow() != Stage::Member
+    }
+
+    /// Whether this master's acknowledgements may count in quorums.
+    pub fn is_admitted(&self) -> bool {
+        *self.stage.borrow() != Stage::Unconfirmed
+    }
+
+    /// Waits until this master is not admitted.
+    pub async fn until_not_admitted(&self) {
+        drop(self.stage.subscribe().wait_for(|stage| *stage == Stage::Unconfirmed).await);
+    }
+
+    /// Records that the voters of the membership in entry `members` have confirmed `leader`.
+    pub fn confirm(&self, leader: Vote, members: Option<LogId>) {
+        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = Some((leader, members));
+    }
+
+    /// Whether [`Self::confirm`] was last called with these.
+    pub fn is_confirmed(&self, leader: &Vote, members: Option<&LogId>) -> bool {
+        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) == Some((*leader, members.copied()))
+    }
+
+    /// Admits this master until it stops.
+    pub fn admit(&self) {
+        self.advance(Stage::Unconfirmed, Stage::Admitted);
+    }
+
+    /// Admits this master durably, because it has voted for the cluster's founder. Blocks.
+    ///
+    /// # Errors
+    /// When the note cannot be written.
+    pub fn admit_as_founding(&self) -> io::Result<()> {
+        self.write(FOUNDING)?;
+        self.admit();
+        Ok(())
+    }
+
+    /// Makes a member a joining master at once; [`Self::save`] makes that durable. False: it was joining already.
+    pub fn begin_again(&self) -> bool {
+        if !self.active() {
+            *self.goal.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        self.advance(Stage::Member, Stage::Unconfirmed)
+    }
+
+    /// Records durably that this master is joining. Blocks.
+    ///
+    /// # Errors
+    /// When the note cannot be written.
+    pub fn save(&self) -> io::Result<()> {
+        self.write(b"")
+    }
+
+    fn advance(&self, from: Stage, to: Stage) -> bool {
+        self.stage.send_if_modified(|stage| {
+            let due = *stage == from;
+            if due {
+                *stage = to;
+            }
+            due
+        })
+    }
+
+    fn write(&self, content: &[u8]) -> io::Result<()> {
+        match &self.place {
+            Place::Disk(path) => write_note(path, content),
+            Place::Sim(storage) => {
+                *storage.joining.lock().unwrap_or_else(PoisonError::into_inner) = Some(content.to_vec());
+                Ok(())
+            }
+        }
     }
 
     /// Whether a candidate whose log ends with `last` may be voted for.
@@ -99,9 +201,9 @@ impl Joining {
                 }
                 sync_dir(path.parent().unwrap_or(path))?;
             }
-            Place::Sim(storage) => storage.joining.store(false, Ordering::SeqCst),
+            Place::Sim(storage) => *storage.joining.lock().unwrap_or_else(PoisonError::into_inner) = None,
         }
-        self.active.store(false, Ordering::Release);
+        self.stage.send_replace(Stage::Member);
         Ok(())
     }
 }
@@ -131,5 +233,21 @@ mod tests {
         joining.end().unwrap();
         assert!(joining.may_vote(Some(&id(1, 4))));
         assert!(!Joining::of_dir(dir.path()).unwrap().active());
+    }
+
+    #[test]
+    fn only_a_vote_for_the_founder_admits_across_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let reopen = || Joining::of_dir(dir.path()).unwrap();
+        Joining::begin(dir.path()).unwrap();
+        reopen().admit();
+        assert!(!reopen().is_admitted());
+        reopen().admit_as_founding().unwrap();
+        let joining = reopen();
+        assert!(joining.active() && joining.is_admitted());
+        joining.end().unwrap();
+        assert!(joining.begin_again() && !joining.begin_again() && !joining.is_admitted());
+        joining.save().unwrap();
+        assert!(reopen().active() && !reopen().is_admitted());
     }
 }

@@ -10,7 +10,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 
-/// What one message to a follower holds at most: it must fit into a gRPC message and arrive within a heartbeat.
+/// What one message to a follower holds at most: it must fit into a gRPC message.
 const READ_BYTES: usize = 2 << 20;
 
 /// The log. Clones are handles to the same log.

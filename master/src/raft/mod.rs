@@ -3,8 +3,10 @@
 //! [`Node`] is all that the rest of the master sees: it proposes commands, waits until reads are safe, and watches who
 //! leads. Below it, openraft decides; `log` and `disk_log` keep what it must not forget, `store` applies entries and
 //! builds snapshots, `network` and `service` carry its messages, `recover` and `replay` bring the parts in line at a start.
-//! `backup` and `restore` are what an operator does to all of it.
+//! `backup` and `restore` are what an operator does to all of it. `joining`, `admission` and `rollback` keep a master that has lost
+//! data out of quorums.
 
+mod admission;
 mod auth;
 mod backlog;
 mod backup;
@@ -12,6 +14,7 @@ mod buffered;
 mod codec;
 mod confirm;
 mod disk_log;
+mod dispatch;
 mod elections;
 mod export;
 #[cfg(test)]
@@ -23,16 +26,20 @@ mod hits;
 mod identity;
 mod joining;
 mod log;
+mod marks;
 mod members;
 #[cfg(test)]
 mod members_tests;
 mod network;
 mod node;
 mod parts;
+mod position;
 mod propose;
 mod recover;
 mod replay;
+mod replication;
 mod restore;
+mod rollback;
 mod room;
 mod service;
 mod sim;

@@ -1,13 +1,14 @@
-//! The way to the other masters: one long-lived stream to each, made on demand and made again after a failure.
+//! The way to the other masters: long-lived streams to each, made on demand and made again after a failure.
 
+use super::admission::{LOG_MISSING, NOT_ADMITTED};
 use super::auth::{Auth, reply_body};
-use super::backlog::{self, Run};
 use super::codec::{self, AppendRow, AppliedRow, Body, SnapshotRow, VoteRequestRow};
 use super::elections::{Bar, Elections};
-use super::handover;
-use super::members;
-use super::room::Level;
-use super::types::{LogId, Raft, TypeConfig, Vote};
+use super::joining::Joining;
+use super::marks::Marks;
+use super::replication::{Replication, send_heartbeat};
+use super::rollback::Rollback;
+use super::types::{TypeConfig, Vote};
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::limits;
@@ -29,6 +30,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -37,14 +39,29 @@ use tonic::transport::Channel;
 /// Calls that wait for one master at most.
 const CALLS_MAX: usize = 256;
 /// A stream on which nothing was answered for so long is made again.
-const SILENCE: Duration = Duration::from_secs(3);
+pub const SILENCE: Duration = Duration::from_secs(3);
+/// The slowest link that time-outs allow for, in bytes a second: 2 Mbit/s.
+const SLOWEST_LINK: u64 = 250_000;
 /// Between two attempts to connect.
 const RECONNECT: Duration = Duration::from_millis(50);
-/// A part of a snapshot, in bytes, and how long one may take.
+/// A part of a snapshot, in bytes, and how long one may take beyond the transfer of the parts before it.
 const PART_BYTES: usize = 512 << 10;
 const PART_TIME: Duration = Duration::from_secs(10);
 /// How long a follower may take to install a snapshot that it has received.
 const INSTALL_TIME: Duration = Duration::from_secs(600);
+
+/// How long so many bytes take on the slowest link.
+pub fn transfer_time(bytes: u64) -> Duration {
+    Duration::from_millis(bytes.saturating_mul(1000) / SLOWEST_LINK)
+}
+
+/// Which of the two connections to a master a call uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    Control,
+    /// Large appends.
+    Bulk,
+}
 
 struct Call {
     body: Body,
@@ -60,13 +77,26 @@ pub struct Network {
 struct Shared {
     env: Env,
     auth: Auth,
-    links: Mutex<BTreeMap<(u64, String), mpsc::Sender<Call>>>,
+    links: Mutex<BTreeMap<(u64, String, Lane), mpsc::Sender<Call>>>,
     /// When each master answered last, or was first asked.
     heard: Mutex<BTreeMap<u64, Instant>>,
     elections: Arc<Elections>,
+    joining: Arc<Joining>,
+    rollback: Arc<Rollback>,
+    marks: Arc<Marks>,
+    heartbeat: Duration,
+    /// This master's latest candidacy, and the time since boot of its first vote request.
+    candidacy: Mutex<(Vote, Duration)>,
+}
+
+/// A client of openraft: the way to one master, and the appends that are in flight on it.
+pub struct Client {
+    peer: Peer,
+    replication: Replication,
 }
 
 /// The way to one master.
+#[derive(Clone)]
 pub struct Peer {
     network: Network,
     id: u64,
@@ -74,9 +104,30 @@ pub struct Peer {
 }
 
 impl Network {
-    pub fn new(env: Env, auth: Auth, elections: Arc<Elections>) -> Self {
-        let (links, heard) = (Mutex::default(), Mutex::default());
-        Self { shared: Arc::new(Shared { env, auth, links, heard, elections }) }
+    pub fn new(auth: Auth, node: &super::store::Shared, heartbeat: Duration) -> Self {
+        let shared = Shared {
+            env: node.env.clone(),
+            auth,
+            links: Mutex::default(),
+            heard: Mutex::default(),
+            elections: Arc::clone(&node.elections),
+            joining: Arc::clone(&node.joining),
+            rollback: Arc::clone(&node.rollback),
+            marks: Arc::clone(&node.marks),
+            heartbeat,
+            candidacy: Mutex::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// How long ago this master first asked for `vote`.
+    fn age_of_candidacy(&self, vote: Vote) -> Duration {
+        let now = self.shared.env.clock.boot();
+        let mut candidacy = self.shared.candidacy.lock().unwrap_or_else(PoisonError::into_inner);
+        if vote > candidacy.0 {
+            *candidacy = (vote, now);
+        }
+        now.saturating_sub(candidacy.1)
     }
 
     /// The addresses that this master's own settings give.
@@ -123,44 +174,92 @@ impl Network {
         self.shared.links.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    fn link(&self, id: u64, address: &str) -> mpsc::Sender<Call> {
+    fn link(&self, id: u64, address: &str, lane: Lane) -> mpsc::Sender<Call> {
         let mut links = self.shared.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let link = links.entry((id, address.to_owned())).or_insert_with(|| {
+        let link = links.entry((id, address.to_owned(), lane)).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(CALLS_MAX);
             let (env, auth) = (self.shared.env.clone(), self.shared.auth.clone());
-            tokio::spawn(run_link(env, auth, id, address.to_owned(), receiver));
+            tokio::spawn(run_link(env, auth, id, address.to_owned(), lane, receiver));
             sender
         });
         link.clone()
     }
 }
 
-fn unreachable(error: io::Error) -> io::Error {
+/// An error of the connection, not of the request.
+pub fn unreachable(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, error)
 }
 
+/// Whether the error of [`Peer::call`] is the other master's answer.
+pub fn is_refusal(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Other
+}
+
 impl Peer {
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub fn marks(&self) -> &Marks {
+        &self.network.shared.marks
+    }
+
+    /// Refuses to act as a leader or a candidate while this master's data directory is in doubt (rollback.rs).
+    ///
+    /// # Errors
+    /// When it is.
+    pub fn check_may_send(&self) -> io::Result<()> {
+        // In this order: a detected rollback makes the master joining before it lifts the other restriction.
+        if !self.network.shared.rollback.may_send(self.id) || self.network.shared.joining.active() {
+            let text = format!("master {} has not confirmed this master's data directory", self.id);
+            return Err(unreachable(io::Error::other(text)));
+        }
+        Ok(())
+    }
+
     /// Asks the master something; waits for `bound` at most.
     ///
     /// # Errors
     /// When it cannot be reached, does not answer in time or refuses.
     pub async fn call(&self, body: Body, bound: Duration) -> io::Result<Body> {
+        self.call_on(Lane::Control, body, bound).await
+    }
+
+    /// [`Self::call`] on a given connection.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn call_on(&self, lane: Lane, body: Body, bound: Duration) -> io::Result<Body> {
         let (reply, answer) = oneshot::channel();
-        let link = self.network.link(self.id, &self.address);
-        link.try_send(Call { body, reply })
-            .map_err(|_| io::Error::other(format!("too many calls wait for master {}", self.id)))?;
+        let link = self.network.link(self.id, &self.address, lane);
+        let full = |_| unreachable(io::Error::other(format!("too many calls wait for master {}", self.id)));
+        link.try_send(Call { body, reply }).map_err(full)?;
         let result = match timeout(bound, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(unreachable(io::Error::other("the connection was closed"))),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {bound:?}"))),
         };
-        self.network.heard(self.id, result.is_ok());
+        let joining = |error: &io::Error| [NOT_ADMITTED, LOG_MISSING].contains(&error.to_string().as_str());
+        self.network.heard(self.id, result.as_ref().err().is_none_or(joining));
         result
     }
 
+    /// openraft sends no heartbeats to a follower that is being sent a snapshot.
+    async fn send_heartbeats(&self, vote: Vote) -> std::convert::Infallible {
+        let mut heartbeats = JoinSet::new();
+        loop {
+            sleep(self.network.shared.heartbeat).await;
+            send_heartbeat(&mut heartbeats, self, vote);
+        }
+    }
+
     async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot<TypeConfig>) -> io::Result<Vote> {
+        self.check_may_send()?;
         let Shared { env, auth, .. } = &*self.network.shared;
-        let channel = rpc::connect(env, &self.address, Tuning::default()).await?;
+        // Buffers on the way hold up to a flow control window, which delays pings and further parts.
+        let queued = transfer_time(snapshot.snapshot.length()?.min(limits::STREAM_WINDOW.into()));
+        let channel = rpc::connect_queued(env, &self.address, Tuning::default(), queued).await?;
         let mut client = RaftClient::new(channel);
         let call = env.random();
         let meta = AppliedRow::of_snapshot(&snapshot.meta, &auth.cluster);
@@ -177,7 +276,7 @@ impl Peer {
                 let part = env.blocking(move || data.read_at(at, PART_BYTES)).await?;
                 let (length, last) = (part.len() as u64, part.is_empty());
                 let part = auth.seal_part(call, at, part, std::mem::take(&mut head), last);
-                match timeout(PART_TIME, sender.send(part)).await {
+                match timeout(PART_TIME + queued, sender.send(part)).await {
                     Ok(Ok(())) => {}
                     // The follower has ended the transfer: its answer says why.
                     Ok(Err(_)) => return Ok(()),
@@ -219,8 +318,13 @@ async fn transfer<T>(
 async fn open_stream(
     env: &Env,
     address: &str,
+    lane: Lane,
 ) -> io::Result<(mpsc::Sender<v1::RaftMessage>, Streaming<v1::RaftMessage>, Channel)> {
-    let channel = rpc::connect(env, address, Tuning::default()).await?;
+    let queued = match lane {
+        Lane::Control => Duration::ZERO,
+        Lane::Bulk => transfer_time(limits::MESSAGE_MAX as u64),
+    };
+    let channel = rpc::connect_queued(env, address, Tuning::default(), queued).await?;
     let mut client = RaftClient::new(channel.clone())
         .max_decoding_message_size(limits::MESSAGE_MAX)
         .max_encoding_message_size(limits::MESSAGE_MAX);
@@ -236,11 +340,18 @@ async fn open_stream(
 }
 
 /// Owns the stream to one master until nobody calls any more.
-async fn run_link(env: Env, auth: Auth, to: u64, address: String, mut calls: mpsc::Receiver<Call>) {
+async fn run_link(
+    env: Env,
+    auth: Auth,
+    to: u64,
+    address: String,
+    lane: Lane,
+    mut calls: mpsc::Receiver<Call>,
+) {
     // The same cause is told once, until something was answered.
     let mut told = String::new();
     while let Some(first) = calls.recv().await {
-        match open_stream(&env, &address).await {
+        match open_stream(&env, &address, lane).await {
             Ok((sender, replies, _channel)) => {
                 let mut answered = false;
                 let served =
@@ -286,19 +397,21 @@ async fn serve_stream(
     // Dropped at the end, with which every call that still waits fails.
     let mut waiting: BTreeMap<u64, oneshot::Sender<io::Result<Body>>> = BTreeMap::new();
     let (mut number, mut next, mut heard) = (0, Some(first), Instant::now());
+    // What the messages since the stream was last idle may take to arrive.
+    let mut in_transit = Duration::ZERO;
     loop {
         if let Some(call) = next.take() {
             number += 1;
             if waiting.is_empty() {
-                heard = Instant::now();
+                (heard, in_transit) = (Instant::now(), Duration::ZERO);
             }
             if waiting.len() >= CALLS_MAX {
                 return Err(io::Error::other("too many calls without an answer"));
             }
             waiting.insert(number, call.reply);
-            sender
-                .try_send(auth.seal(to, number, call.body))
-                .map_err(|_| io::Error::other("the connection takes nothing more"))?;
+            let message = auth.seal(to, number, call.body);
+            in_transit = in_transit.max(transfer_time(message.body.len() as u64));
+            sender.try_send(message).map_err(|_| io::Error::other("the connection takes nothing more"))?;
         }
         tokio::select! {
             reply = replies.message() => match reply {
@@ -318,16 +431,16 @@ async fn serve_stream(
                 Some(call) => next = Some(call).filter(|call| !call.reply.is_closed()),
                 None => return Ok(()),
             },
-            () = sleep_until(heard + SILENCE), if !waiting.is_empty() => return Err(io::Error::other("no answer")),
+            () = sleep_until(heard + SILENCE + in_transit), if !waiting.is_empty() => return Err(io::Error::other("no answer")),
         }
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Peer;
+    type Network = Client;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, &node.addr)
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Client {
+        Client { peer: self.peer(target, &node.addr), replication: Replication::default() }
     }
 }
 
@@ -342,30 +455,20 @@ fn rpc_error(error: &io::Error) -> RpcError {
     }
 }
 
-impl RaftNetwork<TypeConfig> for Peer {
+impl RaftNetwork<TypeConfig> for Client {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let row = AppendRow {
             vote: Some((&request.vote).into()),
             previous: codec::log_id_row(request.prev_log_id.as_ref()),
             commit: codec::log_id_row(request.leader_commit.as_ref()),
             entries: request.entries.iter().map(codec::entry_row).collect(),
+            mark: None,
         };
-        match self.call(Body::Append(row), option.hard_ttl()).await {
-            Ok(Body::Appended(row)) => Ok(match row.higher {
-                Some(vote) => AppendEntriesResponse::HigherVote((&vote).into()),
-                None if row.success => AppendEntriesResponse::Success,
-                None if row.partial => {
-                    AppendEntriesResponse::PartialSuccess(codec::log_id(row.matched.as_ref()))
-                }
-                None => AppendEntriesResponse::Conflict,
-            }),
-            Ok(_) => Err(rpc_error(&codec::invalid("an unexpected answer to an append"))),
-            Err(error) => Err(rpc_error(&error)),
-        }
+        self.replication.append(&self.peer, row).await.map_err(|error| rpc_error(&error))
     }
 
     async fn vote(
@@ -376,12 +479,20 @@ impl RaftNetwork<TypeConfig> for Peer {
         let row = VoteRequestRow {
             vote: Some((&request.vote).into()),
             last: codec::log_id_row(request.last_log_id.as_ref()),
+            mark: self.peer.marks().row(self.peer.id),
         };
-        match self.call(Body::Vote(row), option.hard_ttl()).await {
+        let Peer { network, id, .. } = &self.peer;
+        self.peer.check_may_send().map_err(|error| rpc_error(&error))?;
+        let bound = option.hard_ttl().saturating_sub(network.age_of_candidacy(request.vote));
+        match self.peer.call(Body::Vote(row), bound).await {
+            // Also if this process was paused. Admission relies on it: the voter may have lost its disk since.
+            Ok(_) if network.age_of_candidacy(request.vote) > option.hard_ttl() => {
+                Err(rpc_error(&io::Error::new(io::ErrorKind::TimedOut, "the vote came too late")))
+            }
             Ok(Body::Voted(row)) if row.removed => {
-                if self.network.shared.elections.bar(Bar::Removed) {
+                if network.shared.elections.bar(Bar::Removed) {
                     tracing::warn!(
-                        by = self.id,
+                        by = id,
                         "this master was removed from the group: it is of no more use, unless a leader takes it in again"
                     );
                 }
@@ -409,7 +520,8 @@ impl RaftNetwork<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            sent = self.send_snapshot(vote, snapshot) => match sent {
+            never = self.peer.send_heartbeats(vote) => match never {},
+            sent = self.peer.send_snapshot(vote, snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
                     // A failed transfer is tried again; not at once.
@@ -433,127 +545,6 @@ pub async fn probe(peer: &Peer, about: u64, bound: Duration) -> io::Result<codec
     match peer.call(Body::Probe(codec::ProbeRow { about }), bound).await? {
         Body::Probed(row) => Ok(row),
         _ => Err(codec::invalid("an unexpected answer to a probe")),
-    }
-}
-
-/// Raft has stopped: this end of the stream is of no more use.
-fn stopped(error: impl std::fmt::Display) -> io::Error {
-    unreachable(io::Error::other(error.to_string()))
-}
-
-/// Nothing may be written that does not fit: the leader, or the candidate, asks again.
-fn check_room(shared: &super::store::Shared) -> io::Result<()> {
-    if shared.room.look() == Level::None {
-        return Err(io::Error::new(io::ErrorKind::StorageFull, "there is no room on this master's disk"));
-    }
-    Ok(())
-}
-
-/// What a message between masters makes this master do.
-///
-/// # Errors
-/// `NotConnected` when Raft has stopped; another when the message is malformed.
-pub async fn dispatch(
-    raft: &Raft,
-    shared: &Arc<super::store::Shared>,
-    auth: &Auth,
-    from: u64,
-    body: Option<Body>,
-) -> io::Result<Body> {
-    match body {
-        Some(Body::Append(row)) => {
-            let mut request = AppendEntriesRequest {
-                vote: codec::vote(row.vote.as_ref())?,
-                prev_log_id: codec::log_id(row.previous.as_ref()),
-                leader_commit: codec::log_id(row.commit.as_ref()),
-                entries: row.entries.into_iter().map(TryInto::try_into).collect::<io::Result<_>>()?,
-            };
-            if !request.entries.is_empty() {
-                check_room(shared)?;
-            }
-            let (vote, commit, previous) = (request.vote, request.leader_commit, request.prev_log_id);
-            // The first entries of all have none before them that could be named as the last one taken.
-            let may_wait = !request.entries.is_empty() && previous.is_some();
-            let held_back = may_wait && !backlog::has_room(shared, commit.map(|id| id.index)).await;
-            if held_back {
-                request.entries.clear();
-            }
-            let taken = Run::of(&request.entries);
-            let mut answer = codec::AppendedRow::default();
-            match raft.append_entries(request).await.map_err(stopped)? {
-                AppendEntriesResponse::Success if held_back => {
-                    answer.partial = true;
-                    answer.matched = codec::log_id_row(previous.as_ref());
-                }
-                AppendEntriesResponse::Success => {
-                    answer.success = true;
-                    if let Some(run) = taken {
-                        shared.backlog.add(run);
-                    }
-                }
-                AppendEntriesResponse::PartialSuccess(matched) => {
-                    answer.partial = true;
-                    answer.matched = codec::log_id_row(matched.as_ref());
-                }
-                AppendEntriesResponse::Conflict => {}
-                AppendEntriesResponse::HigherVote(vote) => answer.higher = Some((&vote).into()),
-            }
-            let heard = answer.higher.is_none();
-            if heard {
-                // Whoever leads and appends here has taken this master in again, or never let it go.
-                shared.elections.lift(Bar::Removed);
-            }
-            if heard
-                && shared.joining.active()
-                && shared.joining.caught_up(&vote, commit.as_ref(), shared.applied().0.as_ref())
-            {
-                super::node::end_joining(shared).await?;
-                tracing::info!("caught up with the other masters: this one votes from now on");
-            }
-            Ok(Body::Appended(answer))
-        }
-        Some(Body::Vote(row)) => {
-            let last: Option<LogId> = codec::log_id(row.last.as_ref());
-            if !shared.joining.may_vote(last.as_ref()) {
-                return Err(io::Error::other(
-                    "this master is new here and does not vote before it has caught up",
-                ));
-            }
-            check_room(shared)?;
-            if members::was_removed(&shared.applied().1, from, last.as_ref()) {
-                let vote = row.vote;
-                return Ok(Body::Voted(codec::VotedRow { vote, removed: true, ..Default::default() }));
-            }
-            let request = VoteRequest::new(codec::vote(row.vote.as_ref())?, last);
-            let answer = raft.vote(request).await.map_err(stopped)?;
-            Ok(Body::Voted(codec::VotedRow {
-                vote: Some((&answer.vote).into()),
-                granted: answer.vote_granted,
-                last: codec::log_id_row(answer.last_log_id.as_ref()),
-                removed: false,
-            }))
-        }
-        Some(Body::Probe(row)) => {
-            let initialized = raft.is_initialized().await.map_err(stopped)?;
-            let (joining, looks_at) = (shared.joining.active(), auth.addresses.get(&row.about));
-            let looks_at = looks_at.cloned().unwrap_or_default();
-            Ok(Body::Probed(codec::ProbedRow {
-                initialized,
-                id: auth.id,
-                joining,
-                looks_at,
-                short: shared.room.level() != Level::Plenty,
-            }))
-        }
-        Some(Body::Expect(row)) => {
-            handover::expect(raft, codec::vote(row.vote.as_ref())?).await.map_err(stopped)?;
-            Ok(Body::Expecting(codec::ExpectingRow {}))
-        }
-        Some(Body::TakeOver(row)) => {
-            handover::take_over(raft, shared, &codec::vote(row.vote.as_ref())?).await?;
-            Ok(Body::TakingOver(codec::TakingOverRow {}))
-        }
-        _ => Err(codec::invalid("a message of an unknown kind")),
     }
 }
 

@@ -1,13 +1,17 @@
 //! One master's part in the cluster: starts and stops everything in this folder.
 
+use super::admission::Admission;
 use super::auth::{Auth, Group};
 use super::confirm::{self, Reader};
 use super::elections::Bar;
 use super::log::LogStore;
+use super::marks::MarksFile;
 use super::network::{Network, probe};
+use super::position::Position;
 use super::propose::{Batcher, Proposal};
 use super::recover::{self, Opened};
 use super::replay::replay;
+use super::rollback::{self, Detector};
 use super::room::{self, Level};
 use super::service::RaftService;
 use super::store::{Shared, StateExport, StateMachine};
@@ -19,6 +23,7 @@ use dfs_proto::v1::raft_server::RaftServer;
 use dfs_proto::{limits, v1};
 use futures::FutureExt;
 use openraft::error::{CheckIsLeaderError, Fatal, InitializeError, RaftError};
+use openraft::storage::RaftLogStorage;
 use openraft::{BasicNode, Config, ServerState, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -56,6 +61,7 @@ pub struct Node {
     env: Env,
     pub(super) network: Network,
     log: LogStore,
+    marks: Arc<MarksFile>,
     pub(super) shared: Arc<Shared>,
     proposals: mpsc::Sender<Proposal>,
     readers: mpsc::Sender<Reader>,
@@ -108,12 +114,22 @@ impl Node {
         let committed = log.committed().map_err(|error| failed(&error))?;
         replay(log.clone(), &shared, committed).await.map_err(|error| failed(&error))?;
         snapshot_what_the_log_lacks(&log, &shared).await.map_err(|error| failed(&error))?;
-        let network = Network::new(env.clone(), auth.clone(), Arc::clone(&shared.elections));
+        let marks = MarksFile::load(&env, &config, Arc::clone(&shared.marks));
+        let vote = log.clone().read_vote().await.map_err(|error| failed(&error))?.unwrap_or_default();
+        let start = Position { vote, last: last.max(shared.applied().0) };
+        if !shared.joining.active() && shared.rollback.arm(start) {
+            shared.elections.bar(Bar::Starting);
+        }
+        let network = Network::new(auth.clone(), &shared, config.heartbeat);
         let machine = StateMachine(Arc::clone(&shared));
         let raft = Raft::new(config.id, settings, network.clone(), log.clone(), machine).await;
         let raft = raft.map_err(|error| failed(&error))?;
         if shared.joining.active() {
             shared.elections.bar(Bar::Joining);
+            // A leader that detected a rollback may have stopped before it had stepped down.
+            if vote.is_committed() {
+                rollback::step_down(&raft, config.id).await.map_err(|error| failed(&error))?;
+            }
         }
         shared.elections.govern(&raft);
 
@@ -141,7 +157,20 @@ impl Node {
             fails: fails.clone(),
             alone: Arc::clone(&alone),
         };
+        let (id, election) = (config.id, config.election.1);
+        let admission = Admission {
+            id,
+            raft: raft.clone(),
+            network: network.clone(),
+            shared: Arc::clone(&shared),
+            election,
+        };
+        let detector =
+            Detector { id, raft: raft.clone(), network: network.clone(), shared: Arc::clone(&shared) };
         let mut tasks = vec![
+            spawn_vital(fails.clone(), admission.run()),
+            spawn_vital(fails.clone(), detector.run()),
+            tokio::spawn(Arc::clone(&marks).keep()),
             spawn_vital(fails.clone(), watcher.run()),
             spawn_vital(fails.clone(), batcher.run()),
             spawn_vital(fails, confirm::run(raft.clone(), leadership.clone(), reading)),
@@ -161,6 +190,7 @@ impl Node {
             env,
             network,
             log,
+            marks,
             shared,
             proposals,
             readers,
@@ -356,7 +386,9 @@ impl Node {
             drop(task.await);
         }
         let (log, store) = (self.log.clone(), Arc::clone(&self.shared.store));
+        let marks = Arc::clone(&self.marks);
         let closing = self.env.blocking(move || {
+            marks.save();
             log.close();
             store.close()
         });

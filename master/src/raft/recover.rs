@@ -29,6 +29,12 @@ const LOG: &str = "log";
 const NEXT_LOG: &str = "log.next";
 const OLD_LOG: &str = "log.old";
 
+/// What an operator does about a data directory that is damaged beyond repair. An older copy of the directory is no remedy: the
+/// master would vote with what it knew then.
+pub const REMEDY: &str = "if a majority of the masters is intact, move the data directory away and start this master on an empty \
+    one (with `peers` or `join = true` in its settings); otherwise run `dfs-master recover` on an intact master, or `dfs-master \
+    restore` with a backup; never put back an older copy of the directory";
+
 /// A master's storage, open.
 pub struct Opened {
     pub log: LogStore,
@@ -115,7 +121,7 @@ pub fn open_sim(
 }
 
 fn refusal(hole: &str) -> io::Error {
-    invalid(format!("{hole}: restore the directory, or remove it and let this master rejoin the others"))
+    invalid(format!("{hole}: {REMEDY}"))
 }
 
 fn open_log(dir: &Path, room: &Arc<Room>) -> io::Result<DiskLog> {

@@ -2,12 +2,13 @@
 
 use super::auth::Auth;
 use super::codec::{self, Body, Envelope, InstalledRow, SnapshotRow};
+use super::dispatch::dispatch;
 use super::elections::Elections;
-use super::network::dispatch;
 use super::room::Level;
 use super::store::Shared;
 use super::types::{Raft, TypeConfig, Vote};
 use dfs_env::Seldom;
+use dfs_env::defect::{self, Defect};
 use dfs_proto::v1;
 use futures::{Stream, StreamExt};
 use openraft::Snapshot;
@@ -125,6 +126,8 @@ impl v1::raft_server::Raft for RaftService {
             return Err(Status::invalid_argument("a snapshot without its head"));
         };
         let vote = codec::vote(vote.as_ref()).map_err(refuse)?;
+        // A leader of the first release sends no heartbeats meanwhile.
+        let _receiving = (!defect::has(Defect::SilentTransfer)).then(|| self.shared.elections.installing());
         let (meta, data) = self.receive(head.call, first, parts).await?;
         let snapshot = Snapshot { meta, snapshot: Box::new(data) };
         let body = match install(&self.raft, &self.shared.elections, vote, snapshot).await {

@@ -25,10 +25,12 @@ pub struct SimStorage {
     sync: Mutex<Duration>,
     failing: std::sync::atomic::AtomicBool,
     owner: Mutex<Option<(String, u64)>>,
-    pub(super) joining: std::sync::atomic::AtomicBool,
+    /// The contents of the files `JOINING` and `PEERS`, if they exist.
+    pub(super) joining: Mutex<Option<Vec<u8>>>,
+    pub(super) marks: Mutex<Option<Vec<u8>>>,
 }
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 struct Log {
     vote: Option<Vote>,
     purged: Option<StoredId>,
@@ -76,6 +78,31 @@ impl SimStorage {
         let left = [Left::All, Left::Flushed, Left::Nothing][usize::try_from(draw() % 3).unwrap_or(0)];
         self.kv.crash(left)?;
         Ok(Crashed { entries_lost: unsynced - kept, state_lost: left != Left::All })
+    }
+
+    /// Makes this storage a copy of `other`, without the state store, which the next start builds again. A copy of empty storage
+    /// is a new disk.
+    ///
+    /// # Errors
+    /// When the state cannot be read.
+    pub fn copy_from(&self, other: &Self) -> io::Result<()> {
+        fn copy<T: Clone>(to: &Mutex<T>, from: &Mutex<T>) {
+            let value = from.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            *to.lock().unwrap_or_else(PoisonError::into_inner) = value;
+        }
+        copy(&self.log, &other.log);
+        copy(&self.snapshots, &other.snapshots);
+        copy(&self.owner, &other.owner);
+        copy(&self.joining, &other.joining);
+        copy(&self.marks, &other.marks);
+        self.kv.crash(Left::Nothing)
+    }
+
+    /// Whether a master has started on this storage and is not joining.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.owner.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+            && self.joining.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
     /// Flips a bit of the newest snapshot, and makes the state store unusable: a start must do without both. False: there is
@@ -151,7 +178,7 @@ impl SimStorage {
             Some(_) => Ok(()),
             None => {
                 *owner = Some((cluster.to_owned(), node));
-                self.joining.store(joining, std::sync::atomic::Ordering::SeqCst);
+                *self.joining.lock().unwrap_or_else(PoisonError::into_inner) = joining.then(Vec::new);
                 Ok(())
             }
         }

@@ -7,6 +7,8 @@ use super::elections::Elections;
 use super::export::{Exports, Piece};
 use super::hits::CacheHits;
 use super::joining::Joining;
+use super::marks::Marks;
+use super::rollback::Rollback;
 use super::room::{Room, is_full};
 use super::sim::SimStorage;
 use super::snapshot::{self, Kept, RowIter, SnapshotData, SnapshotWriter, Snapshots};
@@ -162,7 +164,10 @@ pub struct Shared {
     pub cluster: String,
     pub store: Arc<Store>,
     pub snapshots: Snapshots,
-    pub joining: Joining,
+    pub joining: Arc<Joining>,
+    pub rollback: Arc<Rollback>,
+    /// What the other masters have acknowledged to this one.
+    pub marks: Arc<Marks>,
     pub room: Arc<Room>,
     /// So many masters have no room on their disks that changes are not taken; as the leader sees it.
     pub crowded: AtomicBool,
@@ -226,7 +231,9 @@ impl Shared {
             cluster,
             store,
             snapshots,
-            joining,
+            joining: Arc::new(joining),
+            rollback: Arc::default(),
+            marks: Arc::default(),
             room,
             crowded: AtomicBool::new(false),
             owed: AtomicU64::new(0),

@@ -1,0 +1,171 @@
+//! What a message from another master makes this master do.
+
+use super::admission::{self, Accepted};
+use super::auth::Auth;
+use super::backlog::{self, Run};
+use super::codec::{self, AppendRow, Body, VoteRequestRow};
+use super::elections::Bar;
+use super::network::unreachable;
+use super::room::Level;
+use super::store::Shared;
+use super::types::{LogId, Raft};
+use super::{handover, members, position, rollback};
+use dfs_env::defect::{self, Defect};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use std::io;
+use std::sync::Arc;
+
+/// Raft has stopped: this end of the stream is of no more use.
+fn stopped(error: impl std::fmt::Display) -> io::Error {
+    unreachable(io::Error::other(error.to_string()))
+}
+
+/// Nothing may be written that does not fit: the leader, or the candidate, asks again.
+fn check_room(shared: &Shared) -> io::Result<()> {
+    if shared.room.look() == Level::None {
+        return Err(io::Error::new(io::ErrorKind::StorageFull, "there is no room on this master's disk"));
+    }
+    Ok(())
+}
+
+/// What a message between masters makes this master do.
+///
+/// # Errors
+/// `NotConnected` when Raft has stopped; another when the message is malformed.
+pub async fn dispatch(
+    raft: &Raft,
+    shared: &Arc<Shared>,
+    auth: &Auth,
+    from: u64,
+    body: Option<Body>,
+) -> io::Result<Body> {
+    match body {
+        Some(Body::Vote(row)) if position::is_query(&row) => {
+            Ok(Body::Voted(position::answer(raft, shared, from).await.map_err(stopped)?))
+        }
+        Some(Body::Append(row)) => {
+            shared.rollback.first_round().await;
+            rollback::compare(raft, shared, auth.id, from, row.mark.as_ref().map(Into::into)).await?;
+            append(raft, shared, auth.id, from, row).await
+        }
+        Some(Body::Vote(row)) => {
+            shared.rollback.first_round().await;
+            rollback::compare(raft, shared, auth.id, from, row.mark.as_ref().map(Into::into)).await?;
+            vote(raft, shared, from, row).await
+        }
+        Some(Body::Probe(row)) => {
+            let initialized = raft.is_initialized().await.map_err(stopped)?;
+            let (joining, looks_at) = (shared.joining.active(), auth.addresses.get(&row.about));
+            let looks_at = looks_at.cloned().unwrap_or_default();
+            Ok(Body::Probed(codec::ProbedRow {
+                initialized,
+                id: auth.id,
+                joining,
+                looks_at,
+                short: shared.room.level() != Level::Plenty,
+            }))
+        }
+        Some(Body::Expect(row)) => {
+            handover::expect(raft, codec::vote(row.vote.as_ref())?).await.map_err(stopped)?;
+            Ok(Body::Expecting(codec::ExpectingRow {}))
+        }
+        Some(Body::TakeOver(row)) => {
+            handover::take_over(raft, shared, &codec::vote(row.vote.as_ref())?).await?;
+            Ok(Body::TakingOver(codec::TakingOverRow {}))
+        }
+        _ => Err(codec::invalid("a message of an unknown kind")),
+    }
+}
+
+async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: AppendRow) -> io::Result<Body> {
+    let mut request = AppendEntriesRequest {
+        vote: codec::vote(row.vote.as_ref())?,
+        prev_log_id: codec::log_id(row.previous.as_ref()),
+        leader_commit: codec::log_id(row.commit.as_ref()),
+        entries: row.entries.into_iter().map(TryInto::try_into).collect::<io::Result<_>>()?,
+    };
+    let had_entries = !request.entries.is_empty();
+    if had_entries {
+        check_room(shared)?;
+    }
+    let (leader, commit, previous) = (request.vote, request.leader_commit, request.prev_log_id);
+    // The first entries of all have none before them that could be named as the last one taken.
+    let may_wait = had_entries && previous.is_some();
+    let held_back = may_wait && !backlog::has_room(shared, commit.map(|id| id.index)).await;
+    if held_back {
+        request.entries.clear();
+    }
+    let taken = Run::of(&request.entries);
+    let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+    // Read before Raft accepts the leader: an admission after that is for a leader that may be a later one.
+    let was_admitted = shared.joining.is_admitted();
+    let mut answer = codec::AppendedRow::default();
+    let matched = match raft.append_entries(request).await.map_err(stopped)? {
+        AppendEntriesResponse::Success if held_back => {
+            answer.partial = true;
+            answer.matched = codec::log_id_row(previous.as_ref());
+            Ok(previous)
+        }
+        AppendEntriesResponse::Success => {
+            answer.success = true;
+            if let Some(run) = taken {
+                shared.backlog.add(run);
+            }
+            Ok(last)
+        }
+        AppendEntriesResponse::PartialSuccess(matched) => {
+            answer.partial = true;
+            answer.matched = codec::log_id_row(matched.as_ref());
+            Ok(matched)
+        }
+        AppendEntriesResponse::Conflict => Err(()),
+        AppendEntriesResponse::HigherVote(vote) => {
+            answer.higher = Some((&vote).into());
+            return Ok(Body::Appended(answer));
+        }
+    };
+    // Whoever leads and appends here has taken this master in again, or never let it go.
+    shared.elections.lift(Bar::Removed);
+    if let Some(lost) = previous.filter(|_| !had_entries && matched.is_err()) {
+        let evidence = format!("it had acknowledged entry {}", lost.index);
+        rollback::detected(raft, shared, id, from, &evidence).await?;
+    }
+    let admitted = was_admitted && shared.joining.is_admitted();
+    if !admitted {
+        let accepted = Accepted { leader, commit, had_entries, matched };
+        if let Some(refusal) = admission::refusal(raft, shared, accepted).await.map_err(stopped)? {
+            return Err(io::Error::other(refusal));
+        }
+    }
+    if (admitted || defect::has(Defect::WipedMasterCounts))
+        && shared.joining.active()
+        && shared.joining.caught_up(&leader, commit.as_ref(), shared.applied().0.as_ref())
+    {
+        super::node::end_joining(shared).await?;
+        tracing::info!("caught up with the other masters: this one votes from now on");
+    }
+    Ok(Body::Appended(answer))
+}
+
+async fn vote(raft: &Raft, shared: &Arc<Shared>, from: u64, row: VoteRequestRow) -> io::Result<Body> {
+    let last: Option<LogId> = codec::log_id(row.last.as_ref());
+    if !shared.joining.may_vote(last.as_ref()) {
+        return Err(io::Error::other("this master is new here and does not vote before it has caught up"));
+    }
+    check_room(shared)?;
+    if members::was_removed(&shared.applied().1, from, last.as_ref()) {
+        return Ok(Body::Voted(codec::VotedRow { vote: row.vote, removed: true, ..Default::default() }));
+    }
+    let request = VoteRequest::new(codec::vote(row.vote.as_ref())?, last);
+    let answer = raft.vote(request).await.map_err(stopped)?;
+    if answer.vote_granted && last.is_some_and(|last| last.index == 0) && !shared.joining.is_admitted() {
+        let joining = Arc::clone(&shared.joining);
+        shared.env.blocking(move || joining.admit_as_founding()).await?;
+    }
+    Ok(Body::Voted(codec::VotedRow {
+        vote: Some((&answer.vote).into()),
+        granted: answer.vote_granted,
+        last: codec::log_id_row(answer.last_log_id.as_ref()),
+        ..Default::default()
+    }))
+}

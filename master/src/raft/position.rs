@@ -1,0 +1,90 @@
+//! Asks another master for its vote and the end of its log, without changing either.
+//!
+//! The query is a vote request that every release answers and none acts on: the lowest vote, from a candidate with the longest log.
+//! Raft rejects it and reports its own vote and last log id. A master of the first release that is joining refuses it instead;
+//! later releases answer and set `joining`.
+
+use super::codec::{self, Body, VoteRequestRow, VotedRow};
+use super::marks::Mark;
+use super::network::Peer;
+use super::store::Shared;
+use super::types::{LogId, Raft, StoredMembership, Vote};
+use openraft::CommittedLeaderId;
+use openraft::error::Fatal;
+use std::io;
+use std::time::Duration;
+
+/// A master's vote and the last entry of its log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Position {
+    pub vote: Vote,
+    pub last: Option<LogId>,
+}
+
+/// Another master's answer to the query.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Report {
+    pub position: Position,
+    /// It may have forgotten votes and entries, so its position confirms nothing.
+    pub joining: bool,
+    /// What it recorded of the asking master's acknowledgements.
+    pub mark: Option<Mark>,
+}
+
+fn query() -> VoteRequestRow {
+    let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
+    VoteRequestRow { vote: Some((&Vote::default()).into()), last: Some((&last).into()), mark: None }
+}
+
+/// Whether a vote request is the query.
+pub fn is_query(row: &VoteRequestRow) -> bool {
+    *row == query()
+}
+
+/// This master's position and the newest membership in its log, both of the same instant.
+///
+/// # Errors
+/// When Raft has stopped.
+pub async fn own(raft: &Raft) -> Result<(Position, StoredMembership), Fatal<u64>> {
+    raft.with_raft_state(|state| {
+        let position = Position { vote: *state.vote_ref(), last: state.log_ids.last().copied() };
+        let members = state.membership_state.effective();
+        (position, StoredMembership::new(*members.log_id(), members.membership().clone()))
+    })
+    .await
+}
+
+/// The answer to the query of master `from`.
+///
+/// # Errors
+/// When Raft has stopped.
+pub async fn answer(raft: &Raft, shared: &Shared, from: u64) -> Result<VotedRow, Fatal<u64>> {
+    // Read first: a position from before the end of joining must not be reported as a member's.
+    let joining = shared.joining.active();
+    let (position, _) = own(raft).await?;
+    Ok(VotedRow {
+        vote: Some((&position.vote).into()),
+        last: codec::log_id_row(position.last.as_ref()),
+        joining,
+        mark: shared.marks.row(from),
+        ..VotedRow::default()
+    })
+}
+
+/// Sends the query.
+///
+/// # Errors
+/// When the master does not answer within `bound`, or refuses ([`super::network::is_refusal`]).
+pub async fn ask(peer: &Peer, bound: Duration) -> io::Result<Report> {
+    match peer.call(Body::Vote(query()), bound).await? {
+        Body::Voted(row) if !row.removed => Ok(Report {
+            position: Position {
+                vote: codec::vote(row.vote.as_ref())?,
+                last: codec::log_id(row.last.as_ref()),
+            },
+            joining: row.joining,
+            mark: row.mark.as_ref().map(Into::into),
+        }),
+        _ => Err(codec::invalid("an unexpected answer to a query for the vote")),
+    }
+}

@@ -1,0 +1,262 @@
+//! Rollback detection: finds out from the other masters that this one was started on an older copy of its data directory.
+//!
+//! Such a master has forgotten votes and entries, like one with an empty disk, and is treated the same way (`admission.rs`).
+//! The evidence is one of:
+//!
+//! * another master's high-water mark of this one (`marks.rs`) is beyond what the directory held at the start;
+//! * another master has a vote or an entry of this one as a leader that the directory lacks;
+//! * a leader's heartbeat follows an entry that the log lacks. A heartbeat names only what the follower has acknowledged.
+//!
+//! At its start a master queries all others, and takes part when they have answered or [`FIRST_ROUND`] has passed. It sends no
+//! append or vote request to a master before that one has answered: a former leader would resume its term, and give new entries
+//! the ids of those it has forgotten. A rollback that only stopped masters know of is detected when one of them starts.
+
+use super::elections::Bar;
+use super::handover;
+use super::marks::Mark;
+use super::network::{Network, is_refusal};
+use super::position::{self, Position};
+use super::store::Shared;
+use super::types::{Raft, Vote};
+use dfs_env::defect::{self, Defect};
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// How long a starting master waits for masters that neither answer nor refuse the connection.
+const FIRST_ROUND: Duration = Duration::from_millis(500);
+const ASK_TIME: Duration = Duration::from_secs(3);
+const ASK_AGAIN: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+struct Checks {
+    /// The position at the start; `None`: the master was or is joining, so there is nothing to detect.
+    start: Option<Position>,
+    /// The masters that have answered the query.
+    answered: BTreeSet<u64>,
+    /// The masters whose marks were compared. Their later marks cover what was acknowledged since the start.
+    compared: BTreeSet<u64>,
+}
+
+/// What was checked since this master's start.
+#[derive(Default)]
+pub struct Rollback {
+    checks: Mutex<Checks>,
+    in_first_round: watch::Sender<bool>,
+}
+
+impl Rollback {
+    fn checks(&self) -> MutexGuard<'_, Checks> {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the position of a directory that is not joining. Before Raft starts. False: there is nothing to detect.
+    pub fn arm(&self, start: Position) -> bool {
+        let armed = start != Position::default() && !defect::has(Defect::RollbackUnnoticed);
+        if armed {
+            self.checks().start = Some(start);
+            self.in_first_round.send_replace(true);
+        }
+        armed
+    }
+
+    /// Whether appends and vote requests may be sent to master `id`.
+    pub fn may_send(&self, id: u64) -> bool {
+        let checks = self.checks();
+        checks.start.is_none() || checks.answered.contains(&id)
+    }
+
+    /// Waits until the other masters had their chance to report a rollback; [`FIRST_ROUND`] at most.
+    pub async fn first_round(&self) {
+        if *self.in_first_round.borrow() {
+            drop(self.in_first_round.subscribe().wait_for(|active| !active).await);
+        }
+    }
+}
+
+fn beyond_start(start: &Position, mark: &Mark) -> Option<String> {
+    if mark.leader.leader_id() > start.vote.leader_id() {
+        return Some(format!("it had accepted the leader of term {}", mark.leader.leader_id().term));
+    }
+    let lost = mark.committed.filter(|committed| Some(*committed) > start.last)?;
+    Some(format!("it had acknowledged entry {}", lost.index))
+}
+
+/// A leader's vote and entries are durable before it sends them, and it truncates nothing while it keeps that vote.
+fn led_further(id: u64, own: &Position, other: &Position) -> Option<String> {
+    let (ours, theirs) = (own.vote.leader_id(), other.vote.leader_id());
+    if other.vote.is_committed() && theirs.node_id == id && theirs > ours {
+        return Some(format!("it had led in term {}", theirs.term));
+    }
+    let written = other.last.filter(|last| last.leader_id.node_id == id && last.leader_id >= *ours)?;
+    (Some(written) > own.last).then(|| format!("it had written entry {} as the leader", written.index))
+}
+
+/// Compares the first mark that master `from` sends with the position at the start.
+///
+/// # Errors
+/// See [`detected`].
+pub async fn compare(
+    raft: &Raft,
+    shared: &Arc<Shared>,
+    id: u64,
+    from: u64,
+    mark: Option<Mark>,
+) -> io::Result<()> {
+    let start = {
+        let mut checks = shared.rollback.checks();
+        checks.start.filter(|_| checks.compared.insert(from))
+    };
+    match start.zip(mark).and_then(|(start, mark)| beyond_start(&start, &mark)) {
+        Some(evidence) => detected(raft, shared, id, from, &evidence).await,
+        None => Ok(()),
+    }
+}
+
+/// Makes master `id`, this one, a joining master.
+///
+/// # Errors
+/// When that cannot be recorded durably, or Raft has stopped. The master is joining until it stops in any case.
+pub async fn detected(
+    raft: &Raft,
+    shared: &Arc<Shared>,
+    id: u64,
+    witness: u64,
+    evidence: &str,
+) -> io::Result<()> {
+    if defect::has(Defect::RollbackUnnoticed) || !shared.joining.begin_again() {
+        return Ok(());
+    }
+    shared.elections.bar(Bar::Joining);
+    shared.rollback.checks().start = None;
+    tracing::error!(
+        witness,
+        evidence,
+        "the data directory is older than what this master has acknowledged (an old copy, or a disk that lost synced writes): the master counts in no quorum until it has caught up with the others"
+    );
+    let noting = Arc::clone(shared);
+    let noted = shared.env.blocking(move || noting.joining.save()).await;
+    step_down(raft, id).await?;
+    noted
+}
+
+/// Ends this master's leadership or candidacy, with the smallest vote above its own.
+///
+/// # Errors
+/// When Raft has stopped.
+pub async fn step_down(raft: &Raft, id: u64) -> io::Result<()> {
+    let (own, _) = position::own(raft).await.map_err(io::Error::other)?;
+    let leader = own.vote.leader_id();
+    if leader.node_id == id {
+        let above = id.checked_add(1).map_or(Vote::new(leader.term + 1, 0), |id| Vote::new(leader.term, id));
+        handover::expect(raft, above).await.map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// The task that queries each other master once.
+pub struct Detector {
+    pub id: u64,
+    pub raft: Raft,
+    pub network: Network,
+    pub shared: Arc<Shared>,
+}
+
+impl Detector {
+    /// Runs until Raft stops.
+    pub async fn run(self) {
+        let mut changes = self.raft.server_metrics();
+        let first = self.unanswered().await.unwrap_or_default();
+        join_all(first.iter().map(|(id, address)| self.ask(*id, address, FIRST_ROUND))).await;
+        self.shared.rollback.in_first_round.send_replace(false);
+        self.shared.elections.lift(Bar::Starting);
+
+        let (mut asking, mut attempts) = (BTreeSet::new(), FuturesUnordered::new());
+        let this = &self;
+        while let Some(unanswered) = self.unanswered().await {
+            for (id, address) in unanswered.into_iter().filter(|(id, _)| asking.insert(*id)) {
+                attempts.push(async move {
+                    this.ask(id, &address, ASK_TIME).await;
+                    sleep(ASK_AGAIN).await;
+                    id
+                });
+            }
+            tokio::select! {
+                biased;
+                Some(id) = attempts.next() => drop(asking.remove(&id)),
+                changed = changes.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// The other masters that have not answered; `None`: Raft has stopped.
+    async fn unanswered(&self) -> Option<Vec<(u64, String)>> {
+        let (_, members) = position::own(&self.raft).await.ok()?;
+        let open = |id: u64| id != self.id && !self.shared.rollback.may_send(id);
+        Some(
+            members.nodes().filter(|(id, _)| open(**id)).map(|(id, node)| (*id, node.addr.clone())).collect(),
+        )
+    }
+
+    async fn ask(&self, other: u64, address: &str, bound: Duration) {
+        match position::ask(&self.network.peer(other, address), bound).await {
+            Ok(report) => {
+                let Ok((own, _)) = position::own(&self.raft).await else { return };
+                let checked = match led_further(self.id, &own, &report.position) {
+                    Some(evidence) => detected(&self.raft, &self.shared, self.id, other, &evidence).await,
+                    None => compare(&self.raft, &self.shared, self.id, other, report.mark).await,
+                };
+                if let Err(error) = checked {
+                    tracing::error!(%error, "cannot record that this master is joining");
+                }
+            }
+            // A master of the first release that is joining or has a full disk.
+            Err(error) if is_refusal(&error) => {}
+            Err(_) => return,
+        }
+        self.shared.rollback.checks().answered.insert(other);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::LogId;
+    use openraft::CommittedLeaderId;
+
+    fn id(term: u64, node: u64, index: u64) -> LogId {
+        LogId::new(CommittedLeaderId::new(term, node), index)
+    }
+
+    #[test]
+    fn a_mark_beyond_the_start_is_evidence() {
+        let start = Position { vote: Vote::new(3, 1), last: Some(id(3, 1, 9)) };
+        let found = |term, committed| {
+            beyond_start(&start, &Mark { leader: Vote::new_committed(term, 1), committed: Some(committed) })
+        };
+        assert_eq!(found(3, id(3, 1, 9)), None);
+        assert_eq!(found(3, id(3, 1, 10)).unwrap(), "it had acknowledged entry 10");
+        assert_eq!(found(4, id(3, 1, 9)).unwrap(), "it had accepted the leader of term 4");
+    }
+
+    #[test]
+    fn only_a_forgotten_leadership_or_entry_of_its_own_is_evidence() {
+        let leader = Vote::new_committed(3, 1);
+        let found = |own_vote, vote, last| {
+            let own = Position { vote: own_vote, last: Some(id(3, 1, 9)) };
+            led_further(1, &own, &Position { vote, last: Some(last) })
+        };
+        assert_eq!(found(leader, leader, id(3, 1, 9)), None);
+        assert_eq!(found(leader, leader, id(3, 1, 10)).unwrap(), "it had written entry 10 as the leader");
+        assert_eq!(found(leader, Vote::new_committed(5, 1), id(3, 1, 9)).unwrap(), "it had led in term 5");
+        assert_eq!(found(leader, Vote::new_committed(5, 2), id(5, 2, 20)), None, "it was merely down");
+        assert_eq!(found(leader, Vote::new(4, 1), id(3, 1, 9)), None, "a hand-over to it was announced");
+        assert_eq!(found(Vote::new_committed(4, 2), leader, id(3, 1, 10)), None, "a later leader truncated");
+    }
+}
