@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
 # A follower behind a link of 5 Mbit/s with a round trip of 250 ms catches up, by the log and by a snapshot, and little is sent twice.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-. "$ROOT/tests/cluster/master_group.bash"
-[[ -r /dev/fuse && -w /dev/fuse ]] || { echo "SKIP: needs access to /dev/fuse"; exit 77; }
+. "$ROOT/tests/cluster/master_group_lib.sh"
+need_fuse
 ATTRIBUTE_BYTES=40000
 # The full size is more than the socket buffers hold.
-ATTRIBUTES=500
-[[ ${DFS_TEST_SIZE:-full} != short ]] || ATTRIBUTES=60
+ATTRIBUTES=$(size 500 60)
 
 fill() {
     dfs-mount --foreground -o dirsync "$MNT" >"$WORK/log/mount.log" 2>&1 &

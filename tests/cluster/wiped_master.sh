@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A master with an empty disk, or with an older copy of its directory, counts in no quorum until it has caught up.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-. "$ROOT/tests/cluster/master_group.bash"
+. "$ROOT/tests/cluster/master_group_lib.sh"
 
 configure 3
 start 1 2 3

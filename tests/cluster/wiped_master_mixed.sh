@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # As wiped_master.sh, while the other masters are the previous release's programs in DFS_OLD_BIN_DIR.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-[[ ${DFS_OLD_BIN_DIR:-} ]] || { echo "SKIP: DFS_OLD_BIN_DIR does not name the programs of the previous release"; exit 77; }
-. "$ROOT/tests/cluster/master_group.bash"
+[[ ${DFS_OLD_BIN_DIR:-} ]] || skip "DFS_OLD_BIN_DIR does not name the programs of the previous release"
+. "$ROOT/tests/cluster/master_group_lib.sh"
 
 old_group() {
     configure 3

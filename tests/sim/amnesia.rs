@@ -20,7 +20,8 @@ const IDLE_WIPED: &str = "a follower of an idle leader was wiped";
 const FOLLOWER_BACK: &str = "a follower went back in time";
 const LEADER_BACK: &str = "a leader went back in time";
 /// What the seeds together must have done.
-pub const MUST_WIPE: [&str; 8] = [WIPED, TWO_WIPED, RESTARTED, CHANGING, GREW, SHRANK, LEADER_WIPED, IDLE_WIPED];
+pub const MUST_WIPE: [&str; 8] =
+    [WIPED, TWO_WIPED, RESTARTED, CHANGING, GREW, SHRANK, LEADER_WIPED, IDLE_WIPED];
 pub const MUST_ROLL_BACK: [&str; 2] = [FOLLOWER_BACK, LEADER_BACK];
 
 /// Long enough for an election, and for a former leader to use a majority if it has one.
@@ -46,7 +47,8 @@ pub fn wipes(seed: u64) -> Result<Report, Violation> {
     let mut run = Run::start(seed, size)?;
     run.wipe_beside_former_leader(None)?;
     let grows = size == 3 || seed.is_multiple_of(4);
-    let change = if grows { Change::Add(size + 1) } else { Change::Remove(run.random.random_range(1..=size)) };
+    let change =
+        if grows { Change::Add(size + 1) } else { Change::Remove(run.random.random_range(1..=size)) };
     run.wipe_beside_former_leader(Some(change))?;
     run.wipe_beside_former_leader(None)?;
     run.wipe_alone()?;
@@ -70,7 +72,10 @@ impl Run<'_> {
     fn start(seed: u64, size: u64) -> Result<Self, Violation> {
         // With few entries between snapshots a wiped master is sent one, else the whole log.
         let snapshot_every = if seed % 4 < 2 { 40 } else { 100_000 };
-        Ok(Self { group: Group::start(seed, size, 1, snapshot_every)?, random: SmallRng::seed_from_u64(seed) })
+        Ok(Self {
+            group: Group::start(seed, size, 1, snapshot_every)?,
+            random: SmallRng::seed_from_u64(seed),
+        })
     }
 
     fn sides(&mut self) -> Result<Sides, Violation> {
@@ -127,8 +132,11 @@ impl Run<'_> {
     /// Any one master loses its disk while nothing is written.
     fn wipe_alone(&mut self) -> Result<(), Violation> {
         let Sides { minority, majority } = self.sides()?;
-        let (id, event) =
-            if self.random.random_bool(0.5) { (minority[0], LEADER_WIPED) } else { (majority[0], IDLE_WIPED) };
+        let (id, event) = if self.random.random_bool(0.5) {
+            (minority[0], LEADER_WIPED)
+        } else {
+            (majority[0], IDLE_WIPED)
+        };
         self.group.count(event);
         self.group.replace(id, &SimStorage::new())?;
         self.group.restart(id);

@@ -18,6 +18,8 @@ const LATE: Duration = Duration::from_millis(2_300);
 pub enum Fault {
     /// A machine stops, its disk forgets what was not synced, and it starts again after the pause.
     Crash { host: String, pause: Duration },
+    /// A machine receives 5 Mbit/s at most.
+    Throttle { host: String, pause: Duration },
     /// A machine stops and comes back with an empty disk.
     Wipe { host: String, pause: Duration },
     /// A bit of a sealed chunk changes on a machine's disk.
@@ -58,7 +60,9 @@ impl Fault {
         let kind = match self {
             Self::Crash { host, .. } if host.starts_with("master") => Kind::CrashMaster,
             Self::Crash { .. } => Kind::CrashChunkd,
+            Self::Wipe { host, .. } if host.starts_with("master") => Kind::WipeMaster,
             Self::Wipe { .. } => Kind::Wipe,
+            Self::Throttle { .. } => Kind::Throttle,
             Self::Rot { .. } => Kind::Rot,
             Self::Partition { .. } => Kind::Partition,
             Self::Loss { .. } => Kind::Loss,
@@ -85,6 +89,7 @@ impl Fault {
             Self::Rot { .. } | Self::ClockJump { .. } => Duration::ZERO,
             Self::Crash { pause, .. }
             | Self::Wipe { pause, .. }
+            | Self::Throttle { pause, .. }
             | Self::Partition { pause, .. }
             | Self::Loss { pause, .. }
             | Self::Failover { pause, .. }
@@ -123,6 +128,8 @@ enum Kind {
     RotSnapshot,
     PowerCut,
     ClockJump,
+    WipeMaster,
+    Throttle,
 }
 
 /// What befalls two clients with a directory each.
@@ -174,6 +181,8 @@ impl Kind {
             Self::RotSnapshot => "loss of a snapshot",
             Self::PowerCut => "power cut",
             Self::ClockJump => "clock jump",
+            Self::WipeMaster => "loss of a master's disk",
+            Self::Throttle => "slow link to a master",
         }
     }
 }
@@ -257,6 +266,20 @@ impl Plan {
         Self { kinds: vec![Kind::LateAppends], ..Self::new(seed, masters, chunkds, clients) }
     }
 
+    /// Faults of the masters only, among them empty disks and slow links.
+    pub fn masters(seed: u64, masters: &[String], chunkds: &[String], clients: &[String]) -> Self {
+        let kinds = vec![
+            Kind::WipeMaster,
+            Kind::CrashMaster,
+            Kind::Throttle,
+            Kind::WipeMaster,
+            Kind::FreezeMaster,
+            Kind::WipeMaster,
+            Kind::PowerCut,
+        ];
+        Self { kinds, ..Self::new(seed, masters, chunkds, clients) }
+    }
+
     /// The fault that begins now, if one does.
     pub fn due(&mut self, now: Duration) -> Option<Fault> {
         if now < self.next {
@@ -282,6 +305,8 @@ impl Plan {
                 Some(host) => Fault::Wipe { host, pause },
                 None => Fault::Rot { host: self.rotting.clone() },
             },
+            Kind::WipeMaster => Fault::Wipe { host: Self::one(&mut self.random, &self.masters), pause },
+            Kind::Throttle => Fault::Throttle { host: Self::one(&mut self.random, &self.masters), pause },
             Kind::Rot => Fault::Rot { host: self.rotting.clone() },
             Kind::Failover => {
                 let (host, client) =

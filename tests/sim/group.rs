@@ -182,7 +182,9 @@ impl Group<'_> {
 
     /// From now on the masters of `side` hear only each other, as do the rest.
     pub fn split(&mut self, side: &[u64]) {
-        for (a, b) in self.masters.keys().flat_map(|a| self.masters.range(a + 1..).map(move |(b, _)| (*a, *b))) {
+        for (a, b) in
+            self.masters.keys().flat_map(|a| self.masters.range(a + 1..).map(move |(b, _)| (*a, *b)))
+        {
             if side.contains(&a) == side.contains(&b) {
                 self.sim.repair(host(a), host(b));
             } else {
@@ -216,7 +218,12 @@ impl Group<'_> {
             match before {
                 Some(leader) if self.leader().as_ref() == Some(&leader) => break leader,
                 _ if self.sim.elapsed() < end => {}
-                _ => return Err(format!("the masters have not caught up after {SETTLE:?}: {:?}", self.leader())),
+                _ => {
+                    return Err(format!(
+                        "the masters have not caught up after {SETTLE:?}: {:?}",
+                        self.leader()
+                    ));
+                }
             }
         };
         for member in &leader.members {
@@ -298,7 +305,8 @@ async fn write(node: &Node, load: &RefCell<Load>) {
             (load.next_row, bytes)
         };
         let (address, rack) = (format!("row-{row}:1"), "r".repeat(bytes));
-        let op = Op::RegisterNode(v1::RegisterNode { node: row, address, rack, ..v1::RegisterNode::default() });
+        let op =
+            Op::RegisterNode(v1::RegisterNode { node: row, address, rack, ..v1::RegisterNode::default() });
         if propose(node, op).await.is_some() {
             let mut load = load.borrow_mut();
             load.acknowledged.push(row);

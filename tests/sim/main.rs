@@ -6,12 +6,15 @@
 //! `DFS_SIM_FIRST_SEED=N` (1) on. `DFS_TEST_SIZE=short` runs the gate's smaller, fixed number. Every run but the repetition of one
 //! seed fails if one of its faults never fired.
 
+mod amnesia;
+mod bandwidth;
 mod checkers;
 mod chunks;
 mod disk;
 mod env;
 mod faults;
 mod ghost;
+mod group;
 mod linear;
 mod pages;
 mod power;
@@ -19,6 +22,7 @@ mod random;
 mod seals;
 mod seeds;
 mod shared;
+mod slow_link;
 mod strikes;
 mod workload;
 mod world;
@@ -32,6 +36,11 @@ const SEEDS: Count = Count { full: 200, short: 24 };
 const HISTORIES: Count = Count { full: 100, short: 12 };
 /// Each is eight power cuts.
 const POWER_SEEDS: Count = Count { full: 25, short: 5 };
+const MASTER_SEEDS: Count = Count { full: 40, short: 2 };
+const WIPE_SEEDS: Count = Count { full: 200, short: 8 };
+const ROLLBACK_SEEDS: Count = Count { full: 50, short: 4 };
+/// Eight seeds have every combination of the variants.
+const SLOW_LINK_SEEDS: Count = Count { full: 48, short: 8 };
 /// How many seeds a deliberate defect may take to be noticed.
 const DEFECT_SEEDS: u64 = 200;
 
@@ -48,10 +57,28 @@ enum Scenario {
     Failovers,
     /// Power cuts of everything, one after the other.
     Power,
+    /// As `World`, with faults of the masters only, among them empty disks and slow links.
+    Masters,
+    /// A Raft group alone, whose masters lose their disks.
+    Wipes,
+    /// The same, with older copies of their directories.
+    Rollbacks,
+    /// The same, with a follower behind a slow link.
+    SlowLink,
 }
 
 impl Scenario {
-    const ALL: [Self; 5] = [Self::World, Self::Late, Self::Shared, Self::Failovers, Self::Power];
+    const ALL: [Self; 9] = [
+        Self::World,
+        Self::Late,
+        Self::Shared,
+        Self::Failovers,
+        Self::Power,
+        Self::Masters,
+        Self::Wipes,
+        Self::Rollbacks,
+        Self::SlowLink,
+    ];
 
     fn run(self, seed: u64) -> Result<Report, Violation> {
         match self {
@@ -60,6 +87,10 @@ impl Scenario {
             Self::Shared => shared::run(seed, faults::Plan::among),
             Self::Failovers => shared::run(seed, faults::Plan::failovers),
             Self::Power => power::run(seed),
+            Self::Masters => world::run(seed, faults::Plan::masters),
+            Self::Wipes => amnesia::wipes(seed),
+            Self::Rollbacks => amnesia::rollbacks(seed),
+            Self::SlowLink => slow_link::run(seed),
         }
     }
 
@@ -70,6 +101,10 @@ impl Scenario {
             Self::Shared => "histories_of_shared_names_and_files_are_linearizable",
             Self::Failovers | Self::Late => "defects_are_noticed",
             Self::Power => "what_was_synced_survives_power_cuts",
+            Self::Masters => "files_survive_wiped_and_throttled_masters",
+            Self::Wipes => "a_wiped_master_forms_no_majority_with_a_former_leader",
+            Self::Rollbacks => "a_master_that_went_back_in_time_loses_nothing",
+            Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
         }
     }
 }
@@ -122,6 +157,34 @@ fn histories_of_shared_names_and_files_are_linearizable() {
     seeds::assert_fired(&report, [world::TOLD_EARLY, world::NOTED, shared::LOCKED_ALONE]);
 }
 
+#[test]
+fn files_survive_wiped_and_throttled_masters() {
+    let report = seeds::all(Scenario::Masters, seeds::chosen(MASTER_SEEDS));
+    println!("{report:?}");
+    seeds::assert_fired(&report, [strikes::MASTER_WIPED, strikes::THROTTLED]);
+}
+
+#[test]
+fn a_wiped_master_forms_no_majority_with_a_former_leader() {
+    let report = seeds::all(Scenario::Wipes, seeds::chosen(WIPE_SEEDS));
+    println!("{report:?}");
+    seeds::assert_fired(&report, amnesia::MUST_WIPE);
+}
+
+#[test]
+fn a_master_that_went_back_in_time_loses_nothing() {
+    let report = seeds::all(Scenario::Rollbacks, seeds::chosen(ROLLBACK_SEEDS));
+    println!("{report:?}");
+    seeds::assert_fired(&report, amnesia::MUST_ROLL_BACK);
+}
+
+#[test]
+fn a_follower_catches_up_over_a_slow_link() {
+    let report = seeds::all(Scenario::SlowLink, seeds::chosen(SLOW_LINK_SEEDS));
+    println!("{report:?}");
+    seeds::assert_fired(&report, slow_link::MUST);
+}
+
 /// The scenario in which a defect shows, a part of the violation's text, and a seed that catches it. An invariant's name ends with its
 /// colon: "I1" alone would match "I10" as well.
 #[allow(clippy::match_same_arms, reason = "each defect records its own seed")]
@@ -138,6 +201,10 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::AnswersLost => (Scenario::World, "I7:", 1),
         Defect::PreparedDropped => (Scenario::Power, "I8:", 1),
         Defect::PurgedEarly => (Scenario::World, "no readable snapshot", 1),
+        Defect::WipedMasterCounts => (Scenario::Wipes, "I11:", 1),
+        Defect::RollbackUnnoticed => (Scenario::Rollbacks, "I11:", 1),
+        Defect::SlowAppendResent => (Scenario::SlowLink, "slow link:", 1),
+        Defect::SilentTransfer => (Scenario::SlowLink, "started elections", 1),
     }
 }
 
@@ -163,7 +230,7 @@ fn defects_are_noticed() {
 /// A seed that failed fails again: everything that happens comes from it.
 #[test]
 fn a_seed_run_twice_does_the_same_twice() {
-    for scenario in [Scenario::World, Scenario::Shared, Scenario::Power] {
+    for scenario in [Scenario::World, Scenario::Shared, Scenario::Power, Scenario::Wipes] {
         let run = || seeds::one(scenario, None, 2).unwrap_or_else(|why| panic!("{why}"));
         assert_eq!(run(), run(), "{scenario:?}");
     }

@@ -59,7 +59,9 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     group.count(if by_snapshot { BY_SNAPSHOT } else { BY_LOG });
     if far {
         group.count(FAR);
-        (1..=3).filter(|id| *id != slow).for_each(|id| group.sim.set_link_latency(host(id), host(slow), ONE_WAY));
+        (1..=3)
+            .filter(|id| *id != slow)
+            .for_each(|id| group.sim.set_link_latency(host(id), host(slow), ONE_WAY));
     }
 
     let rows = missed + if by_snapshot || empty { kept } else { 0 };

@@ -1,5 +1,6 @@
 //! Carries out what the plan of faults says, on machines, disks and links, and undoes it.
 
+use crate::bandwidth::{self, Downlink};
 use crate::checkers::Watch;
 use crate::chunks::{self, chunk_of, is_sealed};
 use crate::disk::{Losses, SimDisk};
@@ -30,6 +31,7 @@ const OBSERVED_EVERY: Duration = Duration::from_secs(2);
 pub struct Master {
     pub host: String,
     pub storage: Arc<SimStorage>,
+    pub downlink: Downlink,
     pub clocks: Arc<Clocks>,
 }
 
@@ -96,6 +98,9 @@ pub const MUST: [&str; 10] = [
     "a disk was emptied",
     "everything lost its power",
 ];
+
+pub const MASTER_WIPED: &str = "a master's disk was emptied";
+pub const THROTTLED: &str = "a master's link was limited";
 
 impl Damage {
     fn count(&mut self, what: &'static str, times: u64) {
@@ -270,6 +275,21 @@ impl Striker<'_> {
                     disk.wipe(Path::new("/data"));
                     self.damage.count("a disk was emptied", 1);
                 }
+                // Three masters survive the loss of one disk at a time.
+                if let Some(storage) = self.cluster.storage(host)
+                    && self
+                        .cluster
+                        .masters
+                        .iter()
+                        .all(|other| other.host == *host || other.storage.is_member())
+                {
+                    storage.copy_from(&SimStorage::new()).map_err(|error| error.to_string())?;
+                    self.damage.count(MASTER_WIPED, 1);
+                }
+            }
+            Fault::Throttle { host, .. } => {
+                self.throttle(host, Some(bandwidth::SLOW));
+                self.damage.count(THROTTLED, 1);
             }
             Fault::Rot { host } => {
                 let sealed = |path: &Path, bytes: &_| chunk_of(path).is_some() && is_sealed(bytes);
@@ -339,6 +359,11 @@ impl Striker<'_> {
         }
     }
 
+    fn throttle(&self, host: &str, rate: Option<u64>) {
+        let masters = self.cluster.masters.iter();
+        masters.filter(|master| master.host == host).for_each(|master| master.downlink.limit(rate));
+    }
+
     fn slow_down(&mut self, host: &str, slow: bool) {
         let lag =
             if slow { Duration::from_millis(self.random.random_range(SLOW_MS)) } else { Duration::ZERO };
@@ -359,6 +384,7 @@ impl Striker<'_> {
             Fault::PowerCut { .. } => restore_power(sim, self.cluster),
             Fault::Rot { .. } | Fault::ClockJump { .. } => {}
             Fault::Slow { host, .. } => self.slow_down(host, false),
+            Fault::Throttle { host, .. } => self.throttle(host, None),
             Fault::Full { host, .. } => {
                 let refused = self.cluster.disk(host).map_or(0, |disk| disk.fill(false));
                 self.damage.count("a full disk refused a write", refused);

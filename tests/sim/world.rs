@@ -1,5 +1,6 @@
 //! The simulated cluster: three masters, four chunk daemons and two clients, on turmoil's network, from one seed.
 
+use crate::bandwidth::Downlink;
 use crate::checkers::{Watch, i7, whole};
 use crate::disk::SimDisk;
 use crate::env::{Clocks, env};
@@ -172,7 +173,8 @@ fn start_master(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, session_ttl: Dur
     // In every third world a sync takes no time: then more is done.
     let storage = SimStorage::with_sync_time(Duration::from_millis(seed % 3));
     let clocks = Clocks::new(seed ^ (id << 8));
-    let env = env(&SimDisk::default(), &clocks, seed ^ (id << 8));
+    let mut env = env(&SimDisk::default(), &clocks, seed ^ (id << 8));
+    let downlink = Downlink::of(&mut env);
     let host = format!("master-{id}");
     let kept = Arc::clone(&storage);
     sim.host(host.as_str(), move || {
@@ -194,7 +196,7 @@ fn start_master(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, session_ttl: Dur
             Ok(())
         }
     });
-    Master { host, storage, clocks }
+    Master { host, storage, downlink, clocks }
 }
 
 fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64) -> Machine {

@@ -8,7 +8,7 @@ use super::elections::Bar;
 use super::network::unreachable;
 use super::room::Level;
 use super::store::Shared;
-use super::types::{LogId, Raft};
+use super::types::{LogId, Raft, TypeConfig};
 use super::{handover, members, position, rollback};
 use dfs_env::defect::{self, Defect};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
@@ -78,7 +78,7 @@ pub async fn dispatch(
 }
 
 async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: AppendRow) -> io::Result<Body> {
-    let mut request = AppendEntriesRequest {
+    let mut request = AppendEntriesRequest::<TypeConfig> {
         vote: codec::vote(row.vote.as_ref())?,
         prev_log_id: codec::log_id(row.previous.as_ref()),
         leader_commit: codec::log_id(row.commit.as_ref()),

@@ -11,6 +11,7 @@ use super::store::Shared;
 use super::types::{LogId, Raft, StoredMembership, Vote};
 use openraft::CommittedLeaderId;
 use openraft::error::Fatal;
+use openraft::raft::VoteRequest;
 use std::io;
 use std::time::Duration;
 
@@ -31,9 +32,12 @@ pub struct Report {
     pub mark: Option<Mark>,
 }
 
+fn longest_log() -> LogId {
+    LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX)
+}
+
 fn query() -> VoteRequestRow {
-    let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
-    VoteRequestRow { vote: Some((&Vote::default()).into()), last: Some((&last).into()), mark: None }
+    VoteRequestRow { vote: Some((&Vote::default()).into()), last: Some((&longest_log()).into()), mark: None }
 }
 
 /// Whether a vote request is the query.
@@ -41,17 +45,24 @@ pub fn is_query(row: &VoteRequestRow) -> bool {
     *row == query()
 }
 
-/// This master's position and the newest membership in its log, both of the same instant.
+/// This master's position and the newest membership in its log. The membership is read later, but under the same vote.
 ///
 /// # Errors
 /// When Raft has stopped.
 pub async fn own(raft: &Raft) -> Result<(Position, StoredMembership), Fatal<u64>> {
-    raft.with_raft_state(|state| {
-        let position = Position { vote: *state.vote_ref(), last: state.log_ids.last().copied() };
-        let members = state.membership_state.effective();
-        (position, StoredMembership::new(*members.log_id(), members.membership().clone()))
-    })
-    .await
+    loop {
+        // openraft shows the id of its last entry only in the answer to a vote request.
+        let answer = raft.vote(VoteRequest::new(Vote::default(), Some(longest_log()))).await;
+        let answer = answer.map_err(|error| error.into_fatal().unwrap_or(Fatal::Stopped))?;
+        let read = raft.with_raft_state(|state| {
+            let members = state.membership_state.effective();
+            (*state.vote_ref(), StoredMembership::new(*members.log_id(), members.membership().clone()))
+        });
+        let (vote, members) = read.await?;
+        if vote == answer.vote {
+            return Ok((Position { vote, last: answer.last_log_id }, members));
+        }
+    }
 }
 
 /// The answer to the query of master `from`.
