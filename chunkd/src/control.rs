@@ -13,6 +13,7 @@ use crate::store::orders::Settled;
 use crate::store::queue::ChunkOrder;
 use crate::terms::Terms;
 use dfs_env::Env;
+use dfs_env::defect::{self, Defect};
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{
@@ -233,9 +234,15 @@ impl Control {
             version: Versions::SUPPORTED.min,
             max_version: Versions::SUPPORTED.max,
             max_level: FeatureLevel::NEWEST.get(),
-            history: self.history.identity(),
+            history: if defect::has(Defect::HistoryUnchecked) {
+                String::new()
+            } else {
+                self.history.identity()
+            },
             // A new daemon may hold chunks too: clients append to the address that its predecessor had.
-            has_served: may_hold_chunks && self.terms.has_followed(),
+            has_served: may_hold_chunks
+                && self.terms.has_followed()
+                && !defect::has(Defect::HistoryUnchecked),
             cluster_id: self.key.cluster_id(),
             node: info.node,
             address: info.address.clone(),

@@ -8,6 +8,7 @@ use crate::lock;
 use crate::store::dirs::{DataDir, PATIENCE_MS};
 use crate::store::durable;
 use dfs_env::Env;
+use dfs_env::defect::{self, Defect};
 use dfs_env::disk::Disk;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{FeatureLevel, FsError, FsResult, history};
@@ -91,6 +92,9 @@ impl History {
     /// # Errors
     /// `ERROR_WRONG_CLUSTER`: the master must not be followed.
     pub fn accept(&self, theirs: &str, level: u32) -> FsResult<()> {
+        if defect::has(Defect::HistoryUnchecked) {
+            return Ok(());
+        }
         let mut current = lock(&self.current);
         let refuse = |text| Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
         match current.as_ref() {

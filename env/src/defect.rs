@@ -14,6 +14,8 @@ pub enum Defect {
     AckBeforeSync,
     /// A daemon takes appends of an epoch that has ended.
     EpochUnchecked,
+    /// A daemon follows a master of another cluster history.
+    HistoryUnchecked,
     /// A snapshot lacks the recorded answers that retries are recognised by.
     AnswersLost,
     /// The log is purged up to the newest snapshot, not up to the older of two.
@@ -34,16 +36,21 @@ pub enum Defect {
     SlowAppendResent,
     /// A follower gets no heartbeats, and starts elections, while a large append or a snapshot is on its way.
     SilentTransfer,
+    /// The leader places a chunk with fewer replicas than `min_replicas`.
+    QuorumIgnored,
+    /// The leader keeps no chunks for a backup.
+    BackupNotHeld,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 18] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
         Self::AckBeforeSync,
         Self::EpochUnchecked,
+        Self::HistoryUnchecked,
         Self::AnswersLost,
         Self::PurgedEarly,
         Self::CommittedUnsynced,
@@ -54,6 +61,8 @@ impl Defect {
         Self::RollbackUnnoticed,
         Self::SlowAppendResent,
         Self::SilentTransfer,
+        Self::QuorumIgnored,
+        Self::BackupNotHeld,
     ];
 }
 

@@ -44,7 +44,13 @@ impl Control for OldLeader {
         let mut inbound = request.into_inner();
         let orders = for_a_while(move |orders: Sender| async move {
             let welcome = NodeWelcome { term: TERM, heartbeat_ms: 0 };
-            orders.send(Ok(OrderFrame { welcome: Some(welcome), ..OrderFrame::default() })).await.ok()?;
+            // It is of the daemon's own cluster history: only its term gives it away.
+            let hello = inbound.message().await.ok()??.hello?;
+            let (history, level) = (hello.history, hello.max_level);
+            orders
+                .send(Ok(OrderFrame { welcome: Some(welcome), history, level, ..OrderFrame::default() }))
+                .await
+                .ok()?;
             let mut id = 0;
             while let Some(frame) = inbound.message().await.ok()? {
                 for found in frame.report.unwrap_or_default().chunks {

@@ -16,6 +16,7 @@ mod faults;
 mod ghost;
 mod group;
 mod linear;
+mod mishaps;
 mod pages;
 mod power;
 mod random;
@@ -41,6 +42,7 @@ const WIPE_SEEDS: Count = Count { full: 200, short: 8 };
 const ROLLBACK_SEEDS: Count = Count { full: 50, short: 4 };
 /// Eight seeds have every combination of the variants.
 const SLOW_LINK_SEEDS: Count = Count { full: 48, short: 8 };
+const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
 /// How many seeds a deliberate defect may take to be noticed.
 const DEFECT_SEEDS: u64 = 200;
 
@@ -65,10 +67,16 @@ enum Scenario {
     Rollbacks,
     /// The same, with a follower behind a slow link.
     SlowLink,
+    /// A lone master starts on an empty disk.
+    EmptyMaster,
+    /// Two of three chunk daemons fail.
+    LostQuorum,
+    /// Files are removed and compacted after a backup.
+    Backup,
 }
 
 impl Scenario {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 12] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -78,6 +86,9 @@ impl Scenario {
         Self::Wipes,
         Self::Rollbacks,
         Self::SlowLink,
+        Self::EmptyMaster,
+        Self::LostQuorum,
+        Self::Backup,
     ];
 
     fn run(self, seed: u64) -> Result<Report, Violation> {
@@ -91,6 +102,9 @@ impl Scenario {
             Self::Wipes => amnesia::wipes(seed),
             Self::Rollbacks => amnesia::rollbacks(seed),
             Self::SlowLink => slow_link::run(seed),
+            Self::EmptyMaster => mishaps::empty_master(seed),
+            Self::LostQuorum => mishaps::lost_quorum(seed),
+            Self::Backup => mishaps::backup(seed),
         }
     }
 
@@ -105,6 +119,7 @@ impl Scenario {
             Self::Wipes => "a_wiped_master_forms_no_majority_with_a_former_leader",
             Self::Rollbacks => "a_master_that_went_back_in_time_loses_nothing",
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
+            Self::EmptyMaster | Self::LostQuorum | Self::Backup => "the_mishaps_of_an_operator_lose_nothing",
         }
     }
 }
@@ -185,6 +200,14 @@ fn a_follower_catches_up_over_a_slow_link() {
     seeds::assert_fired(&report, slow_link::MUST);
 }
 
+#[test]
+fn the_mishaps_of_an_operator_lose_nothing() {
+    let run = |scenario| seeds::all(scenario, seeds::chosen(MISHAP_SEEDS));
+    run(Scenario::EmptyMaster);
+    seeds::assert_fired(&run(Scenario::LostQuorum), [mishaps::WRITE_REFUSED]);
+    seeds::assert_fired(&run(Scenario::Backup), [mishaps::HELD]);
+}
+
 /// The scenario in which a defect shows, a part of the violation's text, and a seed that catches it. An invariant's name ends with its
 /// colon: "I1" alone would match "I10" as well.
 #[allow(clippy::match_same_arms, reason = "each defect records its own seed")]
@@ -205,6 +228,9 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::RollbackUnnoticed => (Scenario::Rollbacks, "I11:", 1),
         Defect::SlowAppendResent => (Scenario::SlowLink, "slow link:", 1),
         Defect::SilentTransfer => (Scenario::SlowLink, "started elections", 1),
+        Defect::HistoryUnchecked => (Scenario::EmptyMaster, "I11:", 1),
+        Defect::QuorumIgnored => (Scenario::LostQuorum, "I12:", 1),
+        Defect::BackupNotHeld => (Scenario::Backup, "I14:", 1),
     }
 }
 

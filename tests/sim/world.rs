@@ -73,7 +73,7 @@ struct Progress {
 
 const KEY: &[u8] = b"a key for simulated clusters";
 
-fn key() -> ClusterKey {
+pub fn key() -> ClusterKey {
     ClusterKey::new(KEY).expect("long enough")
 }
 
@@ -121,8 +121,9 @@ pub fn run(seed: u64, faults: Faults) -> Result<Report, Violation> {
 
 /// Masters and chunk daemons, running, and no clients yet.
 pub fn start_cluster(sim: &mut turmoil::Sim<'_>, seed: u64, session_ttl: Duration) -> Cluster {
-    let masters = (1..=MASTERS).map(|id| start_master(sim, id, seed, session_ttl)).collect();
-    let machines = (1..=CHUNKDS).map(|id| start_chunkd(sim, id, seed)).collect();
+    let masters = (1..=MASTERS).map(|id| start_master(sim, id, seed, session_ttl, &addresses())).collect();
+    let known = [addresses(), vec![format!("{}:{MASTER_PORT}", ghost::HOST)]].concat();
+    let machines = (1..=CHUNKDS).map(|id| start_chunkd(sim, id, seed, &known)).collect();
     let greeted = Arc::new(AtomicU64::new(0));
     ghost::start(sim, MASTER_PORT, Arc::clone(&greeted));
     Cluster { masters, machines, clients: Vec::new(), greeted }
@@ -168,8 +169,15 @@ pub fn client_env(id: u64, seed: u64) -> (dfs_env::Env, Arc<Clocks>) {
     (env(&SimDisk::default(), &clocks, seed ^ (id << 24)), clocks)
 }
 
-/// One master.
-fn start_master(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, session_ttl: Duration) -> Master {
+/// One master of the group at these addresses.
+pub fn start_master(
+    sim: &mut turmoil::Sim<'_>,
+    id: u64,
+    seed: u64,
+    session_ttl: Duration,
+    group: &[String],
+) -> Master {
+    let peers: BTreeMap<u64, String> = (1..).zip(group.iter().cloned()).collect();
     // In every third world a sync takes no time: then more is done.
     let storage = SimStorage::with_sync_time(Duration::from_millis(seed % 3));
     let clocks = Clocks::new(seed ^ (id << 8));
@@ -178,11 +186,11 @@ fn start_master(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, session_ttl: Dur
     let host = format!("master-{id}");
     let kept = Arc::clone(&storage);
     sim.host(host.as_str(), move || {
-        let (env, storage) = (env.clone(), Arc::clone(&kept));
+        let (env, storage, peers) = (env.clone(), Arc::clone(&kept), peers.clone());
         async move {
             let listen = format!("master-{id}:{MASTER_PORT}");
             let mut config = dfs_master::Config::new(id, &listen, Path::new("/data"), key());
-            config.peers = (1..=MASTERS).zip(addresses()).collect();
+            config.peers = peers;
             config.chunk_size = CHUNK_SIZE;
             // Snapshots and purges must happen within a short run.
             config.snapshot_every_entries = 200;
@@ -199,19 +207,20 @@ fn start_master(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, session_ttl: Dur
     Master { host, storage, downlink, clocks }
 }
 
-fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64) -> Machine {
+pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[String]) -> Machine {
+    let masters = masters.to_vec();
     let (host, disk) = (format!("chunkd-{id}"), SimDisk::default());
     disk.replace(Path::new("/etc/key"), KEY).expect("an empty disk takes a file");
     let clocks = Clocks::new(seed ^ (id << 16));
     let env = env(&disk, &clocks, seed ^ (id << 16));
     let name = host.clone();
     sim.host(host.as_str(), move || {
-        let (env, name) = (env.clone(), name.clone());
+        let (env, name, masters) = (env.clone(), name.clone(), masters.clone());
         async move {
             let config = dfs_chunkd::Config {
                 listen: format!("{name}:{CHUNKD_PORT}"),
                 advertise: Some(format!("{name}:{CHUNKD_PORT}")),
-                masters: addresses().into_iter().chain([format!("{}:{MASTER_PORT}", ghost::HOST)]).collect(),
+                masters,
                 data: vec!["/data".into()],
                 cluster_key_file: "/etc/key".into(),
                 tls: false,

@@ -281,8 +281,13 @@ impl DiskLog {
             drop_from_page_cache(&file);
         }
         fs::File::open(dir)?.sync_all()?;
-        if let Some(last) = files.last() {
-            cut_torn_tail(last)?;
+        // raft-log creates a file before it has synced the previous one, and writes to it only afterwards. So the last write went
+        // to the last file that is not empty.
+        for path in files.iter().rev() {
+            if fs::metadata(path)?.len() > 0 {
+                cut_torn_tail(path)?;
+                break;
+            }
         }
         let mut config =
             raft_log::Config::new(dir.to_str().ok_or_else(|| invalid("a path that is not UTF-8"))?);
@@ -605,6 +610,27 @@ mod tests {
         bytes[sector..sector + SECTOR].fill(0);
         fs::write(&file, &bytes).unwrap();
         assert_eq!(indices(&open(dir.path()).unwrap()), [0, 1]);
+    }
+
+    #[tokio::test]
+    async fn a_torn_record_that_filled_a_file_is_cut_off_only_while_the_next_file_is_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(dir.path()).unwrap();
+        append(&log, 0..1, FILE_BYTES - 2000).await;
+        append(&log, 1..2, 3000).await;
+        log.close();
+        let [full, next] = log_files(dir.path()).unwrap().try_into().unwrap();
+        let mut bytes = fs::read(&full).unwrap();
+        let sector = (bytes.len() - 1500) / SECTOR * SECTOR;
+        bytes[sector..].fill(0);
+        fs::write(&full, &bytes).unwrap();
+        assert!(open(dir.path()).is_err(), "the record was synced before the next file was written");
+        fs::write(&next, []).unwrap();
+        let log = open(dir.path()).unwrap();
+        assert_eq!(indices(&log), [0]);
+        append(&log, 1..3, 3000).await;
+        log.close();
+        assert_eq!(indices(&open(dir.path()).unwrap()), [0, 1, 2]);
     }
 
     #[tokio::test]

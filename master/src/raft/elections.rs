@@ -76,6 +76,12 @@ impl Elections {
         self.down().is_empty()
     }
 
+    /// Whether this master may lead when its leader asks it to. The pause after a snapshot does not count: it only waits for the
+    /// leader to be heard again.
+    pub fn may_take_over(&self) -> bool {
+        self.down().bars == 0
+    }
+
     fn down(&self) -> MutexGuard<'_, Down> {
         self.down.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -57,7 +57,7 @@ pub async fn take_over(raft: &Raft, shared: &Shared, leader: &Vote) -> io::Resul
     if known != *leader || !leader.is_committed() {
         return Err(io::Error::other("the leader that hands over is not the one that is known here"));
     }
-    if !shared.elections.allowed() {
+    if !shared.elections.may_take_over() {
         return Err(io::Error::other("this master may not lead at the moment"));
     }
     raft.trigger()

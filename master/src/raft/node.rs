@@ -4,6 +4,7 @@ use super::admission::Admission;
 use super::auth::{Auth, Group};
 use super::confirm::{self, Reader};
 use super::elections::Bar;
+use super::identity::KnownLevel;
 use super::log::LogStore;
 use super::marks::MarksFile;
 use super::network::{Network, probe};
@@ -91,7 +92,9 @@ impl Node {
         let failed = |error: &dyn std::fmt::Display| StartError::Failed(error.to_string().replace('\n', " "));
         let (_, last) = log.ends().map_err(|error| failed(&error))?;
         let empty = joining.active() && last.is_none() && lock.is_some();
-        let group = Arc::new(Group::new(group, config.dir.clone(), empty));
+        let level = KnownLevel::open(lock.is_some().then_some(&config.dir));
+        let level = Arc::new(level.map_err(|error| failed(&error))?);
+        let group = Arc::new(Group::new(group, config.dir.clone(), empty).with_level(Arc::clone(&level)));
         // An address of its own is all that a master without peers knows, and that one it need not look up.
         let addresses = if config.peers.len() > 1 { config.peers.clone() } else { BTreeMap::new() };
         let auth = Auth {
@@ -110,6 +113,7 @@ impl Node {
             room,
             config.snapshot_every_entries.max(1),
         );
+        let shared = shared.and_then(|shared| shared.with_level(level));
         let shared = Arc::new(shared.map_err(|error| failed(&error))?);
         let committed = log.committed().map_err(|error| failed(&error))?;
         replay(log.clone(), &shared, committed).await.map_err(|error| failed(&error))?;

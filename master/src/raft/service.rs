@@ -265,6 +265,7 @@ mod tests {
         assert!(!elections.allowed());
         installed.await.unwrap().unwrap();
         assert!(!elections.allowed());
+        assert!(elections.may_take_over(), "a leader may hand over to it at once");
         until("it may want to lead again", || elections.allowed()).await;
         node.shutdown().await;
     }

@@ -6,6 +6,7 @@ use super::codec::{self, AppliedRow};
 use super::elections::Elections;
 use super::export::{Exports, Piece};
 use super::hits::CacheHits;
+use super::identity::KnownLevel;
 use super::joining::Joining;
 use super::marks::Marks;
 use super::rollback::Rollback;
@@ -179,6 +180,7 @@ pub struct Shared {
     pub backlog: Backlog,
     /// Held while Raft has an append from another master.
     pub appending: tokio::sync::Mutex<()>,
+    level: Arc<KnownLevel>,
     exports: Exports,
     export_number: AtomicU64,
     applied: Mutex<(Option<LogId>, StoredMembership)>,
@@ -240,6 +242,7 @@ impl Shared {
             elections: Arc::default(),
             backlog: Backlog::default(),
             appending: tokio::sync::Mutex::default(),
+            level: Arc::default(),
             exports,
             export_number,
             applied,
@@ -248,6 +251,15 @@ impl Shared {
             last_snapshot,
             due,
         })
+    }
+
+    /// Keeps `level` at or above the feature level of the state from now on.
+    ///
+    /// # Errors
+    /// When the store cannot be read, or is of a level that this program does not support.
+    pub fn with_level(self, level: Arc<KnownLevel>) -> io::Result<Self> {
+        level.raise(state::level::current(&*self.store)?);
+        Ok(Self { level, ..self })
     }
 
     /// What was applied last.
@@ -292,7 +304,9 @@ impl Shared {
             }
             EntryPayload::Normal(Payload(bytes)) => {
                 let batch = batch.map_or_else(|| v1::Batch::decode(bytes), Ok).map_err(codec::invalid)?;
-                state::apply(&*self.store, &batch)?
+                let applied = state::apply(&*self.store, &batch)?;
+                self.level.raise(state::level::of_batch(batch.version));
+                applied
             }
         };
         let row = codec::applied_row(Some(&entry.log_id), &members);

@@ -11,6 +11,7 @@ use crate::leases::table::{Clock, Kind};
 use crate::placement::{Candidate, NoPlace, least_room};
 use crate::quorum;
 use crate::state::{self, Applied};
+use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, EARLIER_SESSIONS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
 use dfs_proto::v1::{
     self, Answer, Command, Cred, ErrorCode, Mutation, Reply, answer::Body, command, mutation,
@@ -387,7 +388,7 @@ async fn place(term: &Term, alloc: &mut v1::AllocChunks) -> Result<(), FsError> 
             // Chunks allocated ahead of need must neither make the cluster look full nor have fewer replicas than the first.
             (Ok(places), Some(first)) if places.len() < first.nodes.len() => break,
             (Err(_), Some(_)) => break,
-            (Ok(places), _) if places.len() >= quorum => places,
+            (Ok(places), _) if places.len() >= quorum || defect::has(Defect::QuorumIgnored) => places,
             (Ok(places), _) => return Err(no_quorum(term, &candidates, places.len(), quorum, capacity)),
             (Err(error), None) => return Err(no_place(term, error, 1, capacity)),
         };

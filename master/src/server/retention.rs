@@ -6,6 +6,7 @@ use super::admin::not_here;
 use super::term::Term;
 use super::{Gone, store_failed};
 use crate::state::retention::{self, UNBOUNDED};
+use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::BACKUP_KEEP_MAX_S;
 use dfs_proto::v1::{self, BackupHold, ErrorCode, Timestamp, system, system_answer};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Begins a hold that lasts `keep_s` seconds; none for 0. The caller has the term's backup permit, and exports the state afterwards.
 pub async fn begin(term: &Term, keep_s: u64) -> Result<Option<BackupHold>, Status> {
-    if keep_s == 0 {
+    if keep_s == 0 || defect::has(Defect::BackupNotHeld) {
         return Ok(None);
     }
     if keep_s > BACKUP_KEEP_MAX_S {

@@ -8,6 +8,7 @@ mod mend;
 mod model;
 mod permissions;
 mod rules;
+mod safety;
 mod wishes;
 
 use super::*;
