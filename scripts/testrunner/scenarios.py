@@ -5,7 +5,7 @@ from .part import Part
 from .paths import ROOT
 
 FAMILIES = ["cluster", "posix"]
-# The release that cluster/rolling_upgrade starts from. Building it is too slow for the gate.
+# The release that some scenarios run beside this one. Building it is too slow for the gate.
 PREVIOUS_RELEASE = "9fe006f"
 NEED_PREVIOUS_RELEASE = {"cluster/rolling_upgrade", "cluster/wiped_master_mixed"}
 

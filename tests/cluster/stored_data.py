@@ -76,6 +76,10 @@ def verify(cluster, tree):
     """Compares through a new mount, which has nothing cached."""
     manifest.compare(tree, manifest.describe(cluster.mount("reader")))
     cluster.stop("reader")
+    # What a fixture of feature level 2 has besides, and a mount does not show.
+    if "./quorum" in tree:
+        assert json.loads(cluster.dfs("stat", "--json", "/quorum/inherited").stdout)[0]["min_replicas"] == 3
+        assert cluster.status()["backups"][0]["backup"] == 1
     cluster.fsck()
 
 
