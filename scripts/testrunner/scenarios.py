@@ -7,7 +7,7 @@ from .paths import ROOT
 FAMILIES = ["cluster", "posix"]
 # The release that some scenarios run beside this one. Building it is too slow for the gate.
 PREVIOUS_RELEASE = "9fe006f"
-NEED_PREVIOUS_RELEASE = {"cluster/rolling_upgrade", "cluster/wiped_master_mixed"}
+NEED_PREVIOUS_RELEASE = {"cluster/feature_level", "cluster/rolling_upgrade", "cluster/wiped_master_mixed"}
 
 # The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
 LOADS = {
