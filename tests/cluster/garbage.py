@@ -149,7 +149,7 @@ def every(body, **kw):
 
 
 def repeat(times, act):
-    for _ in range(times):
+    for _ in range(times // 5 if os.environ.get("DFS_TEST_SIZE") == "short" else times):
         act()
 
 
