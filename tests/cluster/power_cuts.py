@@ -242,7 +242,7 @@ def exercise(cluster, disk, cuts, seed):
     for writer in writers:
         writer.create()
     lost, logs, moments = 0, set(), [MOMENTS[number % len(MOMENTS)] for number in range(cuts)]
-    for number, (moment, following) in enumerate(zip(moments, [*moments[1:], None]), 1):
+    for number, (moment, following) in enumerate(zip(moments, [*moments[1:], None], strict=True), 1):
         try:
             if moment == "start":
                 cluster.start(MASTER)

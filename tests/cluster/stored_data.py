@@ -61,7 +61,7 @@ def inventory(home):
         "sealed_replicas": sealed.count(True),
     }
     for key in ("backup_tags", "checkpoint_tags"):
-        assert ROW_TAGS <= set(found[key]), f"{key} lacks {sorted(ROW_TAGS - set(found[key]))}"
+        assert ROW_TAGS.issubset(found[key]), f"{key} lacks {sorted(ROW_TAGS - set(found[key]))}"
     assert found["open_replicas"] and found["sealed_replicas"], found
     return found
 
