@@ -3,7 +3,7 @@
 //! A write is acknowledged when every replica of its chunk has it on disk. So the leader enforces the quorum where it places a chunk.
 
 use dfs_proto::FsError;
-use dfs_proto::v1::ErrorCode;
+use dfs_proto::v1::{ErrorCode, Failure};
 
 /// The quorum of a replication factor where none is set: half of it, rounded up.
 #[must_use]
@@ -12,7 +12,7 @@ pub const fn default_for(replicas: u32) -> u32 {
 }
 
 /// The quorum in force. `setting`: that of the file, else that of the cluster, else 0. It never exceeds the replication factor or the number
-/// of registered chunk daemons, since no write could reach it then.
+/// of registered chunk daemons that are not drained, since no write could reach it then.
 #[must_use]
 pub fn required(setting: u32, replicas: u32, registered: usize) -> usize {
     let quorum = if setting == 0 { default_for(replicas) } else { setting.min(replicas) };
@@ -26,6 +26,21 @@ pub fn unreachable(possible: usize, required: usize, registered: usize) -> FsErr
         "a write needs {required} replicas (min_replicas), but only {possible} of {registered} chunk daemons can take one"
     );
     FsError::new(ErrorCode::ErrorIo, text)
+}
+
+const COMMIT_REFUSAL: &str = "a write to this file needs";
+
+/// The refusal of a commit whose chunk has only `copies` replicas. Its code makes the client send the bytes again, to a new chunk.
+#[must_use]
+pub fn commit_refusal(copies: usize, required: usize) -> FsError {
+    let text = format!("{COMMIT_REFUSAL} {required} replicas (min_replicas), but its chunk has {copies}");
+    FsError::new(ErrorCode::ErrorStaleEpoch, text)
+}
+
+/// Whether a failure is a [`commit_refusal`].
+#[must_use]
+pub fn is_commit_refusal(failure: &Failure) -> bool {
+    failure.message.starts_with(COMMIT_REFUSAL)
 }
 
 #[cfg(test)]

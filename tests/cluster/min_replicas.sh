@@ -34,6 +34,21 @@ shows 'is (suspect|dead)'
 put /two 2
 not_put /strict/two 3
 
+step "a mount that opened a file before its quorum was raised gets an error"
+mount_from "$DFS_BIN_DIR"
+exec 8>"$MNT/raised"
+dfs set --min-replicas 3 /raised
+refused 1 'Input/output error' python3 -c '
+import os
+try:
+    os.write(8, b"data")
+    os.fsync(8)
+except OSError as error:
+    raise SystemExit(error.strerror)'
+exec 8>&-
+umount "$MNT"
+stop TERM mount
+
 step "one of three"
 stop KILL c2
 shows 'writes wait, then fail'
@@ -53,6 +68,17 @@ for path in /two /scratch/one /waited; do
     wait_for 60 has_copies "$path" 3 || fail "$path is not repaired"
     dfs cat "$path" | cmp - "$WORK/data"
 done
+
+step "a copy by reference does not take over a lower number of replicas"
+dfs mkdir /single
+dfs set --replicas 1 /single
+put /single/file 1
+cp --reflink=auto "$MNT/single/file" "$MNT/strict/copy"
+sync "$MNT/strict/copy"
+chunk_of() { dfs --json stat --chunks "$1" | python3 -c 'import json, sys; print(json.load(sys.stdin)[0]["slices"][0]["chunk"])'; }
+shared=$(chunk_of /single/file) own=$(chunk_of /strict/copy)
+[[ $own != "$shared" ]] || fail "the copy shares the chunk that had one replica"
+has_copies /strict/copy 3 || fail "the copy has $(copies /strict/copy) replicas"
 umount "$MNT"
 
 step "the cluster's setting"

@@ -8,8 +8,8 @@ use super::proofs::Bad;
 use super::repairing::Progress;
 use super::term::Term;
 use super::{Gone, Shared, store_failed};
-use super::{admission, backup, clocks, fsck, retention, upgrade};
-use crate::{quorum, state};
+use super::{admission, backup, clocks, fsck, retention, upgrade, write_quorum};
+use crate::state;
 use bytes::Bytes;
 use dfs_env::Seldom;
 use dfs_proto::limits::BACKUP_KEEP_S;
@@ -278,7 +278,7 @@ fn overview(term: &Term) -> Result<StatusReply, Status> {
     let (parked, _) = term.jobs.sealing();
     let backups =
         state::retention::holds(&*kv).map_err(|error| failed("reading the holds of backups", error))?;
-    let min_replicas = quorum::required(shared.settings.min_replicas, term.replicas, nodes.len());
+    let min_replicas = write_quorum::required(term, 0, term.replicas);
     let replicas = u64::from(term.replicas.max(1));
     let masters: Vec<MasterStatus> = raft
         .members

@@ -36,7 +36,7 @@ pub struct Census {
 
 /// Walks until the term ends.
 pub async fn run(term: Arc<Term>) {
-    loop {
+    for walk in 0_u64.. {
         let (mut census, mut empty) = (Census::default(), BTreeSet::new());
         let mut after = ChunkId(0);
         loop {
@@ -51,7 +51,9 @@ pub async fn run(term: Arc<Term>) {
             for chunk in &page {
                 let needed = super::space::is_needed(&term, chunk);
                 count(&mut census, &term.nodes, chunk, needed);
-                if should_seal(&term, chunk, &candidates) {
+                // An earlier leader may have had a lower quorum. Later walks would also seal the chunks of files that have one.
+                let outdated = walk == 0 && chunk.phase() == Phase::Open && is_below_quorum(&term, chunk);
+                if outdated || should_seal(&term, chunk, &candidates) {
                     term.jobs.seal(ChunkId(chunk.chunk), false);
                 }
                 term.compactions.note(chunk, term.now());
@@ -98,6 +100,10 @@ fn count(census: &mut Census, nodes: &Nodes, chunk: &ChunkState, needed: bool) {
     census.unavailable += u64::from(chunk.nodes.iter().all(|node| nodes.is_gone(NodeId(*node))));
 }
 
+fn is_below_quorum(term: &Term, chunk: &ChunkState) -> bool {
+    chunk.nodes.len() < super::write_quorum::required(term, 0, chunk.wanted_replicas)
+}
+
 /// A chunk that is open though nobody can append to it any more, or though it needs another replica: only sealed chunks are repaired.
 /// A fenced one that is parked waits for its daemons.
 fn should_seal(term: &Term, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
@@ -119,7 +125,9 @@ fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: &[Candidate
     // A spare chunk from a time when fewer daemons were registered must not take writes below today's quorum.
     let below_quorum = chunk.nodes.len() < crate::quorum::default_for(chunk.wanted_replicas) as usize;
     let could_grow = too_few && candidates.iter().any(could);
-    (chunk.live > 0 && holders.iter().any(leaves)) || (could_grow && (chunk.live > 0 || below_quorum))
+    // A backup may refer to committed bytes that no file uses any more.
+    let has_bytes = chunk.live > 0 || chunk.committed > 0;
+    (has_bytes && holders.iter().any(leaves)) || (could_grow && (has_bytes || below_quorum))
 }
 
 #[cfg(test)]

@@ -38,11 +38,12 @@ pub struct Link {
     replaced: watch::Receiver<u64>,
     /// Held by the change whose turn it is to be lined up, of those that are carried out in their order.
     pub lane: Arc<tokio::sync::Mutex<()>>,
+    pub quorum_retries: super::write_quorum::Retries,
 }
 
 impl Link {
     pub fn new(term: Arc<Term>, session: SessionId, generation: u64, replaced: watch::Receiver<u64>) -> Self {
-        Self { term, session, generation, replaced, lane: Arc::default() }
+        Self { term, session, generation, replaced, lane: Arc::default(), quorum_retries: Default::default() }
     }
 }
 

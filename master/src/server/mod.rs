@@ -35,6 +35,7 @@ mod steps;
 mod term;
 mod upgrade;
 mod wishing;
+mod write_quorum;
 
 use crate::raft;
 use dfs_env::Env;

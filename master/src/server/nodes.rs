@@ -369,9 +369,9 @@ impl Nodes {
         taking.peek().is_some() && taking.filter(|node| !is_full(node)).count() < quorum
     }
 
-    /// How many daemons are registered, whether this leader has heard from them or not.
+    /// How many daemons are registered and not drained, whether this leader has heard from them or not.
     pub fn registered(&self) -> usize {
-        self.table().nodes.len()
+        self.table().nodes.values().filter(|node| !node.row.draining).count()
     }
 
     /// The daemons that hold a chunk's replicas. One that nobody knows is dead.

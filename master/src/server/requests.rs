@@ -4,7 +4,7 @@ use super::answers::Appends;
 use super::change::{Change, Names};
 use super::connection::{Answered, Done, Link, Rights};
 use super::term::Term;
-use super::{Gone, failed, steps, store_failed};
+use super::{Gone, failed, steps, store_failed, write_quorum};
 use crate::leases::buckets::{NEIGHBOURS, bucket_of};
 use crate::leases::opens::{Access, Ticket};
 use crate::leases::table::{Clock, Kind};
@@ -139,7 +139,7 @@ pub async fn mutate(link: Arc<Link>, asked: Asked, mut mutation: Mutation) -> Re
         return Ok(Done::Reply(reply(seq, failed(error))));
     }
     let mut appends = Appends::None;
-    let mut creating = None;
+    let (mut creating, mut committing) = (None, None);
     match &mut mutation.op {
         Some(mutation::Op::AllocChunks(alloc)) => {
             appends = Appends::All;
@@ -150,6 +150,12 @@ pub async fn mutate(link: Arc<Link>, asked: Asked, mut mutation: Mutation) -> Re
         Some(mutation::Op::Create(create)) if create.open => {
             creating = Some(Creating::begin(&link, makes));
         }
+        Some(mutation::Op::CopyRange(copy)) if !repeated => {
+            if let Err(error) = write_quorum::check_copy(&link.term, copy) {
+                return Ok(Done::Reply(reply(seq, failed(error))));
+            }
+        }
+        Some(mutation::Op::Commit(commit)) => committing = Some(commit.ino),
         Some(_) | None => {}
     }
     let opening = creating.is_some();
@@ -171,6 +177,9 @@ pub async fn mutate(link: Arc<Link>, asked: Asked, mut mutation: Mutation) -> Re
             failed(FsError::new(ErrorCode::ErrorIo, "the state machine took a request for a system command"))
         }
     };
+    if let Some(ino) = committing {
+        link.quorum_retries.limit(ino, &mut answer, link.term.now());
+    }
     settle(&link, &answer, creating, linking);
     if let Some(Body::Inos(range)) = &answer.body {
         note_reserved(&link, range);
@@ -372,13 +381,10 @@ async fn place(term: &Term, alloc: &mut v1::AllocChunks) -> Result<(), FsError> 
     alloc.count = alloc.count.clamp(1, ALLOC_CHUNKS_MAX);
     let replicas = if alloc.replicas == 0 { term.replicas } else { alloc.replicas.min(REPLICAS_MAX) };
     // Not logged: a master of level 1 does not know the field.
-    let setting = match std::mem::take(&mut alloc.min_replicas) {
-        0 => term.shared.settings.min_replicas,
-        own => own,
-    };
+    let own = std::mem::take(&mut alloc.min_replicas);
     let capacity = ByteLen(if alloc.chunk_size == 0 { term.chunk_size } else { alloc.chunk_size });
     let mut candidates = arrived(term, replicas as usize, capacity).await;
-    let quorum = quorum::required(setting, replicas, term.nodes.registered());
+    let quorum = write_quorum::required(term, own, replicas);
     let replicas = replicas as usize;
     alloc.placements.clear();
     for _ in 0..alloc.count {

@@ -367,7 +367,7 @@ async fn mend(term: &Term, node: NodeId, id: ChunkId) -> Result<After, Gone> {
         }
         Phase::Sealed => {}
         // Only sealed chunks are repaired, and whoever appends to it may have nothing to append for days.
-        Phase::Open if listed && chunk.live > 0 => return Ok(seal_if_lacking(term, node, &chunk).await),
+        Phase::Open if listed && chunk.committed > 0 => return Ok(seal_if_lacking(term, node, &chunk).await),
         Phase::Open | Phase::Fenced => return Ok(After::Done),
     }
     if !listed && is_whole(term, &chunk) {

@@ -45,7 +45,7 @@ pub fn holds(kv: &dyn Kv) -> io::Result<Vec<BackupHold>> {
     all(&Tx::new(kv))
 }
 
-/// Whether a hold covers a chunk. False for one that is not idle.
+/// Whether a hold covers a chunk. False for one that is not idle, or never had bytes.
 ///
 /// # Errors
 /// When the store cannot be read.
@@ -58,14 +58,26 @@ pub(super) fn covers(tx: &Tx<'_>, chunk: ChunkId) -> io::Result<bool> {
     // Backups are taken one after another, so the newest hold before that time has a bound above all that the earlier backups name.
     let (from, to) = (keys::table(tag::HOLD).0, keys::hold(seconds(Some(idle_since)) + 1, 0));
     let Some((key, value)) = tx.last(&from, &to)? else { return Ok(false) };
-    Ok(chunk.get() < decode::<BackupHold>(&key, &value)?.chunk_bound)
+    let existed = chunk.get() < decode::<BackupHold>(&key, &value)?.chunk_bound;
+    Ok(existed && tx.find_chunk(chunk)?.is_some_and(|chunk| chunk.committed > 0))
 }
 
 pub(super) fn begin(s: &mut State<'_>, op: &v1::BeginHold) -> OpResult<Body> {
-    if all(&s.tx)?.len() >= BACKUP_HOLDS_MAX {
-        let text =
-            format!("{BACKUP_HOLDS_MAX} backups hold chunks already: release some with `dfs backup release`");
-        return refused(ErrorCode::ErrorTooBig, text);
+    let holds = all(&s.tx)?;
+    // At the limit the two oldest holds become one that covers both: no backup fails, and none loses its chunks early.
+    if let [first, second, ..] = holds[..]
+        && holds.len() >= BACKUP_HOLDS_MAX
+    {
+        let until = [first.until, second.until].into_iter().flatten().max_by_key(|until| until.key());
+        let merged = BackupHold {
+            taken: first.taken,
+            until,
+            chunk_bound: first.chunk_bound.max(second.chunk_bound),
+            ..second
+        };
+        s.tx.delete(key_of(&first));
+        s.tx.delete(key_of(&second));
+        s.tx.put_row(key_of(&merged), &merged);
     }
     s.cluster.last_hold += 1;
     let hold =

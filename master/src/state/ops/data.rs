@@ -3,10 +3,10 @@
 use super::slices::{self, Placed};
 use super::{Caller, State, attr, entry, prepared, wish};
 use crate::quorum;
-use crate::state::rows::{Inode, OpResult, corrupt, refused};
+use crate::state::rows::{Inode, OpResult, corrupt, decode, refused};
 use crate::state::{keys, past};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
-use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX, REPLICAS_MAX};
+use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, CommitSlice, ErrorCode, Kind, SliceRow, Timestamp, answer::Body};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
@@ -88,16 +88,9 @@ fn check_quorum(s: &State<'_>, inode: &Inode, slice: &CommitSlice) -> OpResult<(
     if copies >= required(usize::MAX) {
         return Ok(());
     }
-    let registered = s.tx.collect(&keys::table(keys::tag::NODE), REPLICAS_MAX as usize, |_, _| Ok(()))?.len();
-    match required(registered) {
-        required if copies < required => refused(
-            ErrorCode::ErrorStaleEpoch,
-            format!(
-                "a write to this file needs {required} replicas (min_replicas), but its chunk has {copies}"
-            ),
-        ),
-        _ => Ok(()),
-    }
+    let nodes: Vec<v1::NodeRow> = s.tx.collect(&keys::table(keys::tag::NODE), usize::MAX, decode)?;
+    let required = required(nodes.iter().filter(|node| !node.draining).count());
+    if copies < required { Err(quorum::commit_refusal(copies, required).into()) } else { Ok(()) }
 }
 
 /// Makes a commit that was prepared; [`done`] is to follow.

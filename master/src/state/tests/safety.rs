@@ -45,7 +45,9 @@ fn a_hold_keeps_exactly_the_chunks_that_its_backup_can_refer_to() {
     let (before, in_first) = (stored(&w, "before"), stored(&w, "first"));
     let in_both = stored(&w, "both");
     remove(&w, "before");
+    let spare = w.alloc(1)[0].chunk;
     let first = hold(&w, begin());
+    w.seal(spare);
     assert_eq!(first.chunk_bound, UNBOUNDED);
     let during_export = stored(&w, "during");
     hold(&w, system::Op::BoundHold(v1::BoundHold { id: first.id }));
@@ -54,7 +56,7 @@ fn a_hold_keeps_exactly_the_chunks_that_its_backup_can_refer_to() {
     let second = hold(&w, begin());
     remove(&w, "both");
 
-    let all = [before, in_first, in_both, during_export, between];
+    let all = [spare, before, in_first, in_both, during_export, between];
     assert_eq!(kept(&w, &all), [in_first, in_both, during_export]);
     hold(&w, system::Op::ReleaseHold(v1::ReleaseHold { id: first.id }));
     assert_eq!(kept(&w, &all), [in_both]);
@@ -65,12 +67,16 @@ fn a_hold_keeps_exactly_the_chunks_that_its_backup_can_refer_to() {
 }
 
 #[test]
-fn the_number_of_holds_is_bounded() {
+fn at_the_limit_the_oldest_holds_are_merged_and_keep_their_chunks() {
     let w = World::new();
+    let chunk = stored(&w, "f");
+    hold(&w, begin());
+    remove(&w, "f");
     for _ in 0..BACKUP_HOLDS_MAX {
         hold(&w, begin());
     }
-    assert!(w.system(begin()).unwrap_err().message.contains("dfs backup release"));
+    assert_eq!(retention::holds(&w.kv).unwrap().len(), BACKUP_HOLDS_MAX);
+    assert_eq!(kept(&w, &[chunk]), [chunk]);
 }
 
 #[test]

@@ -1,0 +1,90 @@
+//! The write quorum (I12) where placement cannot enforce it: copies by reference, and clients that allocate chunks without knowing
+//! a file's quorum.
+
+use super::store_failed;
+use super::term::Term;
+use crate::{quorum, state};
+use dfs_proto::limits::LAYOUT_SLICES_MAX;
+use dfs_proto::v1::{self, ErrorCode, answer::Body};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// How often the commit of one file is refused before its writer gets an error, and for how long refusals count.
+const RETRIES: u32 = 8;
+const REMEMBERED: Duration = Duration::from_secs(60);
+/// The most files of one session whose refusals are counted. Further ones fail at once.
+const FILES_MAX: usize = 4096;
+
+/// The quorum of a file with this replication factor and this `min_replicas` of its own (0: none).
+pub fn required(term: &Term, own: u32, replicas: u32) -> usize {
+    let setting = if own == 0 { term.shared.settings.min_replicas } else { own };
+    quorum::required(setting, replicas, term.nodes.registered())
+}
+
+/// Refuses a copy by reference of bytes that have fewer replicas than the target's quorum. The kernel then copies the bytes.
+pub fn check_copy(term: &Term, copy: &v1::CopyRange) -> FsResult<()> {
+    let kv = term.kv();
+    let failed = |error| store_failed("reading the source of a copy", &error);
+    let target = state::attr(&*kv, InodeNo(copy.to)).map_err(failed)?;
+    let source = state::layout(&*kv, InodeNo(copy.from), copy.from_offset, copy.length, LAYOUT_SLICES_MAX);
+    // The state machine refuses what else is wrong with the copy.
+    let (Some(target), Ok(source)) = (target, source.map_err(failed)?) else { return Ok(()) };
+    let replicas = if target.replicas == 0 { term.replicas } else { target.replicas };
+    let required = required(term, target.min_replicas, replicas);
+    if source.chunks.iter().all(|chunk| chunk.replicas.len() >= required) {
+        return Ok(());
+    }
+    let text =
+        format!("the source has fewer than the {required} replicas that the target needs (min_replicas)");
+    Err(FsError::new(ErrorCode::ErrorNotSupported, text))
+}
+
+/// Of one session: for each file, how often its commits were refused for its quorum, and when last. Locked alone.
+#[derive(Default)]
+pub struct Retries(Mutex<BTreeMap<u64, (u32, Duration)>>);
+
+impl Retries {
+    /// Turns a refusal that has repeated too often into an error. A client that does not know the file's quorum would otherwise send
+    /// the bytes to chunks with too few replicas for ever.
+    pub fn limit(&self, ino: u64, answer: &mut v1::Answer, now: Duration) {
+        let Some(Body::Failure(failure)) = &mut answer.body else { return };
+        if !quorum::is_commit_refusal(failure) {
+            return;
+        }
+        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        files.retain(|_, (_, last)| now < *last + REMEMBERED);
+        let count = files.get(&ino).map_or(1, |(count, _)| count + 1);
+        if count < RETRIES && files.len() < FILES_MAX {
+            files.insert(ino, (count, now));
+        } else {
+            failure.set_code(ErrorCode::ErrorIo);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::failed;
+
+    #[test]
+    fn only_a_refusal_for_the_quorum_that_repeats_becomes_an_error() {
+        let retries = Retries::default();
+        let code = |ino, error: FsError, now| {
+            let mut answer = failed(error);
+            retries.limit(ino, &mut answer, now);
+            let Some(Body::Failure(failure)) = answer.body else { panic!("not a failure") };
+            failure.code()
+        };
+        let (refusal, start) = (|| quorum::commit_refusal(2, 3), Duration::ZERO);
+        for _ in 1..RETRIES {
+            assert_eq!(code(1, refusal(), start), ErrorCode::ErrorStaleEpoch);
+        }
+        assert_eq!(code(1, refusal(), start), ErrorCode::ErrorIo);
+        assert_eq!(code(1, ErrorCode::ErrorStaleEpoch.into(), start), ErrorCode::ErrorStaleEpoch);
+        assert_eq!(code(2, refusal(), start), ErrorCode::ErrorStaleEpoch);
+        assert_eq!(code(1, refusal(), REMEMBERED), ErrorCode::ErrorStaleEpoch);
+    }
+}
