@@ -4,7 +4,7 @@
 declare -A PID ADDRESS
 mkdir -p "$HOME_DIR/log"
 head -c 32 /dev/urandom | base64 >"$WORK/key"
-export DFS_CLUSTER_KEY_FILE=$WORK/key RUST_LOG=info
+export DFS_CLUSTER_KEY_FILE=$WORK/key
 
 at_end() {
     local name
@@ -31,7 +31,7 @@ start_from() { # PROGRAM_DIRECTORY NAME...; each log begins empty
         program=dfs-chunkd
         [[ $name != m* ]] || program=dfs-master
         : >"$HOME_DIR/log/$name.log"
-        "$bin/$program" --config "$WORK/$name.toml" >>"$HOME_DIR/log/$name.log" 2>&1 &
+        RUST_LOG=info "$bin/$program" --config "$WORK/$name.toml" >>"$HOME_DIR/log/$name.log" 2>&1 &
         PID[$name]=$!
     done
 }
@@ -49,7 +49,7 @@ stop() { # SIGNAL NAME...
 }
 
 mount_from() { # PROGRAM_DIRECTORY
-    "$1/dfs-mount" --foreground "$MNT" >"$HOME_DIR/log/mount.log" 2>&1 &
+    RUST_LOG=info "$1/dfs-mount" --foreground "$MNT" >"$HOME_DIR/log/mount.log" 2>&1 &
     PID[mount]=$!
     wait_for 30 mountpoint -q "$MNT" || fail "not mounted"
 }
