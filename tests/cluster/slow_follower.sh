@@ -7,16 +7,27 @@ ATTRIBUTE_BYTES=40000
 # The full size is more than the socket buffers hold.
 ATTRIBUTES=$(size 500 60)
 
-fill() {
+# With SNAPSHOTS, a directory, it goes on until two snapshots are there and one has all the attributes.
+fill() { # [SNAPSHOTS]
     dfs-mount --foreground -o dirsync "$MNT" >"$WORK/log/mount.log" 2>&1 &
     PIDS[mount]=$!
     wait_for 30 mountpoint -q "$MNT" || fail "not mounted"
-    python3 - "$MNT" "$ATTRIBUTES" "$ATTRIBUTE_BYTES" <<'PY'
-import os, sys
-for i in range(int(sys.argv[2])):
-    os.mkdir(path := f"{sys.argv[1]}/{i}")
-    os.setxattr(path, "user.a", os.urandom(int(sys.argv[3])))
-os.fsync(os.open(sys.argv[1], os.O_RDONLY))
+    python3 - "$MNT" "$ATTRIBUTES" "$ATTRIBUTE_BYTES" "$@" <<'PY'
+import contextlib, glob, os, sys
+mount, count, size = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+for i in range(count):
+    os.mkdir(f"{mount}/{i}")
+for i in range(count):
+    os.setxattr(f"{mount}/{i}", "user.a", os.urandom(size))
+    os.fsync(fd := os.open(f"{mount}/{i}", os.O_RDONLY))
+    os.close(fd)
+for snapshots in sys.argv[4:]:
+    for i in range(50_000):
+        os.mkdir(f"{mount}/more{i}")
+        with contextlib.suppress(FileNotFoundError):
+            sizes = [os.path.getsize(path) for path in glob.glob(f"{snapshots}/*.snapshot")]
+            if len(sizes) == 2 and max(sizes) >= count * size:
+                break
 PY
     fusermount3 -u "$MNT"
     stop mount
@@ -29,7 +40,7 @@ catch_up() { # HOW SETTINGS
     settle
     slow=$(($(leader) % 3 + 1))
     stop "$slow"
-    fill
+    if [[ $1 == snapshot ]]; then fill "$WORK/master-$(leader)/snapshots"; else fill; fi
     behind=$(free_port)
     sed -i "s/^listen = .*/listen = \"127.0.0.1:$behind\"\nadvertise = \"127.0.0.1:${PORTS[$slow]}\"/" "$WORK/master-$slow.toml"
     python3 "$ROOT/tests/cluster/slow_link.py" "${PORTS[$slow]}" "$behind" 5 250 "$WORK/sent" &
@@ -46,5 +57,5 @@ catch_up() { # HOW SETTINGS
 }
 
 catch_up log ""
-catch_up snapshot "snapshot_every = 10"
+catch_up snapshot "snapshot_every = 100"
 echo "PASS"

@@ -46,6 +46,8 @@ pub struct Load {
     /// The sizes of rows that are written in any case.
     pub queued: VecDeque<usize>,
     pub change: Option<Change>,
+    /// Leaders do not read. A read barrier is a heartbeat too, and would hide the lack of others.
+    pub no_reads: bool,
     pub acknowledged: Vec<u64>,
     next_row: u64,
     initialized: bool,
@@ -156,6 +158,15 @@ impl Group<'_> {
         let load = self.load.borrow();
         let leading = load.running.values().filter(|node| node.leadership().borrow().leading);
         leading.map(|node| node.status()).max_by_key(|status| status.term)
+    }
+
+    /// Has every running master make a snapshot.
+    pub fn snapshot(&mut self) -> Result<(), Violation> {
+        for node in self.load.borrow().running.values() {
+            // It only queues a message.
+            let _queued = futures::FutureExt::now_or_never(node.snapshot());
+        }
+        self.run_for(PATIENCE)
     }
 
     pub fn stop(&mut self, id: u64) {
@@ -271,6 +282,9 @@ async fn until_leading(node: &Node) {
 async fn read(id: u64, node: &Node, load: &RefCell<Load>) -> Violation {
     loop {
         until_leading(node).await;
+        if load.borrow().no_reads {
+            continue;
+        }
         let newest: Vec<u64> = load.borrow().acknowledged.iter().rev().take(NEWEST).copied().collect();
         if matches!(timeout(PATIENCE, node.confirm()).await, Ok(Ok(())))
             && let Err(violation) = has_rows(id, &*node.kv(), &newest)

@@ -33,7 +33,7 @@ fn write_rows(group: &mut Group<'_>, sizes: impl IntoIterator<Item = usize>) -> 
 pub fn run(seed: u64) -> Result<Report, Violation> {
     let [by_snapshot, far, empty] = [2, 1, 4].map(|bit| seed & bit != 0);
     let mut random = SmallRng::seed_from_u64(seed);
-    let mut group = Group::start(seed, 3, 0, if by_snapshot { 20 } else { 100_000 })?;
+    let mut group = Group::start(seed, 3, 0, 100_000)?;
     let kept = random.random_range(20..60);
     write_rows(&mut group, vec![ROW_BYTES; kept])?;
     let first = group.settle()?;
@@ -41,6 +41,12 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     group.stop(slow);
     let missed = random.random_range(60..100);
     write_rows(&mut group, [LARGE_ROW_BYTES].into_iter().chain(vec![ROW_BYTES; missed]))?;
+    if by_snapshot {
+        // The log is purged up to the older of two.
+        group.snapshot()?;
+        write_rows(&mut group, [0])?;
+        group.snapshot()?;
+    }
     if empty {
         group.count(EMPTY);
         group.replace(slow, &SimStorage::new())?;
@@ -68,6 +74,7 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     let needed = (LARGE_ROW_BYTES + rows * ROW_BYTES) as u64;
     let downlink = group.masters[&slow].downlink.clone();
     downlink.limit(Some(SLOW));
+    group.load.borrow_mut().no_reads = true;
     let before = downlink.received();
     group.restart(slow);
     let bound = Duration::from_secs(10 + 2 * needed / SLOW);

@@ -95,6 +95,19 @@ fn leaders_log(leader: &Vote, reports: &BTreeMap<u64, Report>) -> Option<LogId> 
     last.filter(|last| vote == *leader && last.leader_id == *leader.leader_id())
 }
 
+fn report_wait(last: Option<LogId>, members: &Membership, confirmed: &BTreeSet<u64>) {
+    let (voters, last_entry) = (members.get_joint_config(), last.map(|id| id.index));
+    if voters.is_empty() || intersects_every_quorum(members, confirmed) {
+        tracing::info!(last_entry, "this master counts in no quorum until it has received the leader's log");
+    } else {
+        tracing::warn!(
+            ?voters,
+            ?confirmed,
+            "this master counts in no quorum until enough other masters confirm the leader: start the masters that are down"
+        );
+    }
+}
+
 /// The task that surveys the other masters whenever this one is not admitted.
 pub struct Admission {
     pub id: u64,
@@ -144,13 +157,7 @@ impl Admission {
             // A master that waits to be added has no vote, and nothing to report.
             if Instant::now() >= warn_at && leader != Vote::default() {
                 warn_at = Instant::now() + WARN_EVERY;
-                let voters = members.membership().get_joint_config();
-                tracing::warn!(
-                    ?voters,
-                    ?confirmed,
-                    last_entry = own.last.map(|id| id.index),
-                    "this master counts in no quorum until it has the leader's log and enough other masters confirm that leader: start the masters that are down"
-                );
+                report_wait(own.last, members.membership(), &confirmed);
             }
             sleep(SURVEY_EVERY).await;
         }

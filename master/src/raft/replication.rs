@@ -10,7 +10,8 @@
 use super::admission::LOG_MISSING;
 use super::codec::{self, AppendRow, Body};
 use super::marks::Mark;
-use super::network::{Lane, Peer, SILENCE, transfer_time};
+use super::network::{Lane, Peer, SILENCE, is_refusal, transfer_time};
+use super::position;
 use super::types::{LogId, Vote};
 use dfs_env::defect::{self, Defect};
 use futures::FutureExt;
@@ -94,6 +95,10 @@ impl Replication {
                 self.at_end |= lacked;
                 if matched >= last { Response::Success } else { Response::PartialSuccess(matched) }
             }
+            // The follower lost its log after it had reported its end. openraft cannot take this answer to the first entries.
+            Outcome::Conflict if previous.is_none() => {
+                return Err(io::Error::other("the follower's log has become shorter"));
+            }
             Outcome::Conflict => {
                 self.at_end = false;
                 Response::Conflict
@@ -122,19 +127,64 @@ fn bytes_of(row: &AppendRow) -> usize {
 }
 
 /// openraft finds the end of a follower's log by a binary search with a full batch in each step. Most of these batches are rejected or
-/// already there, so two single entries are sent in place of a large one: the last, which shows whether the follower has them all,
-/// and the first, which shows whether they fit.
+/// already there, so before a large one the follower is asked where its log ends.
 async fn deliver(peer: Peer, mut row: AppendRow, at_end: bool) -> io::Result<(Outcome, bool)> {
-    let searching = !at_end && bytes_of(&row) > BULK_BYTES;
-    if searching && let [_, .., before, last] = &row.entries[..] {
-        let tail = AppendRow { previous: before.id.clone(), entries: vec![last.clone()], ..row.clone() };
-        match send(&peer, tail).await? {
-            Outcome::Conflict => row.entries.truncate(1),
-            outcome => return Ok((outcome, false)),
-        }
-        return Ok((send(&peer, row).await?, true));
+    if at_end || bytes_of(&row) <= BULK_BYTES {
+        return Ok((send(&peer, row).await?, false));
     }
-    Ok((send(&peer, row).await?, false))
+    let leader = codec::vote(row.vote.as_ref())?;
+    let end = match position::ask(&peer, 2 * SILENCE).await {
+        Ok(report) if report.position.vote > leader => {
+            return Ok((Outcome::HigherVote(report.position.vote), false));
+        }
+        Ok(report) => report.position.last,
+        Err(error) if is_refusal(&error) => return Ok((send(&peer, row).await?, false)),
+        Err(error) => return Err(error),
+    };
+    match overlap(&row, end) {
+        Overlap::Gap => Ok((Outcome::Conflict, false)),
+        Overlap::Has(count) => {
+            skip(&mut row, count);
+            Ok((send(&peer, row).await?, true))
+        }
+        Overlap::Unknown => {
+            // If the follower takes the last entry, it has all before it.
+            let mut tail = row.clone();
+            skip(&mut tail, row.entries.len() - 1);
+            match send(&peer, tail).await? {
+                Outcome::Conflict if row.entries.len() > 1 => Ok((send(&peer, row).await?, false)),
+                outcome => Ok((outcome, false)),
+            }
+        }
+    }
+}
+
+/// How a batch relates to a follower's log.
+#[derive(Debug, PartialEq, Eq)]
+enum Overlap {
+    /// The log ends before the entry that the batch follows.
+    Gap,
+    /// The log ends after so many entries of the batch, and lacks the others.
+    Has(usize),
+    /// The log has all of the batch, or entries of another leader in its place.
+    Unknown,
+}
+
+fn overlap(row: &AppendRow, end: Option<LogId>) -> Overlap {
+    let previous = codec::log_id(row.previous.as_ref());
+    if end.map(|id| id.index) < previous.map(|id| id.index) {
+        return Overlap::Gap;
+    }
+    let ids = row.entries.iter().map(|entry| codec::log_id(entry.id.as_ref()));
+    let mut before_each = std::iter::once(previous).chain(ids).take(row.entries.len());
+    before_each.position(|id| id == end).map_or(Overlap::Unknown, Overlap::Has)
+}
+
+/// Leaves out the first entries of a batch.
+fn skip(row: &mut AppendRow, count: usize) {
+    if let Some(last) = row.entries.drain(..count).next_back() {
+        row.previous = last.id;
+    }
 }
 
 async fn send(peer: &Peer, mut row: AppendRow) -> io::Result<Outcome> {
@@ -155,4 +205,30 @@ async fn send(peer: &Peer, mut row: AppendRow) -> io::Result<Outcome> {
     };
     peer.marks().raise(peer.id(), Mark { leader, committed: matched.min(commit) });
     Ok(Outcome::Matched(matched))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::codec::EntryRow;
+    use openraft::CommittedLeaderId;
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId::new(CommittedLeaderId::new(term, 1), index)
+    }
+
+    #[test]
+    fn only_the_entries_after_the_end_of_the_followers_log_are_sent() {
+        let entry = |index| EntryRow { id: Some((&id(2, index)).into()), ..EntryRow::default() };
+        let (previous, entries) = (Some((&id(2, 4)).into()), (5..8).map(entry).collect());
+        let mut row = AppendRow { previous, entries, ..AppendRow::default() };
+        assert_eq!(overlap(&row, None), Overlap::Gap);
+        assert_eq!(overlap(&row, Some(id(2, 3))), Overlap::Gap);
+        assert_eq!(overlap(&row, Some(id(2, 4))), Overlap::Has(0));
+        assert_eq!(overlap(&row, Some(id(2, 6))), Overlap::Has(2));
+        assert_eq!(overlap(&row, Some(id(2, 7))), Overlap::Unknown);
+        assert_eq!(overlap(&row, Some(id(1, 6))), Overlap::Unknown);
+        skip(&mut row, 2);
+        assert_eq!((codec::log_id(row.previous.as_ref()), row.entries), (Some(id(2, 6)), vec![entry(7)]));
+    }
 }
