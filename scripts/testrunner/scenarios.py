@@ -11,12 +11,14 @@ NEED_PREVIOUS_RELEASE = {"cluster/feature_level", "cluster/rolling_upgrade", "cl
 
 # The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
 LOADS = {
+    "cluster/power_cuts": 0.5,
     "cluster/dead_cluster": 0.25,
     "cluster/two_mounts": 0.5,
     "cluster/cut": 0.75,
     "cluster/repair": 0.25,
     "cluster/set": 0.25,
     "posix/promises": 0.5,
+    "cluster/rolling_upgrade": 1,
     "posix/stress": 1,
     "cluster/chaos": 1,
     "posix/programs": 1,

@@ -67,7 +67,7 @@ pub fn to_json(status: &StatusReply) -> Value {
 
 /// The line of `dfs status` about backups; empty without any.
 pub fn status_line(status: &StatusReply) -> String {
-    let last = status.backups.iter().filter_map(|hold| hold.until).max_by_key(|until| until.key());
+    let last = status.backups.iter().filter_map(|hold| hold.until).max_by_key(Timestamp::key);
     last.map_or_else(String::new, |until| {
         let (count, bytes) = (status.backups.len(), format::size(status.backup_held_bytes));
         format!(

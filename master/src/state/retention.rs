@@ -68,7 +68,7 @@ pub(super) fn begin(s: &mut State<'_>, op: &v1::BeginHold) -> OpResult<Body> {
     if let [first, second, ..] = holds[..]
         && holds.len() >= BACKUP_HOLDS_MAX
     {
-        let until = [first.until, second.until].into_iter().flatten().max_by_key(|until| until.key());
+        let until = [first.until, second.until].into_iter().flatten().max_by_key(Timestamp::key);
         let merged = BackupHold {
             taken: first.taken,
             until,

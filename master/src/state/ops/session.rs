@@ -23,6 +23,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
         return Err(FsError::new(ErrorCode::ErrorInvalid, "hash key, replicas or chunk size out of range"));
     }
     Ok(v1::ClusterRow {
+        last_hold: 0,
         format: FeatureLevel::V1.get(),
         hash_key: op.hash_key.clone(),
         replicas: op.replicas,
