@@ -39,7 +39,7 @@ eventually '[hold["backup"] for hold in s["backups"]] == [1]'
 step "files are removed and compacted; the restored backup is whole"
 dfs rm /large /alone
 eventually 's["compaction"]["compacted"] > 0 and s["backup_held_bytes"] == 3 * 1220000'
-shows 'backups +1, holding 3.5 MiB'
+shows 'backups +1, holding 3.5M'
 # Data from after the backup is not held. When that is gone, the held chunks have been idle for longer than the grace.
 chunks=$(status_of 's["chunks"]')
 echo later | dfs -q put - /later
