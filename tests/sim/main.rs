@@ -213,12 +213,12 @@ fn the_mishaps_of_an_operator_lose_nothing() {
 #[allow(clippy::match_same_arms, reason = "each defect records its own seed")]
 fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     match defect {
-        Defect::NoGrace => (Scenario::Failovers, "no order", 1),
+        Defect::NoGrace => (Scenario::Failovers, "no order", 6),
         Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
         Defect::GrantedTwice => (Scenario::Shared, "no order", 1),
-        Defect::AckBeforeSync => (Scenario::World, "I1:", 30),
-        Defect::CommittedUnsynced => (Scenario::World, "I1:", 1),
-        Defect::CutEarly => (Scenario::World, "I1:", 1),
+        Defect::AckBeforeSync => (Scenario::World, "I1:", 36),
+        Defect::CommittedUnsynced => (Scenario::World, "I1:", 2),
+        Defect::CutEarly => (Scenario::World, "I1:", 2),
         Defect::TermUnchecked => (Scenario::World, "I1:", 1),
         Defect::EpochUnchecked => (Scenario::Late, "I4:", 1),
         Defect::AnswersLost => (Scenario::World, "I7:", 1),

@@ -88,7 +88,7 @@ fn not_stored(cause: Option<&FsError>, otherwise: &str) -> FsError {
         ErrorCode::ErrorNoSpace | ErrorCode::ErrorNoNodes => ErrorCode::ErrorNoSpace,
         _ => ErrorCode::ErrorIo,
     };
-    FsError::new(code, cause.to_string())
+    if code == cause.code { cause.clone() } else { FsError::new(code, cause.to_string()) }
 }
 
 impl Core {

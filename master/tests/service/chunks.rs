@@ -481,7 +481,9 @@ async fn what_keep_deleted_keeps_is_made_anew_and_moved_off_a_drained_daemon() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_is_full_when_no_room_is_away_and_none_is_about_to_come() {
     let dir = tempfile::tempdir().unwrap();
-    let master = start_with(Config { keep_deleted: Duration::from_secs(4), ..config(dir.path()) }).await;
+    let master =
+        start_with(Config { keep_deleted: Duration::from_secs(4), min_replicas: 1, ..config(dir.path()) })
+            .await;
     let mut writer = client(master.address()).await;
     writer.stay_alive();
     let mut daemons = daemons(master.address(), &[1, 2, 3]).await;
@@ -519,6 +521,20 @@ async fn the_cluster_is_full_when_no_room_is_away_and_none_is_about_to_come() {
     let memory = Memory { taken: ROOM, ..Memory::default() };
     let _third = daemon::start(master.address(), 3, memory).await;
     alloc_ends_with(&mut other, ErrorCode::ErrorNoSpace).await;
+    master.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_is_full_when_fewer_daemons_than_the_write_quorum_have_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start_with(config(dir.path())).await;
+    let mut writer = client(master.address()).await;
+    writer.stay_alive();
+    let daemons = daemons(master.address(), &[1, 2, 3]).await;
+    daemons[1..].iter().for_each(|daemon| daemon.leave(0));
+    alloc_ends_with(&mut writer, ErrorCode::ErrorNoSpace).await;
+    daemons[1].leave(ROOM);
+    alloc_ends_with(&mut writer, ErrorCode::ErrorOk).await;
     master.shutdown().await;
 }
 
