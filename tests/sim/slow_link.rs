@@ -88,8 +88,7 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     if term != leader.term {
         return Err(format!("slow link: the follower started elections: term {} became {term}", leader.term));
     }
-    // A search for the end of the log may send the large entry once more.
-    if !caught_up || received > needed + needed / 5 + LARGE_ROW_BYTES as u64 {
+    if !caught_up || received > needed + needed / 10 {
         return Err(format!(
             "slow link: the follower received {received} bytes for {needed}; caught up within {bound:?}: {caught_up}"
         ));

@@ -5,6 +5,7 @@ use super::auth::Auth;
 use super::backlog::{self, Run};
 use super::codec::{self, AppendRow, Body, VoteRequestRow};
 use super::elections::Bar;
+use super::marks::Mark;
 use super::network::unreachable;
 use super::room::Level;
 use super::store::Shared;
@@ -126,6 +127,9 @@ async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: Appe
     };
     // Whoever leads and appends here has taken this master in again, or never let it go.
     shared.elections.lift(Bar::Removed);
+    shared.elections.lift(Bar::Starting);
+    // A leader's log holds all that it has committed.
+    shared.marks.raise(from, Mark { leader, committed: commit });
     if let Some(lost) = previous.filter(|_| !had_entries && matched.is_err()) {
         let evidence = format!("it had acknowledged entry {}", lost.index);
         rollback::detected(raft, shared, id, from, &evidence).await?;

@@ -14,7 +14,7 @@ pub enum Bar {
     Leaving = 4,
     /// Its disk is full.
     NoRoom = 8,
-    /// The other masters have not been asked yet whether its data directory is an older copy (rollback.rs).
+    /// It has just started: it asks the others whether its directory is an older copy, or waits for their leader (rollback.rs).
     Starting = 16,
 }
 

@@ -1,4 +1,5 @@
-//! High-water marks: what each other master has acknowledged to this one. `rollback.rs` compares a master's log with them.
+//! High-water marks: what each other master has acknowledged to this one, or committed as its leader.
+//! `rollback.rs` compares a master's log with them.
 //!
 //! A mark is a lower bound that stays true for as long as the other master keeps its data directory. So the file `PEERS` may be
 //! old, missing or damaged: that only hides a rollback.
@@ -109,9 +110,7 @@ impl MarksFile {
             Place::Sim(storage) => storage.marks.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         };
         if bytes.is_some_and(|bytes| !marks.decode(&bytes)) {
-            tracing::warn!(
-                "the file {FILE} is damaged and is ignored; the master writes a new one when it leads"
-            );
+            tracing::warn!("the file {FILE} is damaged and is ignored; the master writes a new one");
         }
         Arc::new(Self { env: env.clone(), place, saved: Mutex::new(marks.encode()), marks })
     }

@@ -6,7 +6,7 @@ use super::codec::{self, AppendRow, AppliedRow, Body, SnapshotRow, VoteRequestRo
 use super::elections::{Bar, Elections};
 use super::joining::Joining;
 use super::marks::Marks;
-use super::replication::{Replication, send_heartbeat};
+use super::replication::{Replication, higher_vote, send_heartbeat};
 use super::rollback::Rollback;
 use super::types::{TypeConfig, Vote};
 use dfs_env::Env;
@@ -256,6 +256,9 @@ impl Peer {
 
     async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot<TypeConfig>) -> io::Result<Vote> {
         self.check_may_send()?;
+        if let Some(higher) = higher_vote(self, vote).await {
+            return Ok(higher);
+        }
         let Shared { env, auth, .. } = &*self.network.shared;
         // Buffers on the way hold up to a flow control window, which delays pings and further parts.
         let queued = transfer_time(snapshot.snapshot.length()?.min(limits::STREAM_WINDOW.into()));

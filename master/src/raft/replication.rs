@@ -117,6 +117,12 @@ pub fn send_heartbeat(heartbeats: &mut JoinSet<()>, peer: &Peer, vote: Vote) {
     }
 }
 
+/// The follower's vote if it is above the leader's: it would reject a snapshot, but only after the whole transfer.
+pub async fn higher_vote(peer: &Peer, leader: Vote) -> Option<Vote> {
+    let report = position::ask(peer, SILENCE).await.ok()?;
+    Some(report.position.vote).filter(|vote| *vote > leader)
+}
+
 /// The entry up to which the follower's log matches if the append succeeds.
 fn last_of(row: &AppendRow) -> Option<LogId> {
     codec::log_id(row.entries.last().map_or(row.previous.as_ref(), |entry| entry.id.as_ref()))

@@ -31,6 +31,9 @@ use tokio::time::sleep;
 
 /// How long a starting master waits for masters that neither answer nor refuse the connection.
 const FIRST_ROUND: Duration = Duration::from_millis(500);
+/// How much longer it starts no election if a leader may be there. A distant leader needs some round trips to connect, and an
+/// election would unseat it.
+const LEADER_CONNECTS: Duration = Duration::from_millis(1500);
 const ASK_TIME: Duration = Duration::from_secs(3);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
@@ -171,18 +174,25 @@ pub struct Detector {
 impl Detector {
     /// Runs until Raft stops.
     pub async fn run(self) {
-        let mut changes = self.raft.server_metrics();
         let first = self.unanswered().await.unwrap_or_default();
-        join_all(first.iter().map(|(id, address)| self.ask(*id, address, FIRST_ROUND))).await;
+        let may_lead = join_all(first.iter().map(|(id, address)| self.ask(*id, address, FIRST_ROUND))).await;
         self.shared.rollback.in_first_round.send_replace(false);
-        self.shared.elections.lift(Bar::Starting);
+        let allow_elections = async {
+            if may_lead.contains(&true) {
+                sleep(LEADER_CONNECTS).await;
+            }
+            self.shared.elections.lift(Bar::Starting);
+        };
+        futures::future::join(allow_elections, self.ask_until_answered()).await;
+    }
 
+    async fn ask_until_answered(&self) {
+        let mut changes = self.raft.server_metrics();
         let (mut asking, mut attempts) = (BTreeSet::new(), FuturesUnordered::new());
-        let this = &self;
         while let Some(unanswered) = self.unanswered().await {
             for (id, address) in unanswered.into_iter().filter(|(id, _)| asking.insert(*id)) {
                 attempts.push(async move {
-                    this.ask(id, &address, ASK_TIME).await;
+                    self.ask(id, &address, ASK_TIME).await;
                     sleep(ASK_AGAIN).await;
                     id
                 });
@@ -204,10 +214,11 @@ impl Detector {
         )
     }
 
-    async fn ask(&self, other: u64, address: &str, bound: Duration) {
-        match position::ask(&self.network.peer(other, address), bound).await {
+    /// Queries a master. Returns whether it may be the leader: it says so, or its answer is late.
+    async fn ask(&self, other: u64, address: &str, bound: Duration) -> bool {
+        let leads = match position::ask(&self.network.peer(other, address), bound).await {
             Ok(report) => {
-                let Ok((own, _)) = position::own(&self.raft).await else { return };
+                let Ok((own, _)) = position::own(&self.raft).await else { return false };
                 let checked = match led_further(self.id, &own, &report.position) {
                     Some(evidence) => detected(&self.raft, &self.shared, self.id, other, &evidence).await,
                     None => compare(&self.raft, &self.shared, self.id, other, report.mark).await,
@@ -215,12 +226,14 @@ impl Detector {
                 if let Err(error) = checked {
                     tracing::error!(%error, "cannot record that this master is joining");
                 }
+                report.position.vote.is_committed() && report.position.vote.leader_id().node_id == other
             }
             // A master of the first release that is joining or has a full disk.
-            Err(error) if is_refusal(&error) => {}
-            Err(_) => return,
-        }
+            Err(error) if is_refusal(&error) => false,
+            Err(error) => return error.kind() == io::ErrorKind::TimedOut,
+        };
         self.shared.rollback.checks().answered.insert(other);
+        leads
     }
 }
 
