@@ -409,7 +409,12 @@ async fn serve_stream(
                 (heard, in_transit) = (Instant::now(), Duration::ZERO);
             }
             if waiting.len() >= CALLS_MAX {
-                return Err(io::Error::other("too many calls without an answer"));
+                // Read barriers go on at the speed of the nearest majority. They must not end the stream to a distant follower.
+                waiting.retain(|_, reply| !reply.is_closed());
+            }
+            if waiting.len() >= CALLS_MAX {
+                drop(call.reply.send(Err(unreachable(io::Error::other("too many calls without an answer")))));
+                continue;
             }
             waiting.insert(number, call.reply);
             let message = auth.seal(to, number, call.body);

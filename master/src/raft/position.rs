@@ -71,7 +71,8 @@ pub async fn own(raft: &Raft) -> Result<(Position, StoredMembership), Fatal<u64>
 /// When Raft has stopped.
 pub async fn answer(raft: &Raft, shared: &Shared, from: u64) -> Result<VotedRow, Fatal<u64>> {
     // Read first: a position from before the end of joining must not be reported as a member's.
-    let joining = shared.joining.active();
+    // Nor one that the other masters have not checked yet.
+    let joining = shared.rollback.is_in_first_round() || shared.joining.active();
     let (position, _) = own(raft).await?;
     Ok(VotedRow {
         vote: Some((&position.vote).into()),

@@ -9,7 +9,8 @@
 //!
 //! At its start a master queries all others, and takes part when they have answered or [`FIRST_ROUND`] has passed. It sends no
 //! append or vote request to a master before that one has answered: a former leader would resume its term, and give new entries
-//! the ids of those it has forgotten. A rollback that only stopped masters know of is detected when one of them starts.
+//! the ids of those it has forgotten. A rollback that only stopped masters know of may stay undetected: this master can overwrite
+//! the evidence before one of them starts.
 
 use super::elections::Bar;
 use super::handover;
@@ -71,13 +72,22 @@ impl Rollback {
 
     /// Whether appends and vote requests may be sent to master `id`.
     pub fn may_send(&self, id: u64) -> bool {
+        !self.is_in_first_round() && self.is_checked_by(id)
+    }
+
+    /// Whether the other masters have yet to get their chance to report a rollback.
+    pub fn is_in_first_round(&self) -> bool {
+        *self.in_first_round.borrow()
+    }
+
+    fn is_checked_by(&self, id: u64) -> bool {
         let checks = self.checks();
         checks.start.is_none() || checks.answered.contains(&id)
     }
 
     /// Waits until the other masters had their chance to report a rollback; [`FIRST_ROUND`] at most.
     pub async fn first_round(&self) {
-        if *self.in_first_round.borrow() {
+        if self.is_in_first_round() {
             drop(self.in_first_round.subscribe().wait_for(|active| !active).await);
         }
     }
@@ -176,6 +186,7 @@ impl Detector {
     pub async fn run(self) {
         let first = self.unanswered().await.unwrap_or_default();
         let may_lead = join_all(first.iter().map(|(id, address)| self.ask(*id, address, FIRST_ROUND))).await;
+        self.end_unchecked_term().await;
         self.shared.rollback.in_first_round.send_replace(false);
         let allow_elections = async {
             if may_lead.contains(&true) {
@@ -184,6 +195,18 @@ impl Detector {
             self.shared.elections.lift(Bar::Starting);
         };
         futures::future::join(allow_elections, self.ask_until_answered()).await;
+    }
+
+    /// A former leader resumes its term only if every voter has checked its directory: a silent one may have entries that this master
+    /// has forgotten, and new entries must not get their ids. Of two voters, [`Rollback::may_send`] waits for the other anyway.
+    async fn end_unchecked_term(&self) {
+        let Ok((own, members)) = position::own(&self.raft).await else { return };
+        let others: Vec<u64> = members.voter_ids().filter(|id| *id != self.id).collect();
+        let is_checked = others.len() < 2 || others.iter().all(|id| self.shared.rollback.is_checked_by(*id));
+        if own.vote.is_committed() && !is_checked {
+            // It fails only when Raft has stopped.
+            drop(step_down(&self.raft, self.id).await);
+        }
     }
 
     async fn ask_until_answered(&self) {
@@ -208,7 +231,7 @@ impl Detector {
     /// The other masters that have not answered; `None`: Raft has stopped.
     async fn unanswered(&self) -> Option<Vec<(u64, String)>> {
         let (_, members) = position::own(&self.raft).await.ok()?;
-        let open = |id: u64| id != self.id && !self.shared.rollback.may_send(id);
+        let open = |id: u64| id != self.id && !self.shared.rollback.is_checked_by(id);
         Some(
             members.nodes().filter(|(id, _)| open(**id)).map(|(id, node)| (*id, node.addr.clone())).collect(),
         )
