@@ -9,6 +9,18 @@ FAMILIES = ["cluster", "posix"]
 PREVIOUS_RELEASE = "9fe006f"
 NEED_PREVIOUS_RELEASE = {"cluster/feature_level", "cluster/rolling_upgrade", "cluster/wiped_master_mixed"}
 
+# The gate has no time for these. Each maps to a scenario of the same family that it runs.
+FULL_ONLY = {
+    "cluster/kill_chunkd_mid_dd": "cluster/chunk_size_8",
+    "cluster/lagging_masters": "cluster/wiped_master",
+    "cluster/quickstart_tree": "posix/programs",
+    "cluster/rolling_restart": "cluster/masters",
+    "cluster/set": "cluster/repair",
+    "cluster/slow_follower": "cluster/three_masters",
+    "posix/databases": "posix/programs",
+    "posix/stress": "posix/fsx",
+}
+
 # The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
 LOADS = {
     "cluster/power_cuts": 0.5,
@@ -19,6 +31,7 @@ LOADS = {
     "cluster/set": 0.25,
     "posix/promises": 0.5,
     "cluster/rolling_upgrade": 1,
+    "cluster/slow_follower": 1,
     "posix/stress": 1,
     "cluster/chaos": 1,
     "posix/programs": 1,
@@ -50,7 +63,7 @@ def names(*, full: bool) -> list[str]:
     scripts = (script for family in FAMILIES for script in (ROOT / "tests" / family).glob("*.sh"))
     found = {f"{script.parent.name}/{script.stem}" for script in scripts if not script.stem.endswith("lib")}
     if not full:
-        found -= NEED_PREVIOUS_RELEASE
+        found -= NEED_PREVIOUS_RELEASE | FULL_ONLY.keys()
     return [name for name in LOADS if name in found] + sorted(found - LOADS.keys())
 
 

@@ -81,6 +81,8 @@ class Selection(unittest.TestCase):
     def test_the_tables_name_scenarios_that_exist(self):
         known = set(scenarios.names(full=True))
         self.assertLessEqual(scenarios.LOADS.keys() | scenarios.CRATES.keys(), known)
+        self.assertLessEqual(scenarios.FULL_ONLY.keys(), known)
+        self.assertLessEqual(set(scenarios.FULL_ONLY.values()), set(scenarios.names(full=False)))
         for name in known:
             self.assertTrue(os.access(scenarios.part(name, {}).command[0], os.X_OK), name)
 

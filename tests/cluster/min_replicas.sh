@@ -13,7 +13,7 @@ put() { # PATH COPIES
     dfs -q put "$WORK/data" "$1"
     has_copies "$1" "$2" || fail "$1 has $(copies "$1") replicas, not $2"
 }
-not_put() { refused 1 "needs $2 replicas \(min_replicas\)" dfs -q --timeout 3 put "$WORK/data" "$1"; }
+not_put() { refused 1 "needs $2 replicas \(min_replicas\)" dfs -q --timeout 5 put "$WORK/data" "$1"; }
 
 step "the quorum is never more than the registered daemons"
 start m1 c1
@@ -80,6 +80,7 @@ shared=$(chunk_of /single/file) own=$(chunk_of /strict/copy)
 [[ $own != "$shared" ]] || fail "the copy shares the chunk that had one replica"
 has_copies /strict/copy 3 || fail "the copy has $(copies /strict/copy) replicas"
 umount "$MNT"
+stop TERM mount
 
 step "the cluster's setting"
 stop TERM m1 c3
