@@ -34,9 +34,12 @@ lead=$(leader)
 keep_copy "$lead"
 dfs --timeout 30 mkdir /z
 settle
-stop "$lead"
+# Old masters keep no marks: their logs are evidence only until they elect another leader.
+stop 1 2 3
 put_copy_back "$lead"
 start "$lead"
+wait_for 30 logged "$lead" serving || fail "master $lead does not start"
+start $((lead % 3 + 1)) $(((lead + 1) % 3 + 1))
 notices_rollback "$lead"
 dfs --timeout 30 stat /z >/dev/null || fail "/z is lost"
 
