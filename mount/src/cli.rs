@@ -69,8 +69,7 @@ struct Cli {
     /// What dfs-mount has another process do for it.
     #[arg(long, hide = true, value_enum)]
     assist: Option<Task>,
-    /// [SOURCE] MOUNTPOINT
-    #[arg(value_name = "[SOURCE] MOUNTPOINT", required = true, num_args = 1..=2)]
+    #[arg(help = "[SOURCE] MOUNTPOINT", value_name = "[SOURCE] MOUNTPOINT", required = true, num_args = 1..=2)]
     places: Vec<OsString>,
 
     // What mount(8) and umount(8) may pass to their helpers and what means nothing here.

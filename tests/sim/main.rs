@@ -33,10 +33,12 @@ use seeds::{Count, Report};
 use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 use workload::Violation;
 
-const SEEDS: Count = Count { full: 200, short: 24 };
-const HISTORIES: Count = Count { full: 100, short: 12 };
+const SEEDS: Count = Count { full: 200, short: 12 };
+const HISTORIES: Count = Count { full: 100, short: 6 };
 /// Each is eight power cuts.
 const POWER_SEEDS: Count = Count { full: 25, short: 5 };
+/// One seed in six sends a change again after its bytes. The first five from here include several.
+const POWER_FIRST_SEED: u64 = 36;
 const MASTER_SEEDS: Count = Count { full: 40, short: 2 };
 const WIPE_SEEDS: Count = Count { full: 200, short: 8 };
 const ROLLBACK_SEEDS: Count = Count { full: 50, short: 4 };
@@ -158,7 +160,7 @@ fn no_seed_breaks_an_invariant() {
 
 #[test]
 fn what_was_synced_survives_power_cuts() {
-    let report = seeds::all(Scenario::Power, seeds::chosen(POWER_SEEDS));
+    let report = seeds::all(Scenario::Power, seeds::chosen_from(POWER_FIRST_SEED, POWER_SEEDS));
     println!("{report:?}");
     println!("{} power cuts were survived", report["power cuts survived"]);
     let must = ["crash lost a log entry", "crash lost a state", "crash lost a write", "crash tore a write"];

@@ -35,11 +35,16 @@ pub struct Count {
 
 /// The seeds to run: those that the environment names, or the first so many.
 pub fn chosen(count: Count) -> Range<u64> {
+    chosen_from(1, count)
+}
+
+/// The same, from seed `first` on.
+pub fn chosen_from(first: u64, count: Count) -> Range<u64> {
     if let Some(seed) = number("DFS_SIM_SEED") {
         return seed..seed + 1;
     }
     let short = std::env::var("DFS_TEST_SIZE").is_ok_and(|size| size == "short");
-    let first = number("DFS_SIM_FIRST_SEED").unwrap_or(1);
+    let first = number("DFS_SIM_FIRST_SEED").unwrap_or(first);
     first..first + number("DFS_SIM_SEEDS").unwrap_or(if short { count.short } else { count.full })
 }
 

@@ -1,7 +1,7 @@
 //! The session with the cluster: one long-lived stream to the leading master, for all calls of this client.
 //!
-//! A call puts its request where the stream picks it up ([`requests::State`]), wakes the stream and waits for its answer.
-//! [`link`] keeps the stream alive, [`route`] knows which master to try next. A lost stream, a lost leader, a restarted
+//! A call puts its request where the stream picks it up (`requests::State`), wakes the stream and waits for its answer.
+//! `link` keeps the stream alive, `route` knows which master to try next. A lost stream, a lost leader, a restarted
 //! cluster are pauses: requests are kept and sent again until the operation time-out.
 //!
 //! When the master has closed the session because it was silent for too long, a new one is opened and

@@ -39,7 +39,7 @@ pub struct Promise {
     pub other: InodeNo,
     /// When it is changed.
     pub ctime: Option<v1::Timestamp>,
-    /// Bytes of `ino` are on their way, and come before: [`State::followed`] is to be called when they are committed.
+    /// Bytes of `ino` are on their way, and come before: `State::followed` is to be called when they are committed.
     pub after_bytes: bool,
 }
 

@@ -12,7 +12,7 @@
 //!                      dropped from memory ◀────────────── committed ◀──── commit in flight (one an inode)
 //! ```
 //!
-//! [`core::Core`] decides (events in, [`Action`]s out, no runtime, no clock); [`driver::Writer`] acts. The invariants:
+//! [`core::Core`] decides (events in, [`Action`]s out, no runtime, no clock); `driver::Writer` acts. The invariants:
 //!
 //! * every byte written stays in memory until the master has committed it, or until the error that replaces it is
 //!   kept to be reported: a chunk that fails costs time, never bytes;

@@ -13,7 +13,7 @@ pub const BUCKETS: u32 = 4096;
 /// So many inodes that follow each other share a bucket: those that one client makes at a time do.
 pub const NEIGHBOURS: u64 = 512;
 
-/// A session that has read leases in so many has the log note [`NOTED_TOGETHER`] of them at a time: each command costs it a wait, and
+/// A session that has read leases in so many has the log note `NOTED_TOGETHER` of them at a time: each command costs it a wait, and
 /// it holds up others at many places anyway if it has not reported after an election.
 pub const MANY_BUCKETS: u32 = 64;
 const NOTED_TOGETHER: u32 = 16;

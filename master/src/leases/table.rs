@@ -50,7 +50,7 @@ pub use notes::Notes;
 const STAMPS: usize = 4096;
 /// Beyond nine tenths of the limit a tenth of all leases is asked back.
 const CROWDED: (usize, usize) = (9, 10);
-/// Memory that one lease takes, in bytes, where every inode has one holder: the most that [`tests::size`] computes.
+/// Memory that one lease takes, in bytes, where every inode has one holder: the most that `tests::size` computes.
 pub const BYTES_PER_LEASE: usize = 160;
 
 /// Holds the write leases on inodes that nobody may look at before sealing has decided what they are.

@@ -4,7 +4,7 @@
 //! meanwhile. So every number that may have been given meanwhile is skipped: it is never given a second meaning.
 //!
 //! * Inode, chunk and session numbers, and the versions of inodes, go on above all that the lost history can have reached. It
-//!   began below the [`Base`] of its own beginning, which is counted in seconds, and gave less than [`PER_SECOND`] of each
+//!   began below the [`Base`] of its own beginning, which is counted in seconds, and gave less than `PER_SECOND` of each
 //!   in a second; so does the next history after the next restore.
 //! * Sessions are gone, with their answers and leases: a client of the lost history must not go on as if nothing was.
 //! * Chunks that were open are fenced at an epoch above any that the lost history gave them. Sealing finds out what became of

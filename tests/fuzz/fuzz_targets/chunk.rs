@@ -3,6 +3,7 @@
 #![no_main]
 
 use dfs_chunkd::store::recovery::{self, Condition, Opened};
+use dfs_chunkfile::ChunkFile;
 use dfs_env::disk::{Disk, OpenMode, RealDisk};
 use dfs_proto::ChunkId;
 use libfuzzer_sys::fuzz_target;
@@ -24,7 +25,7 @@ fuzz_target!(|bytes: &[u8]| {
         }
     }
     if let Ok(file) = RealDisk.open(&path, OpenMode::Read) {
-        let _ = recovery::read_footer(&*file, ChunkId(7)).expect("the disk is sound");
+        let _ = ChunkFile { file: &*file, chunk: ChunkId(7) }.footer().expect("the disk is sound");
     }
     let _ = RealDisk.remove(&path);
 });
