@@ -16,7 +16,8 @@ FULL_ONLY = {
     "cluster/quickstart_tree": "posix/programs",
     "cluster/rolling_restart": "cluster/masters",
     "cluster/set": "cluster/repair",
-    "cluster/slow_follower": "cluster/three_masters",
+    "cluster/slow_follower": "cluster/wiped_master",
+    "cluster/three_masters": "cluster/masters",
     "posix/databases": "posix/programs",
     "posix/stress": "posix/fsx",
 }

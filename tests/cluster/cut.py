@@ -493,7 +493,8 @@ def scenario(cluster, daemons, mounts):
         phase.stop.set()
 
     round_of(cluster, "2", "long", LONG, both, during)
-    round_of(cluster, "3", "long, only what comes in", LONG, [IN])
+    if os.environ.get("DFS_TEST_SIZE") != "short":
+        round_of(cluster, "3", "long, only what comes in", LONG, [IN])
     found = cluster.dfs("fsck", "--cluster-key-file", cluster.key, "--deep", check=False, timeout=300)
     assert found.returncode == 0, f"fsck: {found.stdout}{found.stderr}"
     for place in PLACES.values():

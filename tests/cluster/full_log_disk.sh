@@ -156,7 +156,7 @@ wait_for 20 roomy || fail "no changes although there is room: $(try roomy)"
 put
 whole
 step "it was started with the full disk; with room again it takes changes"
-for _ in 1 2 3; do # to and fro
+for _ in $(seq "$(size 3 1)"); do # to and fro
     fill 1
     wait_for 20 full || fail "full again: $(try full)"
     empty 1

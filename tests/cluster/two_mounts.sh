@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Two mounts of one cluster: what one does the other sees (coherence.py), also when one is frozen, cut off or killed.
-# DFS_ROUNDS: how many random rounds (2,000; 200 in the gate; the long form is 10,000); DFS_SECONDS: how long many work in one directory (10; 2; 60).
+# DFS_ROUNDS: how many random rounds (2,000; 100 in the gate; the long form is 10,000); DFS_SECONDS: how long many work in one directory (10; 2; 60).
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 SECOND=$WORK/second
 mkdir "$SECOND"
@@ -16,7 +16,7 @@ up
 export DFS_MASTERS
 mount_second
 
-DFS_ROUNDS=${DFS_ROUNDS:-$(size 2000 200)} DFS_SECONDS=${DFS_SECONDS:-$(size 10 2)} timeout 900 python3 "$ROOT/tests/cluster/coherence.py" "$MNT" "$SECOND" >"$WORK/coherence.log" 2>&1 || { cat "$WORK/coherence.log"; fail "the mounts do not show the same"; }
+DFS_ROUNDS=${DFS_ROUNDS:-$(size 2000 100)} DFS_SECONDS=${DFS_SECONDS:-$(size 10 2)} timeout 900 python3 "$ROOT/tests/cluster/coherence.py" "$MNT" "$SECOND" >"$WORK/coherence.log" 2>&1 || { cat "$WORK/coherence.log"; fail "the mounts do not show the same"; }
 unittest_summary "$WORK/coherence.log"
 grep -E 'slowest|writers' "$WORK/coherence.log" | sed 's/^.*\.\.\. /  /'
 

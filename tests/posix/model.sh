@@ -12,8 +12,11 @@ if [[ $(stat -f -c %T "$WORK") != ext2/ext3 ]]; then
     mount -o loop "$WORK/ext4" "$REFERENCE"
 fi
 up
+# It starts itself again as other users, who may not reach the directory that it was built in.
+chmod 711 "$WORK"
+install -m 755 "$DFS_BIN_DIR/dfs-model" "$WORK/dfs-model"
 for seed in ${DFS_MODEL_SEEDS:-1 2}; do
     mkdir -p "$MNT/seed$seed" "$REFERENCE/seed$seed"
-    timeout 1800 dfs-model --mount "$MNT/seed$seed" --reference "$REFERENCE/seed$seed" \
+    timeout 1800 "$WORK/dfs-model" --mount "$MNT/seed$seed" --reference "$REFERENCE/seed$seed" \
         --operations "${DFS_MODEL_OPERATIONS:-$(size 20000 4000)}" --seed "$seed" || fail "seed $seed"
 done
