@@ -15,7 +15,7 @@ at_end() {
 configure_master() { # NAME SETTINGS
     ADDRESS[$1]=${ADDRESS[$1]:-127.0.0.1:$(free_port)}
     printf 'id = %s\nlisten = "%s"\ndata = "%s"\ncluster_key_file = "%s"\nreserve = "8MiB"\n%s\n' \
-        "${1#m}" "${ADDRESS[$1]}" "$WORK/$1" "$WORK/key" "$2" >"$WORK/$1.toml"
+        "${1#m}" "${ADDRESS[$1]}" "$WORK/$1" "$WORK/key" "$ROOT_OWNER"$'\n'"$2" >"$WORK/$1.toml"
 }
 
 configure_chunkd() { # NAME [SECOND_DIRECTORY]; its masters are DFS_MASTERS

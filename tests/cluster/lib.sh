@@ -11,6 +11,8 @@ HOME_DIR=$WORK/home
 MNT=$WORK/mnt
 export GIT_CONFIG_GLOBAL=$WORK/gitconfig GIT_CONFIG_NOSYSTEM=1
 mkdir "$MNT"
+# For the settings of a master: the root directory belongs to the user who runs the scenario.
+ROOT_OWNER="root_uid = $EUID"$'\n'"root_gid = $(id -g)"
 git config --file "$GIT_CONFIG_GLOBAL" user.name test
 git config --file "$GIT_CONFIG_GLOBAL" user.email test@example.net
 

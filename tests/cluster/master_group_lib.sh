@@ -25,7 +25,7 @@ configure() { # MASTERS [SETTINGS]
     for id in $(seq "$1"); do
         {
             printf 'id = %s\nlisten = "127.0.0.1:%s"\ndata = "%s"\n' "$id" "${PORTS[$id]}" "$WORK/master-$id"
-            printf 'cluster_key_file = "%s"\nreserve = "0"\n%s\n' "$WORK/key" "${2:-}"
+            printf 'cluster_key_file = "%s"\nreserve = "0"\n%s\n%s\n' "$WORK/key" "$ROOT_OWNER" "${2:-}"
             for peer in $(seq "$1"); do printf '[[peers]]\nid = %s\naddress = "127.0.0.1:%s"\n' "$peer" "${PORTS[$peer]}"; done
         } >"$WORK/master-$id.toml"
     done
