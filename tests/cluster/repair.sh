@@ -54,6 +54,11 @@ wait_for 60 is "[n['chunks'] for n in s['nodes'] if n['node'] == '$lost']" '[0]'
 # Byte 48 of a chunk file says whether it is sealed (docs/formats/chunk.md).
 sealed() { while read -r file; do [[ $(od -An -tu1 -j48 -N1 "$file" | tr -d ' ') != 1 ]] || echo "$file"; done; }
 step "replicas that are missing after a restart are made anew, also of chunks that are still open"
+# Placement is random. Each of these files gets a chunk of its own, until chunkd-3 has enough.
+for i in {1..40}; do
+    (($(files chunkd-3) < 4)) || break
+    head -c 100K /dev/urandom | dfs put - "/extra$i"
+done
 crash chunkd-3
 find "$(data chunkd-3)/chunks" -name '*.chunk' | sort >"$WORK/chunks"
 sealed <"$WORK/chunks" >"$WORK/sealed"
