@@ -35,7 +35,9 @@ for unit in dfs-master.service dfs-chunkd.service dfs-mount@.service; do
     install -Dm644 "$here/$unit" "$prefix/usr/lib/systemd/system/$unit"
 done
 install -Dm644 -t "$prefix/usr/share/doc/dfs" "$here"/../{README,CHANGELOG}.md
-install -Dm644 -t "$prefix/usr/share/doc/dfs/docs" "$here"/../docs/*.md
+for page in "$here"/../docs/{,*/}*.md; do
+    install -Dm644 "$page" "$prefix/usr/share/doc/dfs/${page#"$here"/../}"
+done
 install -Dm644 "$here/dfs.sysusers" "$prefix/usr/lib/sysusers.d/dfs.conf"
 install -Dm644 "$here/dfs.tmpfiles" "$prefix/usr/lib/tmpfiles.d/dfs.conf"
 for settings in master chunkd client; do
