@@ -57,6 +57,7 @@ def rust_tests(binaries: list[cargo.TestBinary], selected: list[str], processors
 def prepare(selected: list[str], report: Report, processors: int, *, full: bool) -> list[Part]:
     """Installs and builds what the selected parts need."""
     chosen = [name for name in selected if name.split("/")[0] in scenarios.FAMILIES]
+    need_programs = bool(chosen or checks.NEED_PROGRAMS.intersection(selected))
     with timed(report, "install"):
         tools.debian({"git": "git", "cc": "gcc", "make": "make"})
         static = [checks.part(name.split("/")[1], processors) for name in selected if name.startswith("check/")]
@@ -69,12 +70,15 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
         if scenarios.NEED_PREVIOUS_RELEASE.intersection(chosen):
             env["DFS_OLD_BIN_DIR"] = os.environ.get("DFS_OLD_BIN_DIR") or str(cargo.released_programs(scenarios.PREVIOUS_RELEASE))
         cargo.adopt()
-        if "unit" in selected or "sim" in selected or (chosen and not programs and not full):
+        if "unit" in selected or "sim" in selected or (need_programs and not programs and not full):
             tests = list(rust_tests(cargo.build_tests(), selected, processors))
-        if chosen and not programs:
+        if need_programs and not programs:
             programs = cargo.build_release() if full else TARGET / cargo.PROFILE
     if programs:
         env["DFS_BIN_DIR"] = str(programs.resolve())
+    for part in static:
+        if part.name in checks.NEED_PROGRAMS:
+            part.env.update(env)
     return [*(scenarios.part(name, env) for name in chosen), *tests, *static]
 
 

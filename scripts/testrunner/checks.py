@@ -1,4 +1,4 @@
-"""Static checks: formatting, lints, types, documentation, units and licences."""
+"""Static checks: formatting, lints, types, documentation, the manual, units and licences."""
 
 import os
 import re
@@ -10,8 +10,10 @@ from .part import Part, SetupError
 from .paths import CACHE, ROOT
 
 EXEMPT = Path(__file__).with_name("lint-exempt.txt")
-GATE = ["format", "clippy", "doc", "shellcheck", "ruff", "mypy", "units", "bench-table", "runner"]
+GATE = ["format", "clippy", "doc", "docs", "shellcheck", "ruff", "mypy", "units", "bench-table", "runner"]
 FULL = [*GATE, "deny"]
+# The parts that run the built programs, from DFS_BIN_DIR.
+NEED_PROGRAMS = {"check/docs"}
 
 
 def language(path: Path) -> str | None:
@@ -47,6 +49,8 @@ def part(check: str, processors: int) -> Part:
         case "doc":
             command = ["cargo", "doc", "-q", *cargo.WORKSPACE, "--no-deps"]
             env = {"RUSTDOCFLAGS": "-D warnings --cfg tokio_unstable"}
+        case "docs":
+            command = ["python3", "-B", "tests/checks/docs.py"]
         case "shellcheck":
             tools.debian({"shellcheck": "shellcheck"})
             command = ["shellcheck", *linted("shell")]
