@@ -9,12 +9,15 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long the process may take to end once it is unmounted: what is left to do is bounded by its operation time-out.
 const END: Duration = Duration::from_secs(120);
 /// How long whoever wants it out of the tree at once waits for what is to be written; dfs-mount goes on with it.
 const LAZY_FLUSH: Duration = Duration::from_secs(10);
+/// How long a busy mount is retried, and how often. A single stat(2) or statfs(2) of another process makes it busy while the call lasts.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
+const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Flushes and unmounts; with [`How::Abort`] only the latter.
 ///
@@ -27,7 +30,7 @@ pub fn run(named: &Path, how: How) -> Result<(), Failure> {
     let place = place.map_err(|error| Failure::usage(format!("{shown}: {error}")))?;
     let mount = check_mounted(&place, named)?;
     let unmount = |how| {
-        mountpoint::unmount(&place, how).map_err(|error| match error.raw_os_error() {
+        unmount_when_idle(&place, how).map_err(|error| match error.raw_os_error() {
             Some(libc::EBUSY) => Failure::operation(format!("{shown} is busy")),
             _ => Failure::operation(format!("{shown}: {error}")),
         })
@@ -65,6 +68,18 @@ pub fn run(named: &Path, how: How) -> Result<(), Failure> {
             Err(Failure::operation(format!("{shown}: process {process} has not ended after {END:?}")))
         }
         Err(error) => Err(Failure::operation(format!("{shown}: process {process}: {error}"))),
+    }
+}
+
+fn unmount_when_idle(place: &Path, how: How) -> io::Result<()> {
+    let deadline = Instant::now() + BUSY_TIMEOUT;
+    loop {
+        match mountpoint::unmount(place, how) {
+            Err(error) if error.raw_os_error() == Some(libc::EBUSY) && Instant::now() < deadline => {
+                std::thread::sleep(BUSY_INTERVAL);
+            }
+            result => return result,
+        }
     }
 }
 

@@ -98,6 +98,13 @@ for n in {1..200}; do echo "$n" >"$MNT/pub/$n"; done
 "$WORK/root/usr/sbin/mount.fuse.dfs" dfs "$MNT" -o "config=$etc/client.toml" || fail "not mounted again while it was being unmounted"
 wait $! || fail "not unmounted while it was being mounted again"
 [[ $(cat "$MNT"/pub/{1..200} | sort -n | uniq | wc -l) == 200 ]] || fail "what was written before is not there"
+# A brief use does not fail an unmount; a lasting one does.
+exec {held}<"$MNT/pub"
+refused 1 'is busy' "$WORK/root/usr/sbin/umount.fuse.dfs" "$MNT"
+sleep 1 &
+exec {held}<&-
+"$WORK/root/usr/sbin/umount.fuse.dfs" "$MNT" || fail "a descriptor that was closed within a second failed the unmount"
+"$WORK/root/usr/sbin/mount.fuse.dfs" dfs "$MNT" -o "config=$etc/client.toml"
 mkdir "$WORK/bound"
 mount --bind "$MNT/pub" "$WORK/bound"
 timeout 30 "$WORK/root/usr/sbin/umount.fuse.dfs" "$WORK/bound" || fail "a bind mount is not unmounted while what it was made of stays"
