@@ -168,9 +168,6 @@ impl Control {
             if error.code != ErrorCode::ErrorWrongCluster {
                 self.learn(first.masters, false);
             }
-            if error.code != ErrorCode::ErrorNotLeader && !self.terms.has_followed() {
-                self.barred.store(true, Ordering::Relaxed);
-            }
             return match error.code {
                 ErrorCode::ErrorNotLeader => End::Redirect(first.leader),
                 _ => End::Failed(error),

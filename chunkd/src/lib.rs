@@ -31,6 +31,7 @@ use futures::future::{BoxFuture, join};
 use identity::Answering;
 use server::{ChunkService, Context};
 use std::any::Any;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use store::Store;
@@ -53,14 +54,15 @@ pub struct Daemon {
     address: String,
     node: u64,
     store: Store,
+    barred: Arc<AtomicBool>,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
     _locks: Vec<Box<dyn Any + Send + Sync>>,
 }
 
 impl Daemon {
-    /// Opens the data directories, listens, and begins to look for the leading master. Appends and reads are served
-    /// from here on.
+    /// Opens the data directories, listens, and begins to look for the leading master. Reads are served
+    /// from here on. So are appends, except by a new daemon: it waits for the leader's admission.
     ///
     /// # Errors
     /// [`StartError`]: one clear line, for exit status 2 or 1.
@@ -123,6 +125,7 @@ impl Daemon {
             stopping.clone(),
         ));
         let barred = Arc::clone(&context.barred);
+        barred.store(!claim.terms.has_followed(), Ordering::Relaxed);
         let service = v1::chunk_server::ChunkServer::new(ChunkService(context))
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
@@ -144,8 +147,18 @@ impl Daemon {
         let copier = Arc::new(Copier::new(env.clone(), store.clone(), key.clone()));
         let told = Arc::default();
         let history = Arc::new(claim.history);
-        let control =
-            Control { env, store: store.clone(), copier, key, masters, told, info, terms, history, barred };
+        let control = Control {
+            env,
+            store: store.clone(),
+            copier,
+            key,
+            masters,
+            told,
+            info,
+            terms,
+            history,
+            barred: Arc::clone(&barred),
+        };
         let (scrubbed, mut stopped) = (store.clone(), stopping.clone());
         let scrub = async move {
             tokio::select! {
@@ -163,7 +176,13 @@ impl Daemon {
             tokio::spawn(scrub),
         ];
         tracing::info!(node = claim.node, address, cluster, "the chunk daemon serves");
-        Ok(Self { address, node: claim.node, store, stop, tasks, _locks: claim.locks })
+        Ok(Self { address, node: claim.node, store, barred, stop, tasks, _locks: claim.locks })
+    }
+
+    /// Makes a new daemon take appends without the leader's admission, for tests that run no master.
+    #[doc(hidden)]
+    pub fn assume_admitted(&self) {
+        self.barred.store(false, Ordering::Relaxed);
     }
 
     /// What others reach this daemon by.

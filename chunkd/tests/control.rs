@@ -410,15 +410,17 @@ async fn a_master_of_another_history_gets_no_report_and_its_term_is_not_recorded
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_daemon_that_the_master_refuses_takes_no_appends_until_it_is_admitted() {
+async fn a_new_daemon_takes_no_appends_until_it_is_admitted() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let (address, mut attaching) = master().await;
-    let daemon = start(dfs_chunkd::Config { masters: vec![address], ..config(dir.path(), "d0") }).await;
+    let config = dfs_chunkd::Config { masters: vec![address], ..config(dir.path(), "d0") };
+    let daemon = try_start(config).await.expect("started");
+    let mut client = Client::connect(&daemon).await;
+    assert_eq!(code(client.append(append(1, 0, payload(0, 10), &[])).await), ErrorCode::ErrorUnavailable);
     let refused = next(&mut attaching).await;
     let refusal = Some(FsError::new(ErrorCode::ErrorNoChunk, "mount the disk").into());
     refused.send(v1::OrderFrame { refusal, ..Default::default() }).await;
     let mut attached = next(&mut attaching).await;
-    let mut client = Client::connect(&daemon).await;
     assert_eq!(code(client.append(append(1, 0, payload(0, 10), &[])).await), ErrorCode::ErrorUnavailable);
     attached.hello(1).await;
     assert!(attached.report().await.is_empty());

@@ -42,7 +42,7 @@ pub(crate) struct Context {
     pub fetch_memory: Arc<Semaphore>,
     /// Bytes of answers to reads that are not taken yet; each stream has its [`share::Share`].
     pub read_bytes: Arc<AtomicUsize>,
-    /// Set while the master refuses this daemon before it has ever been admitted: it then takes no appends.
+    /// Set until a leader admits this daemon for the first time: it takes no appends meanwhile.
     pub barred: Arc<AtomicBool>,
     /// Turns true when the daemon stops: streams end.
     pub stopping: watch::Receiver<bool>,

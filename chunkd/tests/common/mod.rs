@@ -43,7 +43,9 @@ pub fn config(dir: &Path, name: &str) -> Config {
 }
 
 pub async fn start(config: Config) -> Daemon {
-    try_start(config).await.expect("started")
+    let daemon = try_start(config).await.expect("started");
+    daemon.assume_admitted();
+    daemon
 }
 
 pub async fn try_start(config: Config) -> Result<Daemon, StartError> {

@@ -186,6 +186,7 @@ impl Cluster {
                 dir.path().join("key")
             );
             let daemon = Daemon::start(Env::real(), dfs_chunkd::Config::parse(&text).unwrap()).await.unwrap();
+            daemon.assume_admitted();
             nodes.push(Replica {
                 node: daemon.node(),
                 address: daemon.address().to_owned(),
