@@ -18,11 +18,12 @@ const SHRANK: &str = "the group shrank";
 const LEADER_WIPED: &str = "a leader was wiped";
 const IDLE_WIPED: &str = "a follower of an idle leader was wiped";
 const FOLLOWER_BACK: &str = "a follower went back in time";
+const FOUNDING_BACK: &str = "a follower went back to the founding of the cluster";
 const LEADER_BACK: &str = "a leader went back in time";
 /// What the seeds together must have done.
 pub const MUST_WIPE: [&str; 8] =
     [WIPED, TWO_WIPED, RESTARTED, CHANGING, GREW, SHRANK, LEADER_WIPED, IDLE_WIPED];
-pub const MUST_ROLL_BACK: [&str; 2] = [FOLLOWER_BACK, LEADER_BACK];
+pub const MUST_ROLL_BACK: [&str; 3] = [FOLLOWER_BACK, FOUNDING_BACK, LEADER_BACK];
 
 /// Long enough for an election, and for a former leader to use a majority if it has one.
 const PHASE: Duration = Duration::from_secs(6);
@@ -62,8 +63,9 @@ pub fn wipes(seed: u64) -> Result<Report, Violation> {
 /// One seed with older copies.
 pub fn rollbacks(seed: u64) -> Result<Report, Violation> {
     let mut run = Run::start(seed, if seed % 2 == 1 { 3 } else { 5 })?;
-    run.roll_back_follower()?;
+    run.roll_back_follower(seed % 4 >= 2)?;
     run.roll_back_leader()?;
+    run.restart_leader_beside_stopped_master()?;
     run.group.settle()?;
     Ok(run.group.report())
 }
@@ -144,7 +146,7 @@ impl Run<'_> {
     }
 
     /// As with a wiped master, but it comes back on an older copy and briefly reaches the masters that know better.
-    fn roll_back_follower(&mut self) -> Result<(), Violation> {
+    fn roll_back_follower(&mut self, to_founding: bool) -> Result<(), Violation> {
         let Sides { mut minority, majority } = self.sides()?;
         let copies = majority.iter().map(|id| self.group.copy(*id)).collect::<Result<Vec<_>, _>>()?;
         self.group.load.borrow_mut().row_bytes = 20_000;
@@ -154,8 +156,9 @@ impl Run<'_> {
         let leader = self.group.leader().map(|leader| leader.id);
         let mut followers = majority.iter().copied().zip(copies).filter(|(id, _)| Some(*id) != leader);
         let (id, copy) = followers.next().expect("a majority has two masters");
-        self.group.count(FOLLOWER_BACK);
-        self.group.replace(id, &copy)?;
+        let founding = self.group.founding.remove(&id).filter(|_| to_founding);
+        self.group.count(if founding.is_some() { FOUNDING_BACK } else { FOLLOWER_BACK });
+        self.group.replace(id, &founding.unwrap_or(copy))?;
         self.group.masters[&id].downlink.limit(Some(bandwidth::SLOW));
         self.group.restart(id);
         self.group.run_for(CONTACT)?;
@@ -176,5 +179,22 @@ impl Run<'_> {
         self.group.replace(id, &copy)?;
         self.group.restart(id);
         self.must_write(20)
+    }
+
+    /// The stopped master may hold entries that a restarted leader has forgotten, so the leader must not write in its old term.
+    fn restart_leader_beside_stopped_master(&mut self) -> Result<(), Violation> {
+        let Sides { minority, majority } = self.sides()?;
+        let term = self.group.load.borrow().highest_term();
+        self.group.stop(majority[0]);
+        self.group.stop(minority[0]);
+        self.group.restart(minority[0]);
+        self.must_write(5)?;
+        if self.group.load.borrow().highest_term() == term {
+            return Err(format!(
+                "I11: the leader resumed term {term} before every voter had checked its directory"
+            ));
+        }
+        self.group.restart(majority[0]);
+        Ok(())
     }
 }

@@ -70,6 +70,8 @@ pub struct Group<'a> {
     pub sim: turmoil::Sim<'a>,
     pub masters: BTreeMap<u64, Master>,
     pub load: Rc<RefCell<Load>>,
+    /// Copies of the directories of the masters that voted for the founder, from just after the vote.
+    pub founding: BTreeMap<u64, Arc<SimStorage>>,
     states: i7::States,
     events: Report,
 }
@@ -89,6 +91,7 @@ impl Group<'_> {
             sim: world::network(seed),
             masters: BTreeMap::new(),
             load: Rc::default(),
+            founding: BTreeMap::new(),
             states: i7::States::default(),
             events: Report::new(),
         };
@@ -119,6 +122,15 @@ impl Group<'_> {
             group.sim.host(host(id), move || run_master(env.clone(), config.clone(), Rc::clone(&load)));
         }
         group.load.borrow_mut().queued.push_back(0);
+        let uncopied = |group: &Self| {
+            let due = |id: &u64| group.masters[id].storage.is_founding() && !group.founding.contains_key(id);
+            group.masters.keys().copied().find(due)
+        };
+        while group.run_until(SETTLE, |group| uncopied(group).is_some() || group.is_settled())?
+            && let Some(id) = uncopied(&group)
+        {
+            group.founding.insert(id, group.copy(id)?);
+        }
         group.settle()?;
         Ok(group)
     }

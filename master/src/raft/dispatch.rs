@@ -125,7 +125,7 @@ async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: Appe
             return Ok(Body::Appended(answer));
         }
     };
-    // Whoever leads and appends here has taken this master in again, or never let it go.
+    // A leader that sends appends has this master in its membership.
     shared.elections.lift(Bar::Removed);
     shared.elections.lift(Bar::Starting);
     // A leader's log holds all that it has committed.
@@ -141,12 +141,15 @@ async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: Appe
             return Err(io::Error::other(refusal));
         }
     }
-    if (admitted || defect::has(Defect::WipedMasterCounts))
-        && shared.joining.active()
-        && shared.joining.caught_up(&leader, commit.as_ref(), shared.applied().0.as_ref())
-    {
-        super::node::end_joining(shared).await?;
-        tracing::info!("caught up with the other masters: this one votes from now on");
+    let unchecked = defect::has(Defect::WipedMasterCounts);
+    if (admitted || unchecked) && shared.joining.active() {
+        let _transition = shared.joining.transition.lock().await;
+        if (shared.joining.is_admitted() || unchecked)
+            && shared.joining.caught_up(&leader, commit.as_ref(), shared.applied().0.as_ref())
+        {
+            super::node::end_joining(shared).await?;
+            tracing::info!("caught up with the other masters: this one votes from now on");
+        }
     }
     Ok(Body::Appended(answer))
 }

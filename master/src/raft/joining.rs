@@ -6,13 +6,14 @@
 //!
 //! ```text
 //! empty directory ──> unconfirmed ──(admission, or a vote for the founder)──> admitted ──(applied a commit)──> member
-//!                      │     ^─────────────────────(rollback.rs)─────────────────────────────────────────────────┤
+//!                      │     ^─────────────────────(rollback.rs)─────────────────┴───────────────────────────────┤
 //!                      └──(all masters are empty: this one forms the cluster)────────────────────────────────────^
 //! ```
 //!
 //! While a cluster is formed, all masters but its founder are joining. Only the founder can be a candidate whose log has nothing but
 //! the cluster's first entry, and nothing is committed at that time. So such a candidate gets the vote of a joining master, and that
-//! master has nothing to have forgotten: it is admitted, also after a restart.
+//! master has nothing to have forgotten: it is admitted, also after a restart. Rollback detection covers it like a member,
+//! since its directory may be a copy from that time.
 
 use super::sim::SimStorage;
 use super::sled_kv::sync_dir;
@@ -25,7 +26,7 @@ use tokio::sync::watch;
 
 const FILE: &str = "JOINING";
 /// The file's content once the master has voted for the founder. It is empty otherwise.
-const FOUNDING: &[u8] = b"founding\n";
+pub(super) const FOUNDING: &[u8] = b"founding\n";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -42,6 +43,8 @@ pub struct Joining {
     confirmed: Mutex<Option<(Vote, Option<LogId>)>>,
     /// What must be applied before this master may vote.
     goal: Mutex<Option<LogId>>,
+    /// Held while a master that has caught up ends joining, and while a detected rollback is recorded.
+    pub transition: tokio::sync::Mutex<()>,
 }
 
 enum Place {
@@ -95,7 +98,13 @@ impl Joining {
             Some(FOUNDING) => Stage::Admitted,
             Some(_) => Stage::Unconfirmed,
         };
-        Self { place, stage: watch::Sender::new(stage), confirmed: Mutex::default(), goal: Mutex::default() }
+        Self {
+            place,
+            stage: watch::Sender::new(stage),
+            confirmed: Mutex::default(),
+            goal: Mutex::default(),
+            transition: tokio::sync::Mutex::default(),
+        }
     }
 
     pub fn active(&self) -> bool {
@@ -124,7 +133,13 @@ impl Joining {
 
     /// Admits this master until it stops.
     pub fn admit(&self) {
-        self.advance(Stage::Unconfirmed, Stage::Admitted);
+        self.stage.send_if_modified(|stage| {
+            let due = *stage == Stage::Unconfirmed;
+            if due {
+                *stage = Stage::Admitted;
+            }
+            due
+        });
     }
 
     /// Admits this master durably, because it has voted for the cluster's founder. Blocks.
@@ -137,13 +152,14 @@ impl Joining {
         Ok(())
     }
 
-    /// Makes a member a joining master at once; [`Self::save`] makes that durable. False: it was joining already.
+    /// Withdraws this master's admission at once; [`Self::save`] makes that durable. False: it was not admitted.
     pub fn begin_again(&self) -> bool {
-        if !self.active() {
+        if self.is_admitted() {
             *self.goal.lock().unwrap_or_else(PoisonError::into_inner) = None;
             *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
-        self.advance(Stage::Member, Stage::Unconfirmed)
+        self.stage
+            .send_if_modified(|stage| std::mem::replace(stage, Stage::Unconfirmed) != Stage::Unconfirmed)
     }
 
     /// Records durably that this master is joining. Blocks.
@@ -152,16 +168,6 @@ impl Joining {
     /// When the note cannot be written.
     pub fn save(&self) -> io::Result<()> {
         self.write(b"")
-    }
-
-    fn advance(&self, from: Stage, to: Stage) -> bool {
-        self.stage.send_if_modified(|stage| {
-            let due = *stage == from;
-            if due {
-                *stage = to;
-            }
-            due
-        })
     }
 
     fn write(&self, content: &[u8]) -> io::Result<()> {
@@ -249,5 +255,16 @@ mod tests {
         assert!(joining.begin_again() && !joining.begin_again() && !joining.is_admitted());
         joining.save().unwrap();
         assert!(reopen().active() && !reopen().is_admitted());
+    }
+
+    #[test]
+    fn a_rollback_withdraws_the_admission_of_a_founding_master() {
+        let dir = tempfile::tempdir().unwrap();
+        Joining::begin(dir.path()).unwrap();
+        let joining = Joining::of_dir(dir.path()).unwrap();
+        joining.admit_as_founding().unwrap();
+        assert!(joining.begin_again() && !joining.is_admitted());
+        joining.save().unwrap();
+        assert!(!Joining::of_dir(dir.path()).unwrap().is_admitted());
     }
 }

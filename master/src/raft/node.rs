@@ -121,7 +121,7 @@ impl Node {
         let marks = MarksFile::load(&env, &config, Arc::clone(&shared.marks));
         let vote = log.clone().read_vote().await.map_err(|error| failed(&error))?.unwrap_or_default();
         let start = Position { vote, last: last.max(shared.applied().0) };
-        if !shared.joining.active() && shared.rollback.arm(start) {
+        if shared.joining.is_admitted() && shared.rollback.arm(start) {
             shared.elections.bar(Bar::Starting);
         }
         let network = Network::new(auth.clone(), &shared, config.heartbeat);

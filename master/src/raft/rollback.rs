@@ -40,7 +40,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 struct Checks {
-    /// The position at the start; `None`: the master was or is joining, so there is nothing to detect.
+    /// The position at the start; `None`: the master was or is not admitted, so there is nothing to detect.
     start: Option<Position>,
     /// The masters that have answered the query.
     answered: BTreeSet<u64>,
@@ -60,7 +60,7 @@ impl Rollback {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the position of a directory that is not joining. Before Raft starts. False: there is nothing to detect.
+    /// Records the position of an admitted master's directory. Before Raft starts. False: there is nothing to detect.
     pub fn arm(&self, start: Position) -> bool {
         let armed = start != Position::default() && !defect::has(Defect::RollbackUnnoticed);
         if armed {
@@ -146,6 +146,9 @@ pub async fn detected(
     if defect::has(Defect::RollbackUnnoticed) || !shared.joining.begin_again() {
         return Ok(());
     }
+    let transition = shared.joining.transition.lock().await;
+    // An end of joining that was in progress has made the master a member meanwhile.
+    shared.joining.begin_again();
     shared.elections.bar(Bar::Joining);
     shared.rollback.checks().start = None;
     tracing::error!(
@@ -155,6 +158,7 @@ pub async fn detected(
     );
     let noting = Arc::clone(shared);
     let noted = shared.env.blocking(move || noting.joining.save()).await;
+    drop(transition);
     step_down(raft, id).await?;
     noted
 }

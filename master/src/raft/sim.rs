@@ -98,6 +98,13 @@ impl SimStorage {
         self.kv.crash(Left::Nothing)
     }
 
+    /// Whether the master has voted for the cluster's founder and is not a member yet.
+    #[must_use]
+    pub fn is_founding(&self) -> bool {
+        self.joining.lock().unwrap_or_else(PoisonError::into_inner).as_deref()
+            == Some(super::joining::FOUNDING)
+    }
+
     /// Whether a master has started on this storage and is not joining.
     #[must_use]
     pub fn is_member(&self) -> bool {
