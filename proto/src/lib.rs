@@ -11,6 +11,7 @@ pub mod error;
 pub mod history;
 pub mod ids;
 pub mod limits;
+pub mod operation;
 pub mod time;
 pub mod token;
 pub mod units;

@@ -6,6 +6,7 @@
 use super::lane::Place;
 use super::untold::Untold;
 use dfs_proto::FsError;
+use dfs_proto::InodeNo;
 use dfs_proto::limits::BEHIND_MAX;
 use dfs_proto::v1::{self, Behind as Made, hold, mutation, query, request};
 use std::collections::{BTreeSet, HashMap};
@@ -272,19 +273,13 @@ impl Needs {
 
 /// The inodes that a change touches which a program was told of already, and the one that it makes.
 pub(super) fn touched(op: &mutation::Op, made: &Made) -> (Vec<u64>, Option<u64>) {
-    match op {
-        mutation::Op::Create(op) => (vec![op.parent], Some(made.ino)),
-        mutation::Op::Unlink(op) => (vec![op.parent, made.ino], None),
-        mutation::Op::Rename(op) => {
-            let replaced = Some(made.replaced).filter(|ino| *ino != 0);
-            ([op.parent, op.new_parent, made.ino].into_iter().chain(replaced).collect(), None)
-        }
-        mutation::Op::Link(op) => (vec![op.ino, op.new_parent], None),
-        mutation::Op::SetAttr(op) => (vec![op.ino], None),
-        mutation::Op::SetXattr(op) => (vec![op.ino], None),
-        mutation::Op::RemoveXattr(op) => (vec![op.ino], None),
-        _ => (Vec::new(), None),
+    let description = op.describe();
+    if description.write_path {
+        // A commit is ordered with these operations, but the write path tracks its outcome.
+        return (Vec::new(), None);
     }
+    let changed = description.changed_inodes(made).into_iter().map(InodeNo::get).collect();
+    (changed, description.created_inode(made).map(InodeNo::get))
 }
 
 #[cfg(test)]

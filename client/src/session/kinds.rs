@@ -15,20 +15,14 @@ pub(super) fn attr_in(reply: &Reply) -> Option<v1::Attr> {
 /// The directories whose names a change is about; None: it is about no names.
 pub(super) fn parents_of(op: &request::Op) -> Option<Vec<u64>> {
     let request::Op::Mutation(v1::Mutation { op: Some(op) }) = op else { return None };
-    match op {
-        mutation::Op::Create(op) if !op.anonymous => Some(vec![op.parent]),
-        mutation::Op::Unlink(op) => Some(vec![op.parent]),
-        mutation::Op::Link(op) => Some(vec![op.new_parent]),
-        mutation::Op::Rename(op) => Some(vec![op.parent, op.new_parent]),
-        _ => None,
-    }
+    let parents: Vec<u64> = op.describe().names().map(|name| name.parent.get()).collect();
+    (!parents.is_empty()).then_some(parents)
 }
 
 /// What bytes need on their way to disk: others may wait for them.
 pub(super) fn is_urgent(op: &request::Op) -> bool {
-    use mutation::Op::{AllocChunks, Commit};
     match op {
-        request::Op::Mutation(v1::Mutation { op }) => matches!(op, Some(Commit(_) | AllocChunks(_))),
+        request::Op::Mutation(v1::Mutation { op }) => op.as_ref().is_some_and(|op| op.describe().write_path),
         request::Op::Hold(v1::Hold { op }) => matches!(op, Some(hold::Op::SealChunk(_))),
         request::Op::Query(_) => false,
     }
@@ -41,7 +35,14 @@ pub(super) fn locks_of(op: &request::Op) -> Option<u64> {
         Some(hold::Op::Lock(lock)) => Some(lock.ino),
         Some(hold::Op::GetLock(lock)) => Some(lock.ino),
         Some(hold::Op::ReleaseLocks(release)) => Some(release.ino),
-        _ => None,
+        Some(
+            hold::Op::Open(_)
+            | hold::Op::Close(_)
+            | hold::Op::SealChunk(_)
+            | hold::Op::CancelLock(_)
+            | hold::Op::TakeLease(_),
+        )
+        | None => None,
     }
 }
 
@@ -68,7 +69,7 @@ pub(super) fn gives_up_locks(op: &request::Op) -> bool {
 pub(super) fn opens_file(request: &Request) -> bool {
     match &request.op {
         Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(_)) })) => true,
-        _ => matches!(change_in(request), Some(mutation::Op::Create(create)) if create.open),
+        _ => change_in(request).is_some_and(|op| op.describe().opens),
     }
 }
 
@@ -95,11 +96,7 @@ pub(super) fn is_bare_commit(request: &Request) -> bool {
 /// Whether a request takes something its name or its bytes, which may be all that is left of them.
 pub(super) fn takes_away(op: &request::Op) -> bool {
     let request::Op::Mutation(v1::Mutation { op: Some(change) }) = op else { return false };
-    match change {
-        mutation::Op::Unlink(_) | mutation::Op::Rename(_) => true,
-        mutation::Op::SetAttr(change) => change.size.is_some(),
-        _ => false,
-    }
+    change.describe().destructive
 }
 
 /// What a request changes.
@@ -108,12 +105,8 @@ pub(super) fn change_in(request: &Request) -> Option<&mutation::Op> {
     op.as_ref()
 }
 
-/// Whether a request may be given to a new session although the old one may have carried it out. A commit names chunks
-/// of the old session, which are fenced: it fails as stale, and the data plane sends the bytes again.
+/// Whether a request may be given to a new session although the old one may have carried it out.
 pub(super) fn harmless_twice(request: &Request) -> bool {
     let Some(request::Op::Mutation(change)) = &request.op else { return true };
-    matches!(
-        &change.op,
-        Some(mutation::Op::Commit(_) | mutation::Op::AllocChunks(_) | mutation::Op::Touch(_))
-    )
+    change.op.as_ref().is_some_and(|op| op.describe().idempotent)
 }

@@ -1,6 +1,7 @@
 //! Files that programs have open to read, and of which the master has not been told: a lease keeps their inodes. It is told when the lease
 //! goes, or when something is asked that only an open file allows. Pure.
 
+use dfs_proto::operation::Effect;
 use dfs_proto::v1::{Cred, OpenFile, hold, mutation, query, request};
 use std::collections::BTreeMap;
 
@@ -20,20 +21,39 @@ pub(super) enum Opens {
 impl Opens {
     pub fn needed_for(op: &request::Op) -> Self {
         match op {
-            request::Op::Mutation(change) => match &change.op {
-                Some(mutation::Op::Unlink(_) | mutation::Op::Rename(_)) => Self::All,
-                Some(mutation::Op::CopyRange(copy)) => Self::Of(copy.from),
-                _ => Self::None,
+            request::Op::Mutation(change) => match change.op.as_ref().map(mutation::Op::describe) {
+                Some(description) if description.has_effect(Effect::Remove) => Self::All,
+                Some(description) => description.reads.map_or(Self::None, |ino| Self::Of(ino.get())),
+                None => Self::None,
             },
             request::Op::Query(query) => match &query.op {
                 Some(query::Op::GetSlices(slices)) => Self::Of(slices.ino),
                 Some(query::Op::GetChunks(chunks)) => Self::Of(chunks.ino),
-                _ => Self::None,
+                Some(
+                    query::Op::Lookup(_)
+                    | query::Op::GetAttr(_)
+                    | query::Op::ReadDir(_)
+                    | query::Op::ReadLink(_)
+                    | query::Op::GetXattr(_)
+                    | query::Op::ListXattr(_)
+                    | query::Op::StatFs(_)
+                    | query::Op::Access(_)
+                    | query::Op::ResolvePath(_),
+                )
+                | None => Self::None,
             },
             request::Op::Hold(hold) => match &hold.op {
                 Some(hold::Op::Lock(lock)) => Self::Of(lock.ino),
                 Some(hold::Op::GetLock(lock)) => Self::Of(lock.ino),
-                _ => Self::None,
+                Some(
+                    hold::Op::Open(_)
+                    | hold::Op::Close(_)
+                    | hold::Op::SealChunk(_)
+                    | hold::Op::ReleaseLocks(_)
+                    | hold::Op::CancelLock(_)
+                    | hold::Op::TakeLease(_),
+                )
+                | None => Self::None,
             },
         }
     }

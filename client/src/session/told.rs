@@ -287,11 +287,7 @@ impl State {
 
 /// What may lose its last name by a change.
 fn loses_name(change: &mutation::Op, made: &v1::Behind) -> Option<u64> {
-    match change {
-        mutation::Op::Unlink(_) => Some(made.ino),
-        mutation::Op::Rename(_) => Some(made.replaced).filter(|ino| *ino != 0),
-        _ => None,
-    }
+    change.describe().unlinked_inode(made).map(InodeNo::get)
 }
 
 /// The inodes that a change touches which was told early.

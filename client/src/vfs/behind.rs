@@ -16,7 +16,7 @@
 use super::files::FileState;
 use super::kept::Kept;
 use super::leaving::let_go;
-use super::namespace::{self, is_dir};
+use super::namespace::is_dir;
 use super::numbers::Numbers;
 use super::{Client, Inner, own_cred};
 use crate::cache::ENTRIES_LEARNED_MAX;
@@ -498,8 +498,8 @@ impl Inner {
     pub(super) async fn undo(&self, undone: &Undone) {
         let Undone { change, made, touched, error } = undone;
         tracing::error!(?change, %error, "a change was not made although its program was told so");
-        for (dir, name) in namespace::names_of(change) {
-            self.cache.forget_name(dir, &name);
+        for entry in change.describe().names() {
+            self.cache.forget_name(entry.parent, entry.name);
         }
         if matches!(change, mutation::Op::Create(_)) {
             // Whoever writes to it hears of it there, all others as they sync it or change something in its directory.

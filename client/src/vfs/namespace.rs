@@ -449,19 +449,6 @@ fn ends_of(change: &v1::Rename) -> [(InodeNo, &[u8]); 2] {
     [(InodeNo(change.parent), &change.name[..]), (InodeNo(change.new_parent), &change.new_name[..])]
 }
 
-/// The names that a change makes, removes or replaces.
-pub(super) fn names_of(change: &mutation::Op) -> Vec<(InodeNo, Bytes)> {
-    match change {
-        mutation::Op::Create(op) => vec![(InodeNo(op.parent), op.name.clone())],
-        mutation::Op::Unlink(op) => vec![(InodeNo(op.parent), op.name.clone())],
-        mutation::Op::Link(op) => vec![(InodeNo(op.new_parent), op.new_name.clone())],
-        mutation::Op::Rename(op) => {
-            vec![(InodeNo(op.parent), op.name.clone()), (InodeNo(op.new_parent), op.new_name.clone())]
-        }
-        _ => Vec::new(),
-    }
-}
-
 pub(super) fn is_dir(attr: &Attr) -> bool {
     attr.kind == v1::Kind::Dir as i32
 }

@@ -9,6 +9,7 @@ use super::types::{Payload, Raft, TypeConfig};
 use super::{Leadership, NotLeader};
 use crate::state::{Applied, Kv, cluster_row, fail, is_answered, is_undecided, level};
 use dfs_env::Env;
+use dfs_proto::operation::FullDisk;
 use dfs_proto::v1::{self, Batch, ErrorCode, Timestamp};
 use dfs_proto::{FeatureLevel, FsError, SessionId, limits};
 use futures::StreamExt;
@@ -219,9 +220,10 @@ impl Batcher {
             let sessions =
                 command.earlier.iter().map(|before| before.session).chain([command.session]).map(SessionId);
             let answered = mutates && is_answered(&*self.kv, sessions, command.seq).unwrap_or(true);
-            let ends = ends_what_was_begun(command);
+            let allowed = command.execution().full_disk == FullDisk::Allowed;
+            let ends = mutates && (command.begun || allowed);
             // Whoever repeats what was done is told what came of it, and what was done in part is not left so.
-            if !everything && (answered || ends || !mutates) {
+            if !everything && (answered || ends || allowed) {
                 waiting.push_back(proposal);
                 continue;
             }
@@ -299,14 +301,6 @@ impl Batcher {
     }
 }
 
-/// Whether a command ends what was begun: a change that was made in part, or a commit that is prepared. Nobody else may look
-/// at its file before.
-fn ends_what_was_begun(command: &v1::Command) -> bool {
-    let Some(v1::command::Body::Mutation(change)) = &command.body else { return false };
-    let decides = matches!(&change.op, Some(v1::mutation::Op::Commit(commit)) if commit.only_decides());
-    command.begun || decides
-}
-
 fn refuse(
     waiters: impl IntoIterator<Item = oneshot::Sender<Result<Applied, NotLeader>>>,
     refusal: &NotLeader,
@@ -380,20 +374,6 @@ mod tests {
             let batch = Batch { version: BATCH_VERSION, commands: vec![labels(bytes); taken] };
             assert!(packed.into_payload().0 == batch.encode_to_vec(), "{bytes}");
         }
-    }
-
-    #[test]
-    fn what_becomes_of_a_prepared_commit_needs_no_room() {
-        let ends = |commit: v1::Commit| {
-            let change = v1::Mutation { op: Some(v1::mutation::Op::Commit(commit)) };
-            let body = Some(v1::command::Body::Mutation(change));
-            ends_what_was_begun(&v1::Command { session: 3, body, ..v1::Command::default() })
-        };
-        let confirms = Some(v1::Confirmed::default());
-        assert!(ends(v1::Commit { ino: 7, confirms, ..v1::Commit::default() }));
-        let slices = vec![v1::CommitSlice::default()];
-        assert!(!ends(v1::Commit { ino: 7, slices, confirms, ..v1::Commit::default() }));
-        assert!(!ends(v1::Commit { ino: 7, ..v1::Commit::default() }));
     }
 
     proptest! {

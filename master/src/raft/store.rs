@@ -20,7 +20,8 @@ use crate::state::kv::{Each, Skip};
 use crate::state::{self, Kv, WriteSet, keys};
 use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
-use dfs_proto::v1::{self, command, mutation, system};
+use dfs_proto::operation::Cost;
+use dfs_proto::v1;
 use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use prost::Message;
@@ -526,31 +527,10 @@ fn look_at(entry: &Entry) -> (Option<v1::Batch>, bool) {
     }
     // One that cannot be decoded is refused when it is applied.
     let batch = v1::Batch::decode(bytes.clone()).ok();
-    let is_long = batch.as_ref().is_some_and(|batch| batch.commands.iter().any(may_change_many_rows));
+    let is_long = batch
+        .as_ref()
+        .is_some_and(|batch| batch.commands.iter().any(|command| command.execution().cost == Cost::ManyRows));
     (batch, is_long)
-}
-
-/// Whether a command, however short, may change the rows of all pieces of a file, or those of many files.
-fn may_change_many_rows(command: &v1::Command) -> bool {
-    match &command.body {
-        Some(command::Body::Mutation(change)) => match &change.op {
-            Some(mutation::Op::SetAttr(op)) => op.size.is_some(),
-            Some(mutation::Op::Fallocate(op)) => op.punch_hole || op.zero_range,
-            Some(mutation::Op::CopyRange(_)) => true,
-            _ => false,
-        },
-        Some(command::Body::System(change)) => matches!(
-            change.op,
-            Some(
-                system::Op::Reap(_)
-                    | system::Op::CloseSession(_)
-                    | system::Op::Relocate(_)
-                    | system::Op::Defragment(_)
-                    | system::Op::Mend(_)
-            )
-        ),
-        None => false,
-    }
 }
 
 /// The state machine.
@@ -626,6 +606,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 mod tests {
     use super::*;
     use crate::raft::recover::open_sim;
+    use dfs_proto::v1::{command, mutation};
     use openraft::CommittedLeaderId;
     use std::sync::atomic::AtomicU32;
     use std::sync::mpsc;

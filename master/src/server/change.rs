@@ -41,7 +41,7 @@ impl Change {
     /// Begins one that its program was told of already. Under write leases on all that it touches it waits for nobody. None: the
     /// session has lost one of them, and [`Change::begin`] is to be called.
     pub fn at_once(link: &Arc<Link>, op: &mutation::Op, behind: &v1::Behind) -> Option<Self> {
-        let inos = state::touched_behind(op, behind);
+        let inos = op.describe().changed_inodes(behind);
         let (mut memory, now) = (link.term.memory(), link.term.now());
         if inos.iter().any(|ino| memory.leases.held(link.session, *ino) != Some(Kind::Write)) {
             return None;
@@ -78,8 +78,8 @@ impl Change {
                 waiting.await.map_err(|_| Gone::default())?;
             }
         }
-        if let mutation::Op::CopyRange(copy) = op {
-            drop(see(link, InodeNo(copy.from)).await?);
+        if let Some(source) = op.describe().reads {
+            drop(see(link, source).await?);
         }
         let mut claimed = BTreeSet::new();
         loop {
@@ -88,7 +88,7 @@ impl Change {
             let hidden: Vec<InodeNo> = change.parents.iter().filter(hidden).copied().collect();
             let touched = match behind {
                 // What these names stand for may not be applied yet. If it is something else then, the change is refused.
-                Some(behind) => Ok(state::touched_behind(op, behind)),
+                Some(behind) => Ok(op.describe().changed_inodes(behind)),
                 None => state::touched(&*link.term.kv(), op),
             };
             let inos = match touched {

@@ -156,7 +156,20 @@ pub async fn mutate(link: Arc<Link>, asked: Asked, mut mutation: Mutation) -> Re
             }
         }
         Some(mutation::Op::Commit(commit)) => committing = Some(commit.ino),
-        Some(_) | None => {}
+        Some(
+            mutation::Op::Create(_)
+            | mutation::Op::CopyRange(_)
+            | mutation::Op::Unlink(_)
+            | mutation::Op::Rename(_)
+            | mutation::Op::Link(_)
+            | mutation::Op::SetAttr(_)
+            | mutation::Op::SetXattr(_)
+            | mutation::Op::RemoveXattr(_)
+            | mutation::Op::Fallocate(_)
+            | mutation::Op::Touch(_)
+            | mutation::Op::ReserveInos(_),
+        )
+        | None => {}
     }
     let opening = creating.is_some();
     let linking = matches!(mutation.op, Some(mutation::Op::Link(_)));
@@ -272,18 +285,9 @@ fn check_opens(link: &Link, op: &mutation::Op) -> Result<(), FsError> {
     let has = |ino: u64, wanted: fn(Access) -> bool| {
         if wanted(opened(link, ino)?) { Ok(()) } else { Err(not_opened(ino)) }
     };
-    match op {
-        // What it says about was allowed when it was prepared.
-        mutation::Op::Commit(commit) if commit.only_decides() => Ok(()),
-        mutation::Op::Commit(commit) => has(commit.ino, |access| access.write),
-        mutation::Op::Fallocate(fallocate) => has(fallocate.ino, |access| access.write),
-        mutation::Op::SetAttr(set) if set.by_handle => has(set.ino, |access| access.write),
-        mutation::Op::CopyRange(copy) => {
-            has(copy.from, |access| access.read)?;
-            has(copy.to, |access| access.write)
-        }
-        _ => Ok(()),
-    }
+    let description = op.describe();
+    description.reads.map_or(Ok(()), |ino| has(ino.get(), |access| access.read))?;
+    description.needs_open_for_write.map_or(Ok(()), |ino| has(ino.get(), |access| access.write))
 }
 
 /// Keeps the open table in step with what was applied.

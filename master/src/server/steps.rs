@@ -61,7 +61,19 @@ async fn steps(link: &Link, command: &Command) -> Vec<Step> {
     let steps = match op {
         Op::SetAttr(whole) if whole.size.is_some() && !waits() => cuts(link, whole).await,
         Op::Fallocate(whole) if !waits() => holes(link, whole).await,
-        _ => return Vec::new(),
+        Op::SetAttr(_)
+        | Op::Fallocate(_)
+        | Op::Create(_)
+        | Op::Unlink(_)
+        | Op::Rename(_)
+        | Op::Link(_)
+        | Op::SetXattr(_)
+        | Op::RemoveXattr(_)
+        | Op::Commit(_)
+        | Op::CopyRange(_)
+        | Op::AllocChunks(_)
+        | Op::Touch(_)
+        | Op::ReserveInos(_) => return Vec::new(),
     };
     steps.unwrap_or_else(|error| {
         // The change itself will meet it, too.

@@ -5,7 +5,7 @@
 
 use super::rows::corrupt;
 use super::{BATCH_VERSION, Kv, cluster_row, keys};
-use dfs_proto::v1::{self, ErrorCode, command, mutation, system};
+use dfs_proto::v1::{self, ErrorCode, command, system};
 use dfs_proto::{FeatureLevel, FsError, FsResult};
 use std::io;
 
@@ -60,37 +60,12 @@ pub fn raised_by(command: &v1::Command) -> FeatureLevel {
     }
 }
 
-/// The level that a command needs, and the name of its feature; `None` for commands of level 1.
-///
-/// Every new command, and every new field of an existing command, needs an arm here: an older master would ignore what it does not
-/// know and compute a different state.
-fn required_by(command: &v1::Command) -> Option<(FeatureLevel, &'static str)> {
-    if let Some(command::Body::Mutation(v1::Mutation { op: Some(op) })) = &command.body {
-        let set = match op {
-            mutation::Op::SetAttr(set) => Some(set),
-            mutation::Op::Commit(commit) => commit.set.as_ref(),
-            _ => None,
-        };
-        return set
-            .and_then(|set| set.min_replicas)
-            .map(|_| (FeatureLevel::V2, "min_replicas of a file or directory"));
-    }
-    match system_op(command) {
-        Some(system::Op::BeginHold(_) | system::Op::BoundHold(_) | system::Op::ReleaseHold(_)) => {
-            Some((FeatureLevel::V2, "keeping the chunks of a backup"))
-        }
-        Some(system::Op::RequireClients(_)) => Some((FeatureLevel::V2, "a client requirement")),
-        Some(system::Op::Init(_) | system::Op::RaiseLevel(_)) => Some((raised_by(command), "this command")),
-        _ => None,
-    }
-}
-
 /// Checks a command against a level. The leader does so before it writes the command to the log, and the state machine does so again.
 ///
 /// # Errors
 /// As [`require`].
 pub fn check(level: FeatureLevel, command: &v1::Command) -> FsResult<()> {
-    required_by(command).map_or(Ok(()), |(needed, feature)| require(level, needed, feature))
+    command.execution().feature.map_or(Ok(()), |feature| require(level, feature.level, feature.name))
 }
 
 /// Checks that a cluster at `level` has a feature of level `needed`.

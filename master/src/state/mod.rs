@@ -36,7 +36,7 @@ pub use query::{access_of_holder, check_open, layout, layouts_beside, names_show
 pub use read::*;
 use rows::{OpResult, answered, corrupt, refused};
 use std::io;
-pub use touched::{changes_with_bytes, mended_inodes, names_of, shown_as_committed, touched, touched_behind};
+pub use touched::{changes_with_bytes, mended_inodes, names_of, shown_as_committed, touched};
 
 /// The newest version of the log's batches (see [`level::batch_version`]), the first one in which chunks follow what files want of replicas, and the first one in which
 /// what takes long is done in steps. Entries of earlier versions do what they did when they were written: another master may have

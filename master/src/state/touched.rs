@@ -9,21 +9,14 @@ use super::rows::corrupt;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::attr::CAPABILITY;
+use dfs_proto::operation::{Effect, Name};
 use dfs_proto::v1::{self, Answer, Cred, answer::Body, mutation::Op, query};
 use std::io;
 
 /// The names that a change makes, removes or replaces.
 #[must_use]
 pub fn names_of(op: &Op) -> Vec<(InodeNo, Bytes)> {
-    match op {
-        Op::Create(op) if !op.anonymous => vec![(InodeNo(op.parent), op.name.clone())],
-        Op::Unlink(op) => vec![(InodeNo(op.parent), op.name.clone())],
-        Op::Link(op) => vec![(InodeNo(op.new_parent), op.new_name.clone())],
-        Op::Rename(op) => {
-            vec![(InodeNo(op.parent), op.name.clone()), (InodeNo(op.new_parent), op.new_name.clone())]
-        }
-        _ => Vec::new(),
-    }
+    op.describe().names().map(|name| (name.parent, name.name.clone())).collect()
 }
 
 /// The inode of which an answer says something that whoever holds a write lease on it may have changed without the masters: bytes, size,
@@ -67,23 +60,9 @@ pub fn changes_with_bytes(question: &query::Op, cred: &Cred, answer: &Answer) ->
 /// # Errors
 /// The store's.
 pub fn touched(kv: &dyn Kv, op: &Op) -> io::Result<Vec<InodeNo>> {
-    let mut inos: Vec<InodeNo> = match op {
-        Op::SetAttr(op) => vec![InodeNo(op.ino)],
-        Op::SetXattr(op) => vec![InodeNo(op.ino)],
-        Op::RemoveXattr(op) => vec![InodeNo(op.ino)],
-        Op::Commit(op) => vec![InodeNo(op.ino)],
-        Op::Fallocate(op) => vec![InodeNo(op.ino)],
-        Op::CopyRange(op) => vec![InodeNo(op.to)],
-        Op::Link(op) => vec![InodeNo(op.ino)],
-        Op::Create(_)
-        | Op::Unlink(_)
-        | Op::Rename(_)
-        | Op::AllocChunks(_)
-        | Op::Touch(_)
-        | Op::ReserveInos(_) => Vec::new(),
-    };
-    let names = names_of(op);
-    if names.is_empty() {
+    let description = op.describe();
+    let mut inos = Vec::from_iter(description.changes);
+    if description.names().next().is_none() {
         return Ok(inos);
     }
     let tx = Tx::new(kv);
@@ -91,39 +70,15 @@ pub fn touched(kv: &dyn Kv, op: &Op) -> io::Result<Vec<InodeNo>> {
     let Some(cluster) = tx.row::<v1::ClusterRow>(&key)? else { return Ok(inos) };
     let hash_key =
         cluster.hash_key.as_ref().try_into().map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
-    for (parent, name) in names {
-        let found = find_dentry(&tx, hash_key, parent, &name)?;
-        // A name that is there already is found, not made, and one that is not there cannot be removed: nothing changes.
-        let makes = matches!(op, Op::Create(_) | Op::Link(_));
-        let removes = matches!(op, Op::Unlink(_))
-            || matches!(op, Op::Rename(op) if op.name == name && op.parent == parent.get());
-        if (makes && found.is_some()) || (removes && found.is_none()) {
+    for Name { parent, name, effect } in description.names() {
+        let found = find_dentry(&tx, hash_key, parent, name)?;
+        if (effect == Effect::Add && found.is_some()) || (effect == Effect::Remove && found.is_none()) {
             return Ok(Vec::new());
         }
         inos.push(parent);
         inos.extend(found.map(|dentry| InodeNo(dentry.ino)));
     }
     Ok(inos)
-}
-
-/// The inodes that a change touches which was made under write leases on all of them, but for the one that it makes.
-#[must_use]
-pub fn touched_behind(op: &Op, behind: &v1::Behind) -> Vec<InodeNo> {
-    let mut inos: Vec<InodeNo> = names_of(op).into_iter().map(|(parent, _)| parent).collect();
-    let named = match op {
-        Op::Create(_) => [0, 0],
-        Op::Link(op) => [op.ino, 0],
-        Op::SetAttr(op) => [op.ino, 0],
-        Op::SetXattr(op) => [op.ino, 0],
-        Op::RemoveXattr(op) => [op.ino, 0],
-        Op::Commit(op) => [op.ino, 0],
-        // No client sends these behind others.
-        Op::Fallocate(op) => [op.ino, 0],
-        Op::CopyRange(op) => [op.to, 0],
-        _ => [behind.ino, behind.replaced],
-    };
-    inos.extend(named.into_iter().filter(|ino| *ino != 0).map(InodeNo));
-    inos
 }
 
 /// The inodes whose attributes or names mending these faults may alter.
