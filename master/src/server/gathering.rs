@@ -114,8 +114,9 @@ fn choose(term: &Term, what: &What<'_>) -> Option<Vec<NodeId>> {
         let (holders, flaws) = (term.nodes.holders(chunk), term.repairs.flaws(ChunkId(chunk.chunk)));
         // Those of drained daemons are as good as any until they are made up for.
         let is_good = |holder: &&Holder| holder.health != Health::Dead && !flaws.contains_key(&holder.node);
-        // Replicas on dead daemons may come back: the new chunk must not replace them with fewer than the write quorum.
-        let quorum = super::write_quorum::required(term, 0, what.replicas).min(holders.len());
+        // Replicas on absent daemons may come back, also those that the seal left out of the chunk's row. So the new chunk needs the
+        // write quorum, however few replicas the source lists.
+        let quorum = super::write_quorum::required(term, 0, what.replicas);
         holders.iter().filter(is_good).count().max(quorum)
     };
     let mut random = || term.shared.env.random();
