@@ -42,9 +42,12 @@ const POWER_FIRST_SEED: u64 = 36;
 const MASTER_SEEDS: Count = Count { full: 40, short: 2 };
 const WIPE_SEEDS: Count = Count { full: 200, short: 8 };
 const ROLLBACK_SEEDS: Count = Count { full: 50, short: 4 };
-/// Eight seeds have every combination of the variants.
+/// Eight seeds have every combination of the variants. In seed 48 the leader resumes its search beside an append in flight.
+const SLOW_LINK_FIRST_SEED: u64 = 41;
 const SLOW_LINK_SEEDS: Count = Count { full: 48, short: 8 };
 const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
+/// In seed 5 a file is due for defragmentation while one daemon is left.
+const MISHAP_FIRST_SEED: u64 = 4;
 /// How many seeds a deliberate defect may take to be noticed.
 const DEFECT_SEEDS: u64 = 200;
 
@@ -197,14 +200,14 @@ fn a_master_that_went_back_in_time_loses_nothing() {
 
 #[test]
 fn a_follower_catches_up_over_a_slow_link() {
-    let report = seeds::all(Scenario::SlowLink, seeds::chosen(SLOW_LINK_SEEDS));
+    let report = seeds::all(Scenario::SlowLink, seeds::chosen_from(SLOW_LINK_FIRST_SEED, SLOW_LINK_SEEDS));
     println!("{report:?}");
     seeds::assert_fired(&report, slow_link::MUST);
 }
 
 #[test]
 fn the_mishaps_of_an_operator_lose_nothing() {
-    let run = |scenario| seeds::all(scenario, seeds::chosen(MISHAP_SEEDS));
+    let run = |scenario| seeds::all(scenario, seeds::chosen_from(MISHAP_FIRST_SEED, MISHAP_SEEDS));
     run(Scenario::EmptyMaster);
     seeds::assert_fired(&run(Scenario::LostQuorum), [mishaps::WRITE_REFUSED]);
     seeds::assert_fired(&run(Scenario::Backup), [mishaps::HELD]);

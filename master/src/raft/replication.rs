@@ -51,8 +51,8 @@ pub struct Replication {
     heartbeats: JoinSet<()>,
     /// The client has made a request before, so it is no read barrier.
     used: bool,
-    /// The search for the end of the follower's log is over: it lacks the entries that come next.
-    at_end: bool,
+    /// The follower's last entry, once the search for it is over: the follower lacks the entries that come next.
+    end: Option<LogId>,
 }
 
 impl Replication {
@@ -71,13 +71,22 @@ impl Replication {
             &mut self.entries
         };
         let same = |sent: &InFlight| sent.vote == vote && sent.previous == previous;
+        if let Some(other) = slot.as_mut().filter(|sent| sent.vote == vote && !same(sent))
+            && !row.entries.is_empty()
+        {
+            // After a time-out openraft may resume its search elsewhere. The bytes in flight arrive anyway, and may overlap these.
+            send_heartbeat(&mut self.heartbeats, peer, vote);
+            drop(other.answer.get_mut().unwrap_or_else(PoisonError::into_inner).await);
+            self.end = None;
+        }
         let sent = match slot.take().filter(|sent| same(sent) && !defect::has(Defect::SlowAppendResent)) {
             Some(sent) => {
                 send_heartbeat(&mut self.heartbeats, peer, vote);
                 slot.insert(sent)
             }
             None => {
-                let answer = Mutex::new(deliver(peer.clone(), row, self.at_end).boxed());
+                let at_end = self.end.is_some() && self.end == previous;
+                let answer = Mutex::new(deliver(peer.clone(), row, at_end).boxed());
                 slot.insert(InFlight { vote, previous, answer })
             }
         };
@@ -92,7 +101,9 @@ impl Replication {
         };
         Ok(match outcome {
             Outcome::Matched(matched) => {
-                self.at_end |= lacked;
+                if lacked || self.end.is_some() {
+                    self.end = matched;
+                }
                 if matched >= last { Response::Success } else { Response::PartialSuccess(matched) }
             }
             // The follower lost its log after it had reported its end. openraft cannot take this answer to the first entries.
@@ -100,7 +111,7 @@ impl Replication {
                 return Err(io::Error::other("the follower's log has become shorter"));
             }
             Outcome::Conflict => {
-                self.at_end = false;
+                self.end = None;
                 Response::Conflict
             }
             Outcome::HigherVote(vote) => Response::HigherVote(vote),
