@@ -10,7 +10,7 @@ from .part import Part, SetupError
 from .paths import CACHE, ROOT
 
 EXEMPT = Path(__file__).with_name("lint-exempt.txt")
-GATE = ["format", "clippy", "doc", "docs", "shellcheck", "ruff", "mypy", "units", "bench-table", "runner"]
+GATE = ["format", "clippy", "doc", "docs", "layout", "shellcheck", "ruff", "mypy", "units", "bench-table", "runner"]
 FULL = [*GATE, "deny"]
 # The parts that run the built programs, from DFS_BIN_DIR.
 NEED_PROGRAMS = {"check/docs"}
@@ -49,8 +49,8 @@ def part(check: str, processors: int) -> Part:
         case "doc":
             command = ["cargo", "doc", "-q", *cargo.WORKSPACE, "--no-deps"]
             env = {"RUSTDOCFLAGS": "-D warnings --cfg tokio_unstable"}
-        case "docs":
-            command = ["python3", "-B", "tests/checks/docs.py"]
+        case "docs" | "layout":
+            command = ["python3", "-B", f"tests/checks/{check}.py"]
         case "shellcheck":
             tools.debian({"shellcheck": "shellcheck"})
             command = ["shellcheck", *linted("shell")]

@@ -1,0 +1,76 @@
+"""The source layout: no folder has more than 15 files, and no two sibling folders import each other."""
+
+import re
+import unittest
+from collections import Counter, defaultdict
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+FILES_MAX = 15
+ONE_FILE_PER_COMMAND = ROOT / "cli/src/commands"
+SOURCES = sorted(ROOT.glob("*/src/**/*.rs"))
+
+
+def expand(tree):
+    """The paths of a use tree such as `a::{b, c::{d, e}}`."""
+    prefix, brace, rest = tree.partition("{")
+    if not brace:
+        return [tree.split(" as ")[0].strip()]
+    paths, depth, start = [], 0, 0
+    body = rest[: rest.rindex("}")] + ","
+    for at, character in enumerate(body):
+        depth += (character == "{") - (character == "}")
+        if character == "," and depth == 0:
+            if body[start:at].strip():
+                paths += [prefix.strip() + path for path in expand(body[start:at])]
+            start = at + 1
+    return paths
+
+
+def references(module, text):
+    """The absolute paths that a module names by `crate::` or `super::`, outside its comments and its tests."""
+    code = re.sub(r"//.*", "", re.split(r"#\[cfg\(test\)\]\n(?:pub\S* )?mod \w+ \{", text)[0])
+    use = re.compile(r"\buse ((?:crate|super)::[^;]*);")
+    paths = [path for tree in use.findall(code) for path in expand(tree)]
+    for path in paths + re.findall(r"\b(?:crate|super)(?:::\w+)+", use.sub("", code)):
+        parts = path.split("::")
+        base = module[: len(module) - parts.count("super")] if parts[0] == "super" else ()
+        yield (*base, *(part for part in parts if part not in ("crate", "super")))
+
+
+def imports():
+    """For each pair of sibling folders, the files of the first that import from the second."""
+    found = defaultdict(set)
+    for file in SOURCES:
+        crate, _, *parts = file.relative_to(ROOT).with_suffix("").parts
+        if any(re.search(r"(\b|_)tests?(\b|_)", part) for part in parts):
+            continue
+        module = tuple(part for part in parts if part not in ("mod", "lib", "main"))
+        for target in references(module, file.read_text()):
+            depth = next((at for at, (own, other) in enumerate(zip(module, target, strict=False)) if own != other), None)
+            if depth is not None:
+                pair = tuple(Path(crate, "src", *path[: depth + 1]) for path in (module, target))
+                if all((ROOT / folder).is_dir() for folder in pair):
+                    found[pair].add(str(file.relative_to(ROOT)))
+    return found
+
+
+class Layout(unittest.TestCase):
+    def test_folders_are_small(self):
+        sizes = Counter(file.parent for file in SOURCES if file.parent != ONE_FILE_PER_COMMAND)
+        self.assertIn(ROOT / "master/src/state", sizes)
+        self.assertEqual({str(folder): size for folder, size in sizes.items() if size > FILES_MAX}, {})
+
+    def test_no_two_folders_import_each_other(self):
+        found = imports()
+        self.assertIn((Path("master/src/rpc"), Path("master/src/state")), found)
+        mutual = [f"{a} -> {b}: {', '.join(sorted(files))}" for (a, b), files in sorted(found.items()) if (b, a) in found]
+        self.assertFalse(mutual, "\n" + "\n".join(mutual))
+
+    def test_references_are_resolved(self):
+        text = "use super::{x, y::{Z as W}};\nfn f() { crate::q::r() } // crate::no\n#[cfg(test)]\nmod tests {\nuse crate::no;"
+        self.assertEqual(list(references(("a", "b"), text)), [("a", "x"), ("a", "y", "Z"), ("q", "r")])
+
+
+if __name__ == "__main__":
+    unittest.main()
