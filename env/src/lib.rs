@@ -4,23 +4,31 @@
 //! simulator in `tests/sim/` brings its own, and so a whole cluster runs in one process from one seed. Sleeping and
 //! time-outs go through `tokio::time`, which the simulator drives.
 
-mod begin;
+pub mod allocator;
 pub mod clock;
 pub mod defect;
 pub mod disk;
-pub mod memory;
+mod eager_task;
+pub mod log_rate_limit;
 pub mod net;
 pub mod rpc;
 pub mod runtime;
-pub mod seldom;
 pub mod tls;
 
-pub use begin::begin;
 pub use clock::Clock;
 pub use disk::{Disk, DiskFile};
+pub use eager_task::begin;
+pub use log_rate_limit::LogRateLimit;
 pub use net::{Listener, Net, Stream};
-pub use seldom::Seldom;
 pub use tls::Tls;
+
+// Aliases that existing programs import.
+#[doc(hidden)]
+pub use {allocator as memory, log_rate_limit::LogRateLimit as Seldom};
+#[doc(hidden)]
+pub mod seldom {
+    pub use crate::Seldom;
+}
 
 use std::sync::Arc;
 
@@ -74,7 +82,7 @@ impl Env {
         tokio::task::spawn_blocking(move || {
             let result = call();
             // Whoever waited may have gone.
-            begin::hand_over(|| drop(sender.send(result)));
+            eager_task::hand_over(|| drop(sender.send(result)));
         });
         result.await.unwrap_or_else(|_| {
             Err(std::io::Error::other("a blocking call did not end: it panicked, or the program ends"))

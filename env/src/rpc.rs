@@ -2,7 +2,7 @@
 //!
 //! With HTTP/2's default 16 KiB frames a stream costs 0.82 CPU-seconds a GiB, with these 0.35 (raw TCP: 0.32).
 
-use crate::{Env, Listener, Seldom, Stream};
+use crate::{Env, Listener, LogRateLimit, Stream};
 use hyper_util::rt::TokioIo;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -134,7 +134,7 @@ pub fn incoming(listener: Box<dyn Listener>) -> impl futures::Stream<Item = std:
                     return Some((Ok(Accepted { stream, peer, silence }), listener));
                 }
                 Err(error) => {
-                    static FAILED: Seldom = Seldom::new();
+                    static FAILED: LogRateLimit = LogRateLimit::new();
                     if let Some(unsaid) = FAILED.now() {
                         tracing::warn!(%error, unsaid, "accept failed");
                     }

@@ -4,7 +4,7 @@
 //! signs a certificate for itself when it starts, and there are no files to hand out or to renew. Clients have the authority's own
 //! certificate, which is no secret, and talk to nobody for whom it has not signed. Who a client is, the protocol says, not TLS.
 
-use crate::{Env, Listener, Net, Seldom, Stream};
+use crate::{Env, Listener, LogRateLimit, Net, Stream};
 use async_trait::async_trait;
 use dfs_proto::token::ClusterKey;
 use rcgen::{
@@ -160,7 +160,7 @@ impl Listener for Accepting {
         // Whoever is slow holds up nobody but himself: it goes on when the stream is read.
         let handshake = async move {
             accept.await.inspect_err(|error| {
-                static REFUSED: Seldom = Seldom::new();
+                static REFUSED: LogRateLimit = LogRateLimit::new();
                 // Whoever merely goes away again has done nothing wrong.
                 if error.kind() == io::ErrorKind::InvalidData
                     && let Some(unsaid) = REFUSED.now()

@@ -1,7 +1,7 @@
 //! Records of a sealed chunk for another daemon that makes a replica of it.
 
 use super::{Context, Gate};
-use dfs_env::Seldom;
+use dfs_env::LogRateLimit;
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::token::Rights;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
@@ -20,7 +20,7 @@ pub(super) async fn serve(context: Arc<Context>, request: v1::FetchRequest, repl
         () = replies.closed() => return,
     };
     if let Err(error) = result {
-        static FAILED: Seldom = Seldom::new();
+        static FAILED: LogRateLimit = LogRateLimit::new();
         if let Some(unsaid) = FAILED.now() {
             tracing::info!(chunk = request.chunk, %error, unsaid, "records for a copy were not to be had");
         }

@@ -10,7 +10,7 @@ use crate::replica::Replicas;
 use crate::store::Store;
 use bytes::Bytes;
 use dfs_env::Env;
-use dfs_env::Seldom;
+use dfs_env::LogRateLimit;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_MEMORY, READ_MEMORY};
 use dfs_proto::token::{ClusterKey, Rights};
@@ -127,7 +127,7 @@ impl Gate {
     /// ERROR_VERSION, ERROR_BAD_TOKEN.
     fn check(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<()> {
         self.judge(version, chunk, token).inspect_err(|error| {
-            static REFUSED: Seldom = Seldom::new();
+            static REFUSED: LogRateLimit = LogRateLimit::new();
             if let Some(unsaid) = REFUSED.now() {
                 tracing::info!(%error, unsaid, "a request was refused");
             }

@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-enum State {
+enum TaskState {
     /// Its first step is being made.
     Beginning,
     /// That, and what it is about to wait for has come already.
@@ -30,16 +30,16 @@ thread_local! {
 }
 
 /// From now on this thread goes on with what it wakes; until this is dropped.
-struct GoesOn;
+struct InlineWakeGuard;
 
-impl GoesOn {
+impl InlineWakeGuard {
     fn begin() -> Self {
         WOKEN.set(Some(Vec::new()));
         Self
     }
 }
 
-impl Drop for GoesOn {
+impl Drop for InlineWakeGuard {
     fn drop(&mut self) {
         // There is nothing left unless somebody panics.
         for (runtime, work) in WOKEN.take().into_iter().flatten() {
@@ -50,31 +50,31 @@ impl Drop for GoesOn {
 
 /// Hands a result over, and goes on with the work that this wakes and with what that wakes in turn, as long as it need not wait.
 pub(crate) fn hand_over(result: impl FnOnce()) {
-    let _goes_on = GoesOn::begin();
+    let _goes_on = InlineWakeGuard::begin();
     result();
     while let Some((runtime, work)) = WOKEN.with_borrow_mut(|woken| woken.as_mut().and_then(Vec::pop)) {
         step(&runtime, work, |rest| rest);
     }
 }
 
-struct Begun {
+struct EagerTask {
     runtime: Handle,
-    state: Mutex<State>,
+    state: Mutex<TaskState>,
 }
 
-impl Begun {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl EagerTask {
+    fn lock(&self) -> MutexGuard<'_, TaskState> {
         // Every change is a single step: a poisoned state is whole.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Wake for Begun {
+impl Wake for EagerTask {
     fn wake(self: Arc<Self>) {
         let mut state = self.lock();
-        match std::mem::replace(&mut *state, State::Gone) {
-            State::Beginning | State::Called => *state = State::Called,
-            State::Waiting(work) => {
+        match std::mem::replace(&mut *state, TaskState::Gone) {
+            TaskState::Beginning | TaskState::Called => *state = TaskState::Called,
+            TaskState::Waiting(work) => {
                 drop(state);
                 let elsewhere = WOKEN.with_borrow_mut(|woken| match woken {
                     Some(woken) => {
@@ -87,7 +87,7 @@ impl Wake for Begun {
                     self.runtime.spawn(work);
                 }
             }
-            State::Gone => {}
+            TaskState::Gone => {}
         }
     }
 }
@@ -110,24 +110,24 @@ pub fn begin<G: Send + 'static>(
 
 /// Makes one step of some work here. What is left of it, as `waits` returns it, is the runtime's when it is woken.
 fn step(runtime: &Handle, mut work: Work, waits: impl FnOnce(Work) -> Work) {
-    let begun = Arc::new(Begun { runtime: runtime.clone(), state: Mutex::new(State::Beginning) });
+    let begun = Arc::new(EagerTask { runtime: runtime.clone(), state: Mutex::new(TaskState::Beginning) });
     let waker = Waker::from(Arc::clone(&begun));
     let _context = runtime.enter();
     let first = || work.as_mut().poll(&mut Context::from_waker(&waker));
     // The panic hook has logged a panic. The thread is somebody else's, and must live.
     if !matches!(std::panic::catch_unwind(AssertUnwindSafe(first)), Ok(Poll::Pending)) {
-        *begun.lock() = State::Gone;
+        *begun.lock() = TaskState::Gone;
         return;
     }
     let rest = waits(work);
     let mut state = begun.lock();
     match *state {
-        State::Called => {
-            *state = State::Gone;
+        TaskState::Called => {
+            *state = TaskState::Gone;
             drop(state);
             runtime.spawn(rest);
         }
-        _ => *state = State::Waiting(rest),
+        _ => *state = TaskState::Waiting(rest),
     }
 }
 

@@ -8,18 +8,18 @@ const PAUSE: Duration = Duration::from_secs(10);
 
 /// A line of the log that is written once in ten seconds at most. One for each thing that can be said, as a static.
 #[derive(Debug, Default)]
-pub struct Seldom(Mutex<State>);
+pub struct LogRateLimit(Mutex<Window>);
 
 #[derive(Debug, Default)]
-struct State {
+struct Window {
     last: Option<Instant>,
-    unsaid: u64,
+    suppressed: u64,
 }
 
-impl Seldom {
+impl LogRateLimit {
     #[must_use]
     pub const fn new() -> Self {
-        Self(Mutex::new(State { last: None, unsaid: 0 }))
+        Self(Mutex::new(Window { last: None, suppressed: 0 }))
     }
 
     /// Whether it is to be said now, and how many times it was not since it was said last.
@@ -30,11 +30,11 @@ impl Seldom {
     fn at(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if state.last.is_some_and(|last| now.saturating_duration_since(last) < PAUSE) {
-            state.unsaid += 1;
+            state.suppressed += 1;
             return None;
         }
         state.last = Some(now);
-        Some(std::mem::take(&mut state.unsaid))
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 
@@ -44,12 +44,12 @@ mod tests {
 
     #[test]
     fn a_flood_is_one_line_and_the_next_one_says_how_many_there_were() {
-        let (seldom, begin) = (Seldom::new(), Instant::now());
-        assert_eq!(seldom.at(begin), Some(0));
+        let (limit, begin) = (LogRateLimit::new(), Instant::now());
+        assert_eq!(limit.at(begin), Some(0));
         for _ in 0..1000 {
-            assert_eq!(seldom.at(begin + PAUSE / 2), None);
+            assert_eq!(limit.at(begin + PAUSE / 2), None);
         }
-        assert_eq!(seldom.at(begin + PAUSE), Some(1000));
-        assert_eq!(seldom.at(begin + PAUSE), None);
+        assert_eq!(limit.at(begin + PAUSE), Some(1000));
+        assert_eq!(limit.at(begin + PAUSE), None);
     }
 }
