@@ -1,18 +1,14 @@
 //! What every part of dfs must agree on: protocols, identifiers, units, errors, limits, checksums and tokens. No I/O.
 
-pub mod acl;
 pub mod address;
-pub mod attr;
 pub mod checksum;
-mod commit;
-pub mod cookie;
-pub mod cred;
 pub mod error;
 pub mod history;
 pub mod ids;
 pub mod limits;
 pub mod operation;
-pub mod time;
+pub mod posix;
+mod prepared_commit;
 pub mod token;
 pub mod units;
 pub mod version;
@@ -20,6 +16,10 @@ pub mod version;
 pub use error::{FsError, FsResult};
 pub use ids::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo, NodeId, SessionId};
 pub use version::{FeatureLevel, Versions};
+
+// Aliases that existing programs import.
+#[doc(hidden)]
+pub use posix::{acl, attr, credentials as cred, dir_cookie as cookie, time};
 
 /// The oldest protocol version that this program speaks, and the one that it puts into handshakes and chunk requests.
 /// [`Versions::SUPPORTED`] is the whole range.

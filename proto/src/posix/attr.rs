@@ -1,7 +1,7 @@
 //! What changes of names do to attributes. The state machine applies it, and a client that holds the leases tells programs of it
 //! before the masters have heard: both by these rules, so that both say the same.
 
-use crate::cred::{GROUP_EXEC, PRIVILEGED, SET_GID};
+use super::credentials::{GROUP_EXEC, PRIVILEGED, SET_GID};
 use crate::limits::XATTR_NAME_MAX;
 use crate::v1::{Attr, Create, Cred, Kind, Timestamp, TouchItem};
 
