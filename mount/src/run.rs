@@ -5,7 +5,7 @@ use crate::cli::MountWish;
 use crate::daemon::{PidFile, Starter};
 use crate::fail::Failure;
 use crate::fuse::Dfs;
-use crate::kernel::Kernel;
+use crate::kernel_cache::notify::KernelNotifier;
 use crate::killable::Registry;
 use crate::mountpoint::{self, Mount};
 use crate::options::Options;
@@ -175,7 +175,7 @@ impl Served {
             Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
         })?;
         // A new epoch makes every name invalid, good ones, too, and overlayfs never looks up again what was invalid once.
-        let kernel = Kernel::new(&session, !wish.options.overlay)
+        let kernel = KernelNotifier::new(&session, !wish.options.overlay)
             .map_err(|error| Failure::operation(format!("no descriptor for the device: {error}")))?;
         shared.mounted(kernel);
         let watching = registry.watch().map_err(|error| Failure::operation(format!("no thread: {error}")))?;

@@ -11,8 +11,8 @@ use super::answer::Answer;
 use super::convert::{file_attr, file_type};
 use super::forget::LISTING;
 use super::state::Shared;
+use crate::kernel_cache::dir_cache::{DirCache, DirReader};
 use crate::killable::Refuse;
-use crate::listings::{Listings, Reader};
 use dfs_client::Edition;
 use dfs_proto::v1::{Attr, Cred, DirEntry, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
@@ -39,7 +39,7 @@ pub struct Dir {
     /// Who opened it: reading is allowed or not as it was then, whoever reads.
     cred: Cred,
     page: Mutex<Page>,
-    reader: std::sync::Mutex<Reader>,
+    reader: std::sync::Mutex<DirReader>,
 }
 
 /// A piece of the directory as the master answered it.
@@ -79,7 +79,7 @@ impl Page {
 }
 
 impl Dir {
-    pub fn new(ino: InodeNo, cred: Cred, reader: Reader) -> Self {
+    pub fn new(ino: InodeNo, cred: Cred, reader: DirReader) -> Self {
         let nowhere = Page { position: u64::MAX, after: u64::MAX, ..Page::default() };
         Self {
             ino,
@@ -90,12 +90,12 @@ impl Dir {
         }
     }
 
-    fn reader(&self) -> std::sync::MutexGuard<'_, Reader> {
+    fn reader(&self) -> std::sync::MutexGuard<'_, DirReader> {
         self.reader.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The kernel has closed it.
-    pub fn closes(&self, listings: &Listings) {
+    pub fn closes(&self, listings: &DirCache) {
         listings.closes(self.ino, &mut self.reader());
     }
 

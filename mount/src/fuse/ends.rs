@@ -5,8 +5,8 @@
 //!   page to do so (`fuse_change_attributes` in fs/fuse/inode.c). It would clear what was appended since: an append waits for such *hearers*,
 //!   and drops the page after them.
 
-use super::requests::PAGE;
 use super::state::Shared;
+use crate::kernel_cache::inflight_io::PAGE;
 use crate::procfs::{self, Doing};
 use dfs_proto::v1::Attr;
 use dfs_proto::{FsResult, InodeNo};
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Hearers that are remembered.
 const HEARERS_MAX: usize = 64;
 
-/// A file to which a program adds something, as long as this lives: see [`super::requests::Requests::outgrows`].
+/// A file to which a program adds something, as long as this lives: see [`super::requests::InflightIo::outgrows`].
 pub struct Outgrown {
     fs: Arc<Shared>,
     ino: InodeNo,
@@ -140,7 +140,7 @@ impl Shared {
         }
     }
 
-    /// Whether the kernel would hear of a new end of a file too early, see [`super::requests::Requests::has_no_end`].
+    /// Whether the kernel would hear of a new end of a file too early, see [`super::requests::InflightIo::has_no_end`].
     pub fn ends_too_early(&self, attr: &Attr) -> bool {
         let (ino, end) = (InodeNo(attr.ino), attr.size);
         // What the kernel does not know it has no pages of. The requests have one lock for all files: they are asked last.

@@ -10,9 +10,9 @@
 //!   may wait for the very client that waits for us: such pages, which nobody can read until the answer, are left out. A write
 //!   drops its page after its answer; a read that was left out begins again, under a lease of its own, and so brings nothing old.
 
-use super::requests::{ALL, PAGE, without};
 use super::state::Shared;
-use crate::kernel::{Kernel, Told};
+use crate::kernel_cache::inflight_io::{ALL, PAGE, without};
+use crate::kernel_cache::notify::{KernelNotifier, NotifyOutcome};
 use crate::procfs;
 use dfs_proto::{InodeNo, acl};
 use futures::FutureExt;
@@ -36,7 +36,7 @@ pub const NAME_TTL: Duration = Duration::from_secs(1);
 /// Drops what the kernel has cached, as the client asks for it.
 pub struct Forgetter(pub Weak<Shared>);
 
-impl dfs_client::Kernel for Forgetter {
+impl dfs_client::KernelNotifier for Forgetter {
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()> {
         let fs = self.0.upgrade();
         async move {
@@ -55,7 +55,7 @@ impl Shared {
         let began = Instant::now();
         self.inodes.attr_dropped(ino);
         self.inodes.rights_changed(ino);
-        while self.told(kernel.forget_attr(node)) == Some(Told::Unknown) {
+        while self.told(kernel.forget_attr(node)) == Some(NotifyOutcome::Unknown) {
             if self.inodes.known(ino).is_none() || began.elapsed() > ON_ITS_WAY {
                 break;
             }
@@ -67,7 +67,7 @@ impl Shared {
             // Who may change or remove a file the kernel decides by the owner that it has, without asking again as long as it
             // believes the name.
             self.inodes.names_dropped();
-            self.told(kernel.forget_names().map(|()| Told::Done));
+            self.told(kernel.forget_names().map(|()| NotifyOutcome::Done));
         }
         let listed = known.is_dir && self.listings.dropped(ino);
         if known.has_pages || listed {
@@ -77,14 +77,14 @@ impl Shared {
         }
     }
 
-    async fn forget_names(&self, kernel: &Kernel, dir: InodeNo) {
+    async fn forget_names(&self, kernel: &KernelNotifier, dir: InodeNo) {
         let listed = self.dirs.latest(|handle| handle.listed(dir));
         if let Some(left) = listed.and_then(|at| LISTING.checked_sub(at.elapsed())) {
             tokio::time::sleep(left).await;
         }
         self.inodes.names_dropped();
         if kernel.epochs {
-            self.told(kernel.forget_names().map(|()| Told::Done));
+            self.told(kernel.forget_names().map(|()| NotifyOutcome::Done));
         } else {
             tokio::time::sleep(NAME_TTL + NAME_TTL / 10).await;
         }
@@ -218,7 +218,7 @@ impl Shared {
         }
     }
 
-    fn told(&self, answer: std::io::Result<Told>) -> Option<Told> {
+    fn told(&self, answer: std::io::Result<NotifyOutcome>) -> Option<NotifyOutcome> {
         match answer {
             Ok(told) => Some(told),
             // The mount is gone, and its caches with it.

@@ -14,15 +14,14 @@ mod handles;
 mod ioctl;
 mod locks;
 mod renames;
-mod requests;
 mod state;
 
 pub use ioctl::SERVER_PID;
 pub use state::Dfs;
 
 use crate::errno::errno;
+use crate::kernel_cache::dir_cache::DirCacheMode;
 use crate::killable::Patience;
-use crate::listings::Mode;
 use answer::{Answer, Caller, at_once};
 use convert::{kind_of_mode, time_change};
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind};
@@ -483,9 +482,9 @@ impl Filesystem for Dfs {
         reply.opened(
             handle,
             match mode {
-                Mode::Off => FopenFlags::empty(),
-                Mode::Fill => FopenFlags::FOPEN_CACHE_DIR,
-                Mode::Keep => FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE,
+                DirCacheMode::Off => FopenFlags::empty(),
+                DirCacheMode::Fill => FopenFlags::FOPEN_CACHE_DIR,
+                DirCacheMode::Keep => FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE,
             },
         );
     }

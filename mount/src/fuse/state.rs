@@ -8,11 +8,11 @@ use super::files::File;
 use super::forget::{Forgetter, NAME_TTL};
 use super::handles::Handles;
 use super::renames::Renames;
-use super::requests::Requests;
-use crate::inodes::Inodes;
-use crate::kernel::Kernel;
+use crate::kernel_cache::dir_cache::DirCache;
+use crate::kernel_cache::inflight_io::InflightIo;
+use crate::kernel_cache::inodes::InodeTable;
+use crate::kernel_cache::notify::KernelNotifier;
 use crate::killable::{Patience, Registry};
-use crate::listings::Listings;
 use crate::procfs;
 use bytes::Bytes;
 use dfs_client::Client;
@@ -54,20 +54,20 @@ const WANTED: [InitFlags; 16] = [
 /// What every request may need.
 pub struct Shared {
     pub client: Client,
-    pub inodes: Inodes,
+    pub inodes: InodeTable,
     pub files: Handles<File>,
     pub dirs: Handles<Dir>,
-    pub listings: Listings,
+    pub listings: DirCache,
     pub registry: Arc<Registry>,
     pub runtime: Handle,
     /// Whether this kernel keeps SELinux labels.
     pub labels: bool,
     /// Writes that wait for something.
-    pub requests: Requests,
+    pub requests: InflightIo,
     pub hearers: Hearers,
     pub renames: Renames,
     /// Set once the mount is there.
-    pub kernel: OnceLock<Kernel>,
+    pub kernel: OnceLock<KernelNotifier>,
 }
 
 /// The file system as the FUSE library sees it.
@@ -79,14 +79,14 @@ impl Dfs {
     pub fn new(client: Client, root: InodeNo, registry: Arc<Registry>, runtime: Handle) -> Self {
         Self(Arc::new(Shared {
             client,
-            inodes: Inodes::new(root),
+            inodes: InodeTable::new(root),
             files: Handles::default(),
             dirs: Handles::default(),
-            listings: Listings::default(),
+            listings: DirCache::default(),
             registry,
             runtime,
             labels: procfs::has_selinux(),
-            requests: Requests::default(),
+            requests: InflightIo::default(),
             hearers: Hearers::default(),
             renames: Renames::default(),
             kernel: OnceLock::new(),
@@ -201,7 +201,7 @@ impl Dfs {
 
 impl Shared {
     /// Takes the means to tell the kernel something.
-    pub fn mounted(self: &Arc<Self>, kernel: Kernel) {
+    pub fn mounted(self: &Arc<Self>, kernel: KernelNotifier) {
         // A second time cannot be: one mount a process.
         let _ = self.kernel.set(kernel);
         self.client.serve_kernel(Arc::new(Forgetter(Arc::downgrade(self))));

@@ -26,7 +26,7 @@ const MOST: usize = 65_536;
 
 /// How a directory's handle uses the kernel's cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Mode {
+pub enum DirCacheMode {
     /// Not at all.
     #[default]
     Off,
@@ -38,8 +38,8 @@ pub enum Mode {
 
 /// A handle's part.
 #[derive(Debug, Default)]
-pub struct Reader {
-    mode: Mode,
+pub struct DirReader {
+    mode: DirCacheMode,
     /// The filling that it began or joined.
     filling: u64,
     /// It was answered, and the kernel may not have taken that in yet.
@@ -47,7 +47,7 @@ pub struct Reader {
 }
 
 #[derive(Default)]
-struct Cached {
+struct CachedListing {
     /// Of what edition everything in the kernel's cache is; none: of several, or nobody knows.
     edition: Option<Edition>,
     /// Names the time that `edition` was set.
@@ -62,27 +62,27 @@ struct Cached {
 
 /// All directories.
 #[derive(Default)]
-pub struct Listings {
-    dirs: Mutex<HashMap<InodeNo, Cached>>,
+pub struct DirCache {
+    dirs: Mutex<HashMap<InodeNo, CachedListing>>,
     fillings: AtomicU64,
 }
 
-impl Reader {
+impl DirReader {
     /// Whether what it is answered may come into the kernel's cache.
     #[must_use]
     pub fn caches(&self) -> bool {
-        self.mode != Mode::Off
+        self.mode != DirCacheMode::Off
     }
 }
 
-impl Listings {
-    fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, Cached>> {
+impl DirCache {
+    fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, CachedListing>> {
         // Every change is a single step: a poisoned map is whole.
         self.dirs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A directory is opened while this is its edition; `now` in seconds since the mount.
-    pub fn open(&self, dir: InodeNo, edition: Option<Edition>, now: u32) -> (Reader, Mode) {
+    pub fn open(&self, dir: InodeNo, edition: Option<Edition>, now: u32) -> (DirReader, DirCacheMode) {
         let Some(edition) = edition else { return Default::default() };
         let mut all = self.lock();
         if all.len() >= MOST {
@@ -90,32 +90,32 @@ impl Listings {
         }
         let cached = all.entry(dir).or_default();
         let mode = match cached.edition == Some(edition) {
-            true if cached.good && cached.believed > now + 1 => Mode::Keep,
-            true => Mode::Fill,
+            true if cached.good && cached.believed > now + 1 => DirCacheMode::Keep,
+            true => DirCacheMode::Fill,
             false if cached.unsettled == 0 => {
                 (cached.edition, cached.good) = (Some(edition), false);
                 // Never again for another time, also when the entry is made anew.
                 cached.filling = self.fillings.fetch_add(1, Ordering::Relaxed) + 1;
-                Mode::Fill
+                DirCacheMode::Fill
             }
-            false => Mode::Off,
+            false => DirCacheMode::Off,
         };
-        (Reader { mode, filling: cached.filling, unsettled: false }, mode)
+        (DirReader { mode, filling: cached.filling, unsettled: false }, mode)
     }
 
     /// A handle asks for more: what it was answered before is taken in, and what it had the kernel drop is gone.
-    pub fn reads(&self, dir: InodeNo, reader: &mut Reader) {
+    pub fn reads(&self, dir: InodeNo, reader: &mut DirReader) {
         let mut all = self.lock();
         let Some(cached) = all.get_mut(&dir) else { return };
         settle(cached, reader);
-        if reader.mode == Mode::Fill && cached.edition.is_some() && cached.filling == reader.filling {
+        if reader.mode == DirCacheMode::Fill && cached.edition.is_some() && cached.filling == reader.filling {
             cached.good = true;
         }
     }
 
     /// A handle is about to be answered with entries of this edition.
-    pub fn answers(&self, dir: InodeNo, reader: &mut Reader, edition: Option<Edition>) {
-        if reader.mode == Mode::Off {
+    pub fn answers(&self, dir: InodeNo, reader: &mut DirReader, edition: Option<Edition>) {
+        if reader.mode == DirCacheMode::Off {
             return;
         }
         let mut all = self.lock();
@@ -136,7 +136,7 @@ impl Listings {
     }
 
     /// A handle is closed, or was not answered after all.
-    pub fn closes(&self, dir: InodeNo, reader: &mut Reader) {
+    pub fn closes(&self, dir: InodeNo, reader: &mut DirReader) {
         if let Some(cached) = self.lock().get_mut(&dir) {
             settle(cached, reader);
         }
@@ -154,7 +154,7 @@ impl Listings {
     }
 }
 
-fn settle(cached: &mut Cached, reader: &mut Reader) {
+fn settle(cached: &mut CachedListing, reader: &mut DirReader) {
     if std::mem::take(&mut reader.unsettled) {
         cached.unsettled -= 1;
     }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     /// Opens, reads everything and closes.
-    fn list(all: &Listings, now: Option<Edition>) -> Mode {
+    fn list(all: &DirCache, now: Option<Edition>) -> DirCacheMode {
         let (mut reader, mode) = all.open(DIR, now, 0);
         for _ in 0..2 {
             all.reads(DIR, &mut reader);
@@ -185,56 +185,60 @@ mod tests {
 
     #[test]
     fn entries_are_kept_while_their_edition_lasts_and_the_names_are_believed() {
-        let (all, one) = (Listings::default(), edition(1, 1));
-        assert_eq!([list(&all, one), list(&all, one)], [Mode::Fill, Mode::Keep]);
-        assert_eq!(all.open(DIR, one, 17).1, Mode::Fill, "the names are to be told anew");
-        assert_eq!(all.open(DIR, None, 0).1, Mode::Off);
+        let (all, one) = (DirCache::default(), edition(1, 1));
+        assert_eq!([list(&all, one), list(&all, one)], [DirCacheMode::Fill, DirCacheMode::Keep]);
+        assert_eq!(all.open(DIR, one, 17).1, DirCacheMode::Fill, "the names are to be told anew");
+        assert_eq!(all.open(DIR, None, 0).1, DirCacheMode::Off);
         for next in [edition(1, 2), edition(2, 2)] {
-            assert_eq!([list(&all, next), list(&all, next)], [Mode::Fill, Mode::Keep]);
+            assert_eq!([list(&all, next), list(&all, next)], [DirCacheMode::Fill, DirCacheMode::Keep]);
         }
         assert!(all.dropped(DIR) && !all.dropped(DIR));
-        assert_eq!(list(&all, edition(2, 2)), Mode::Fill);
+        assert_eq!(list(&all, edition(2, 2)), DirCacheMode::Fill);
     }
 
     #[test]
     fn an_answer_that_may_be_taken_in_late_keeps_the_next_edition_out() {
-        let (all, one, two) = (Listings::default(), edition(1, 1), edition(1, 2));
+        let (all, one, two) = (DirCache::default(), edition(1, 1), edition(1, 2));
         let (mut slow, _) = all.open(DIR, one, 0);
         all.reads(DIR, &mut slow);
         all.answers(DIR, &mut slow, one);
-        assert_eq!([list(&all, two), list(&all, two)], [Mode::Off, Mode::Off]);
+        assert_eq!([list(&all, two), list(&all, two)], [DirCacheMode::Off, DirCacheMode::Off]);
         all.dropped(DIR);
-        assert_eq!(list(&all, two), Mode::Off, "a recall does not make it take the answer in");
+        assert_eq!(list(&all, two), DirCacheMode::Off, "a recall does not make it take the answer in");
         all.closes(DIR, &mut slow);
-        assert_eq!([list(&all, two), list(&all, two)], [Mode::Fill, Mode::Keep]);
+        assert_eq!([list(&all, two), list(&all, two)], [DirCacheMode::Fill, DirCacheMode::Keep]);
     }
 
     #[test]
     fn what_was_there_before_is_not_kept_before_the_kernel_has_dropped_it() {
-        let (all, one, two) = (Listings::default(), edition(1, 1), edition(1, 2));
+        let (all, one, two) = (DirCache::default(), edition(1, 1), edition(1, 2));
         list(&all, one);
         let (mut first, mode) = all.open(DIR, two, 0);
-        assert_eq!((mode, all.open(DIR, two, 0).1), (Mode::Fill, Mode::Fill));
+        assert_eq!((mode, all.open(DIR, two, 0).1), (DirCacheMode::Fill, DirCacheMode::Fill));
         all.reads(DIR, &mut first);
         all.believes(DIR, 18);
-        assert_eq!(all.open(DIR, two, 0).1, Mode::Keep);
+        assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Keep);
     }
 
     #[test]
     fn entries_of_several_editions_are_not_kept() {
-        let (all, one, two) = (Listings::default(), edition(1, 1), edition(1, 2));
+        let (all, one, two) = (DirCache::default(), edition(1, 1), edition(1, 2));
         let (mut reader, _) = all.open(DIR, one, 0);
         all.reads(DIR, &mut reader);
         all.answers(DIR, &mut reader, two);
         all.reads(DIR, &mut reader);
-        assert_eq!(all.open(DIR, two, 0).1, Mode::Fill);
+        assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Fill);
         // That handle's purge says nothing of what came after.
         let (mut early, _) = all.open(DIR, two, 0);
         all.answers(DIR, &mut reader, one);
         all.reads(DIR, &mut reader);
-        assert_eq!(all.open(DIR, two, 0).1, Mode::Fill);
+        assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Fill);
         all.reads(DIR, &mut early);
         all.believes(DIR, 18);
-        assert_eq!(all.open(DIR, two, 0).1, Mode::Fill, "it dropped what was there before the mixture");
+        assert_eq!(
+            all.open(DIR, two, 0).1,
+            DirCacheMode::Fill,
+            "it dropped what was there before the mixture"
+        );
     }
 }

@@ -19,16 +19,16 @@ const SHARDS: usize = 16;
 const TAKEN_IN: Duration = Duration::from_millis(250);
 
 /// What the kernel knows.
-pub struct Inodes {
+pub struct InodeTable {
     root: InodeNo,
     began: Instant,
     /// Counts how often the kernel was told to forget all names.
     epoch: AtomicU32,
-    shards: Vec<Mutex<HashMap<InodeNo, Known>>>,
+    shards: Vec<Mutex<HashMap<InodeNo, InodeEntry>>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct InodeEntry {
     lookups: u64,
     is_dir: bool,
     /// The kernel was told that it is run with the rights of its owner or group.
@@ -47,7 +47,7 @@ struct Known {
     /// The length that it was told last.
     size: u64,
     /// Who was told these since they last changed here.
-    hearers: Hearers,
+    hearers: AttrRecipients,
     /// When the last of them was, in milliseconds since the mount.
     heard: u64,
     /// Until when the kernel may not know yet who may use it, in seconds since the mount.
@@ -56,7 +56,7 @@ struct Known {
     called: u64,
 }
 
-impl Known {
+impl InodeEntry {
     fn heard_by(&mut self, thread: u32, now: Duration) {
         self.hearers = self.hearers.and(thread);
         self.heard = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
@@ -66,14 +66,14 @@ impl Known {
 /// Threads that were told an inode's attributes. Each brings its answer into the kernel's cache by itself, when it gets a
 /// processor: that it has done so is certain only once it asks for something else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Hearers {
+enum AttrRecipients {
     #[default]
     None,
     One(u32),
     Several,
 }
 
-impl Hearers {
+impl AttrRecipients {
     /// With one more; 0 may be anybody outside of this process's namespace.
     fn and(self, thread: u32) -> Self {
         match self {
@@ -86,7 +86,7 @@ impl Hearers {
 
 /// What the kernel still believes of an inode without asking.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Believed {
+pub struct Unexpired {
     /// Until when a name, in seconds since the mount; None: not for a second any more.
     pub name: Option<u32>,
     pub attr: bool,
@@ -99,7 +99,7 @@ pub struct Cached {
     pub has_pages: bool,
 }
 
-impl Inodes {
+impl InodeTable {
     /// With `root` as what the kernel sees as the root of the mount.
     #[must_use]
     pub fn new(root: InodeNo) -> Self {
@@ -141,7 +141,7 @@ impl Inodes {
         self.root
     }
 
-    /// The kernel is about to be told of an inode once more, by an answer to this thread; as [`Inodes::attr_asked`].
+    /// The kernel is about to be told of an inode once more, by an answer to this thread; as [`InodeTable::attr_asked`].
     pub fn looked_up(&self, ino: InodeNo, is_dir: bool, thread: u32) {
         let now = self.began.elapsed();
         let mut shard = self.shard(ino);
@@ -176,7 +176,7 @@ impl Inodes {
     }
 
     /// A thread is about to be told attributes. To be called before it is looked how long they may be believed: whoever changes
-    /// them after that look hears from [`Inodes::changed`] that an answer is on its way.
+    /// them after that look hears from [`InodeTable::changed`] that an answer is on its way.
     pub fn attr_asked(&self, ino: InodeNo, thread: u32) {
         let now = self.began.elapsed();
         if let Some(known) = self.shard(ino).get_mut(&ino) {
@@ -204,7 +204,7 @@ impl Inodes {
         };
         let hearers = std::mem::take(&mut known.hearers);
         let may_come = now < Duration::from_millis(known.heard) + TAKEN_IN;
-        may_come && hearers != Hearers::None && hearers != Hearers::One(thread)
+        may_come && hearers != AttrRecipients::None && hearers != AttrRecipients::One(thread)
     }
 
     /// The kernel is told of a name and of attributes that it may believe for so long.
@@ -252,10 +252,10 @@ impl Inodes {
 
     /// What the kernel believes of an inode for a second at least; only a guess, for it may drop anything at any time.
     #[must_use]
-    pub fn believed(&self, ino: InodeNo) -> Believed {
+    pub fn believed(&self, ino: InodeNo) -> Unexpired {
         let epoch = self.epoch.load(Ordering::SeqCst);
         let soon = self.now().saturating_add(1);
-        self.shard(ino).get(&ino).map_or_else(Believed::default, |known| Believed {
+        self.shard(ino).get(&ino).map_or_else(Unexpired::default, |known| Unexpired {
             name: Some(known.name).filter(|until| *until > soon && known.epoch == epoch),
             attr: known.attr > soon,
         })
@@ -320,7 +320,7 @@ impl Inodes {
         }
     }
 
-    /// What [`Inodes::has_read_pages`] would answer, which is still to be asked.
+    /// What [`InodeTable::has_read_pages`] would answer, which is still to be asked.
     #[must_use]
     pub fn is_read(&self, ino: InodeNo) -> bool {
         self.shard(ino).get(&ino).is_some_and(|known| known.reads_pages)
@@ -338,7 +338,7 @@ impl Inodes {
         }
     }
 
-    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, HashMap<InodeNo, Known>> {
+    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, HashMap<InodeNo, InodeEntry>> {
         let index = usize::try_from(ino.get() % SHARDS as u64).expect("below 16");
         // Every change is a single step: a poisoned map is whole.
         self.shards[index].lock().unwrap_or_else(PoisonError::into_inner)
@@ -373,19 +373,19 @@ mod tests {
 
     #[test]
     fn the_root_of_a_subdirectory_mount_is_the_kernels_root() {
-        let inodes = Inodes::new(InodeNo(99));
+        let inodes = InodeTable::new(InodeNo(99));
         assert_eq!(inodes.inode(fuser::INodeNo(1)), InodeNo(99));
         assert_eq!(inodes.node(InodeNo(99)), Ok(fuser::INodeNo(1)));
         assert_eq!(inodes.node(InodeNo(5)), Ok(fuser::INodeNo(5)));
         assert_eq!(inodes.node(InodeNo::ROOT).map_err(|error| error.code), Err(ErrorCode::ErrorStale));
-        let whole = Inodes::new(InodeNo::ROOT);
+        let whole = InodeTable::new(InodeNo::ROOT);
         assert_eq!(whole.node(InodeNo::ROOT), Ok(fuser::INodeNo(1)));
         assert_eq!(whole.known(InodeNo::ROOT), Some(Cached { is_dir: true, has_pages: false }));
     }
 
     #[test]
     fn an_inode_is_forgotten_when_the_kernel_has_given_back_every_lookup() {
-        let inodes = Inodes::new(InodeNo::ROOT);
+        let inodes = InodeTable::new(InodeNo::ROOT);
         assert_eq!(inodes.known(INO), None);
         inodes.looked_up(INO, false, 1);
         inodes.looked_up(INO, false, 1);
@@ -398,23 +398,23 @@ mod tests {
 
     #[test]
     fn what_the_kernel_believes_ends_with_its_time_with_the_names_and_with_the_attributes() {
-        let inodes = Inodes::new(InodeNo::ROOT);
-        let (long, all) = (Duration::from_secs(18), Believed { name: Some(18), attr: true });
+        let inodes = InodeTable::new(InodeNo::ROOT);
+        let (long, all) = (Duration::from_secs(18), Unexpired { name: Some(18), attr: true });
         inodes.told(&attr(), long, long);
-        assert_eq!(inodes.believed(INO), Believed::default(), "it does not know it");
+        assert_eq!(inodes.believed(INO), Unexpired::default(), "it does not know it");
         inodes.looked_up(INO, false, 1);
-        assert_eq!(inodes.believed(INO), Believed::default());
+        assert_eq!(inodes.believed(INO), Unexpired::default());
         inodes.told(&attr(), long, long);
         assert_eq!(inodes.believed(INO), all);
         inodes.attr_dropped(INO);
-        assert_eq!(inodes.believed(INO), Believed { attr: false, ..all });
+        assert_eq!(inodes.believed(INO), Unexpired { attr: false, ..all });
         inodes.attr_told(&attr(), long);
         assert_eq!(inodes.believed(INO), all);
         inodes.told(&attr(), long, long);
         inodes.names_dropped();
-        assert_eq!(inodes.believed(INO), Believed { name: None, attr: true });
+        assert_eq!(inodes.believed(INO), Unexpired { name: None, attr: true });
         inodes.told(&attr(), long, Duration::ZERO);
-        assert_eq!(inodes.believed(INO), Believed { attr: false, ..all });
+        assert_eq!(inodes.believed(INO), Unexpired { attr: false, ..all });
         inodes.told(&attr(), Duration::ZERO, long);
         assert_eq!(inodes.believed(INO), all, "under another name");
         assert!(inodes.is_named(INO));
@@ -424,7 +424,7 @@ mod tests {
 
     #[test]
     fn what_another_thread_was_told_may_come_after_a_change() {
-        let mut inodes = Inodes::new(InodeNo::ROOT);
+        let mut inodes = InodeTable::new(InodeNo::ROOT);
         inodes.looked_up(INO, true, 1);
         inodes.attr_asked(INO, 1);
         assert!(!inodes.changed(INO, 1), "it has taken that in before it asked for the change");
@@ -451,7 +451,7 @@ mod tests {
 
     #[test]
     fn who_runs_a_file_gets_the_answer_by_which_it_has_lost_privileges_however_late_he_asks() {
-        let (mut inodes, other) = (Inodes::new(InodeNo::ROOT), InodeNo(8));
+        let (mut inodes, other) = (InodeTable::new(InodeNo::ROOT), InodeNo(8));
         for (ino, mode) in [(INO, 0o4755), (other, 0o755)] {
             inodes.looked_up(ino, false, 1);
             inodes.told(&Attr { ino: ino.get(), mode, ..attr() }, Duration::ZERO, Duration::ZERO);
@@ -467,7 +467,7 @@ mod tests {
 
     #[test]
     fn pages_are_kept_over_an_open_only_under_the_lease_that_they_were_read_under() {
-        let inodes = Inodes::new(InodeNo::ROOT);
+        let inodes = InodeTable::new(InodeNo::ROOT);
         let [one, two] = [Term::new(1), Term::new(2)].map(Some);
         assert!(!inodes.opened(INO, one), "there are none");
         assert!(inodes.opened(INO, one));

@@ -22,7 +22,7 @@ const DROPPED: usize = 64;
 const STUCK: Duration = Duration::from_secs(1);
 
 /// A request that is not answered yet.
-struct Waiting {
+struct InflightRequest {
     id: u64,
     began: Instant,
     range: Range<u64>,
@@ -40,7 +40,7 @@ fn share_a_page(one: &Range<u64>, other: &Range<u64>) -> bool {
     one.start / PAGE < other.end.div_ceil(PAGE) && other.start / PAGE < one.end.div_ceil(PAGE)
 }
 
-impl Waiting {
+impl InflightRequest {
     fn is_write(&self) -> bool {
         self.left_out.is_none()
     }
@@ -67,8 +67,8 @@ impl Waiting {
 
 /// Reads and writes that wait for something.
 #[derive(Default)]
-pub struct Requests {
-    known: Mutex<Known>,
+pub struct InflightIo {
+    known: Mutex<InflightTable>,
     /// Files to which a program here adds something, until their old last page is dropped. Locked alone.
     outgrown: Mutex<Vec<InodeNo>>,
     /// One has begun.
@@ -78,16 +78,16 @@ pub struct Requests {
 }
 
 #[derive(Default)]
-struct Known {
-    waiting: HashMap<InodeNo, Vec<Waiting>>,
+struct InflightTable {
+    waiting: HashMap<InodeNo, Vec<InflightRequest>>,
     /// The last reads that have ended: their numbers, inodes and ranges.
     ended: VecDeque<(u64, InodeNo, Range<u64>)>,
     /// Files of which pages were dropped since a program last wrote to them.
     dropped: VecDeque<InodeNo>,
 }
 
-impl Known {
-    fn of(&mut self, ino: InodeNo) -> impl Iterator<Item = &mut Waiting> {
+impl InflightTable {
+    fn of(&mut self, ino: InodeNo) -> impl Iterator<Item = &mut InflightRequest> {
         self.waiting.get_mut(&ino).into_iter().flatten()
     }
 
@@ -135,8 +135,8 @@ impl Known {
     }
 }
 
-impl Requests {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+impl InflightIo {
+    fn lock(&self) -> MutexGuard<'_, InflightTable> {
         // Every change is a single step: a poisoned map is whole.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -154,7 +154,7 @@ impl Requests {
     pub fn begin_write(&self, ino: InodeNo, id: u64, range: Range<u64>) {
         let mut known = self.lock();
         let passed = known.is_passed(ino, id, &range);
-        let write = Waiting { id, began: Instant::now(), range, left_out: None, passed, holds: None };
+        let write = InflightRequest { id, began: Instant::now(), range, left_out: None, passed, holds: None };
         known.waiting.entry(ino).or_default().push(write);
         drop(known);
         self.begun.notify_waiters();
@@ -163,7 +163,7 @@ impl Requests {
     /// A read begins.
     pub fn begin_read(&self, ino: InodeNo, id: u64, range: Range<u64>) {
         let (left_out, passed) = (Some(false), false);
-        let read = Waiting { id, began: Instant::now(), range, left_out, passed, holds: None };
+        let read = InflightRequest { id, began: Instant::now(), range, left_out, passed, holds: None };
         self.lock().waiting.entry(ino).or_default().push(read);
         self.begun.notify_waiters();
     }
@@ -189,7 +189,8 @@ impl Requests {
     pub fn has_no_end(&self, ino: InodeNo, end: u64) -> bool {
         let mut known = self.lock();
         let page = end..end + 1;
-        let reads = |request: &mut Waiting| !request.is_write() && share_a_page(&request.range, &page);
+        let reads =
+            |request: &mut InflightRequest| !request.is_write() && share_a_page(&request.range, &page);
         let is_being_read = !end.is_multiple_of(PAGE) && known.of(ino).any(reads);
         drop(known);
         is_being_read || self.outgrown().contains(&ino)
@@ -200,7 +201,7 @@ impl Requests {
         self.outgrown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A program adds something to a file; [`Requests::has_dropped`] tells that the old last page is gone.
+    /// A program adds something to a file; [`InflightIo::has_dropped`] tells that the old last page is gone.
     pub fn outgrows(&self, ino: InodeNo) {
         self.outgrown().push(ino);
     }
@@ -304,7 +305,7 @@ mod tests {
 
     #[test]
     fn pages_of_requests_that_wait_are_left_out() {
-        let (requests, ino) = (Requests::default(), InodeNo(3));
+        let (requests, ino) = (InflightIo::default(), InodeNo(3));
         assert_eq!(without(&ALL, &requests.leave_out(ino).unwrap()), [(0, 0)]);
         requests.begin_write(ino, 1, 100..200);
         requests.begin_write(ino, 2, 0..2 * PAGE);
@@ -334,7 +335,7 @@ mod tests {
 
     #[test]
     fn the_kernel_hears_of_no_end_in_a_page_that_is_being_read_or_dropped() {
-        let (requests, ino) = (Requests::default(), InodeNo(3));
+        let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_read(ino, 1, PAGE..2 * PAGE);
         let has_none = |end| requests.has_no_end(ino, end);
         assert_eq!([PAGE - 1, PAGE, PAGE + 1, 2 * PAGE].map(has_none), [false, false, true, false]);
@@ -351,7 +352,7 @@ mod tests {
 
     #[test]
     fn a_read_that_was_left_out_begins_again() {
-        let (requests, ino) = (Requests::default(), InodeNo(3));
+        let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_read(ino, 1, 0..PAGE);
         assert!(!requests.end_read_if(ino, 1, || false), "its lease has ended");
         requests.leave_out(ino).unwrap();
@@ -362,7 +363,7 @@ mod tests {
 
     #[test]
     fn nobody_waits_in_the_kernel_for_a_write_that_is_stuck() {
-        let (requests, ino) = (Requests::default(), InodeNo(3));
+        let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_write(ino, 1, 0..100);
         assert_eq!(requests.leave_out(ino), Err(vec![(1, 0)]));
         requests.lock().of(ino).next().unwrap().began -= STUCK;
@@ -371,7 +372,7 @@ mod tests {
 
     #[test]
     fn a_write_hears_of_reads_that_ended_while_it_waited() {
-        let (requests, ino) = (Requests::default(), InodeNo(3));
+        let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_write(ino, 1, 0..100);
         requests.begin_read(ino, 2, PAGE..2 * PAGE);
         requests.end(ino, 2);
@@ -386,7 +387,7 @@ mod tests {
 
     #[test]
     fn a_page_may_be_held_for_a_write_that_came_after_a_read_was_given_up() {
-        let (requests, ino) = (Requests::default(), InodeNo(3));
+        let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_read(ino, 1, 0..PAGE);
         requests.begin_write(ino, 2, 0..100);
         requests.end(ino, 1);
@@ -395,7 +396,7 @@ mod tests {
 
     #[test]
     fn a_write_hears_of_reads_that_the_kernel_asked_for_after_it_and_that_ended_before_it_was_seen() {
-        let (requests, ino, other) = (Requests::default(), InodeNo(3), InodeNo(4));
+        let (requests, ino, other) = (InflightIo::default(), InodeNo(3), InodeNo(4));
         let read = |ino, id, at| {
             requests.begin_read(ino, id, at * PAGE..(at + 1) * PAGE);
             requests.end(ino, id);

@@ -12,7 +12,7 @@ const INC_EPOCH: i32 = 8;
 const HEADER: usize = 16;
 
 /// The device of one mount.
-pub struct Kernel {
+pub struct KernelNotifier {
     device: File,
     /// Names are forgotten by epochs: the kernel knows them (Linux 6.16 and later), and may use them.
     pub epochs: bool,
@@ -20,13 +20,13 @@ pub struct Kernel {
 
 /// What the kernel answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum NotifyOutcome {
     Done,
     /// It does not know the inode, or not yet.
     Unknown,
 }
 
-impl Kernel {
+impl KernelNotifier {
     /// On a duplicate of the session's device. `epochs`: whether the kernel may use them, if it knows them.
     ///
     /// # Errors
@@ -54,25 +54,25 @@ impl Kernel {
     ///
     /// # Errors
     /// The mount is gone.
-    pub fn forget_attr(&self, node: fuser::INodeNo) -> io::Result<Told> {
+    pub fn forget_attr(&self, node: fuser::INodeNo) -> io::Result<NotifyOutcome> {
         self.forget_inode(node, -1, 0)
     }
 
-    /// As [`Kernel::forget_attr`], and drops the pages of a range (length 0: to the end). Waits for reads of them that are
+    /// As [`KernelNotifier::forget_attr`], and drops the pages of a range (length 0: to the end). Waits for reads of them that are
     /// under way, and for writes of a part of a page.
     ///
     /// # Errors
     /// The mount is gone.
-    pub fn forget_pages(&self, node: fuser::INodeNo, offset: u64, length: u64) -> io::Result<Told> {
+    pub fn forget_pages(&self, node: fuser::INodeNo, offset: u64, length: u64) -> io::Result<NotifyOutcome> {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         self.forget_inode(node, signed(offset), signed(length))
     }
 
-    fn forget_inode(&self, node: fuser::INodeNo, offset: i64, length: i64) -> io::Result<Told> {
+    fn forget_inode(&self, node: fuser::INodeNo, offset: i64, length: i64) -> io::Result<NotifyOutcome> {
         let payload = [node.0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()].concat();
         match self.tell(INVAL_INODE, &payload) {
-            Ok(()) => Ok(Told::Done),
-            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(Told::Unknown),
+            Ok(()) => Ok(NotifyOutcome::Done),
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(NotifyOutcome::Unknown),
             Err(error) => Err(error),
         }
     }
