@@ -12,11 +12,9 @@
 mod assist;
 mod cli;
 mod daemon;
-mod errno;
 mod fail;
 mod fuse;
 mod kernel_cache;
-mod killable;
 mod mountpoint;
 mod options;
 mod procfs;

@@ -100,7 +100,7 @@ pub fn parse_groups(status: &str) -> Vec<u32> {
 
 /// What a thread closes its files for, if not because it was told to: nobody looks at the result then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Leaving {
+pub enum ImplicitClose {
     /// It ends, with this status.
     Exits(u64),
     /// execve(2) makes it another program. Until its files are closed the kernel holds a lock that reading `/proc/TID/stat` waits
@@ -112,10 +112,10 @@ pub enum Leaving {
 /// memory any more. Nor has a thread of the kernel, such as one of its NFS server, which does hear of errors: `stat`,
 /// the text of `/proc/TID/stat`, tells these two apart.
 #[must_use]
-pub fn parse_leaving(status: &str, stat: impl FnOnce() -> Option<String>) -> Option<Leaving> {
+pub fn parse_leaving(status: &str, stat: impl FnOnce() -> Option<String>) -> Option<ImplicitClose> {
     match field(status, "VmExe:") {
-        None => parse_exiting(&stat()?).map(Leaving::Exits),
-        Some("0 kB") => Some(Leaving::Execs),
+        None => parse_exiting(&stat()?).map(ImplicitClose::Exits),
+        Some("0 kB") => Some(ImplicitClose::Execs),
         Some(_) => None,
     }
 }
@@ -199,15 +199,15 @@ pub fn user(thread: u32) -> Option<u32> {
 #[must_use]
 pub fn dying(thread: u32) -> bool {
     match leaving(thread) {
-        Some(Leaving::Execs) => true,
-        Some(Leaving::Exits(status)) => was_killed(status),
+        Some(ImplicitClose::Execs) => true,
+        Some(ImplicitClose::Exits(status)) => was_killed(status),
         None => false,
     }
 }
 
 /// What a thread closes its files for, if not because it was told to; `None` also when it is gone.
 #[must_use]
-pub fn leaving(thread: u32) -> Option<Leaving> {
+pub fn leaving(thread: u32) -> Option<ImplicitClose> {
     parse_leaving(&status(thread)?, || read(&File::open(format!("/proc/{thread}/stat")).ok()?).ok())
 }
 
@@ -216,7 +216,7 @@ const PAGE_WAITS: [&str; 4] = ["folio_wait_bit", "__folio_lock", "wait_on_page_b
 
 /// What a thread does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doing {
+pub enum ThreadActivity {
     /// It has a processor or waits for one, and has had one for so long, if the kernel counts that.
     Runs { ran: Option<Duration> },
     /// It waits until a page of a file is unlocked.
@@ -227,7 +227,7 @@ pub enum Doing {
 
 /// What a thread does now. Nothing that is read for it waits for the thread.
 #[must_use]
-pub fn doing(thread: u32) -> Doing {
+pub fn doing(thread: u32) -> ThreadActivity {
     let says = |what: &str| std::fs::read_to_string(format!("/proc/{thread}/{what}")).ok();
     let is_about_pages = |function: &str| PAGE_WAITS.iter().any(|name| function.starts_with(name));
     // Before its state and after it: it may be woken, or fall asleep, in between.
@@ -235,14 +235,14 @@ pub fn doing(thread: u32) -> Doing {
     match status(thread).and_then(|status| field(&status, "State:")?.chars().next()) {
         Some('R') => {
             let nanos = says("schedstat").and_then(|text| text.split_ascii_whitespace().next()?.parse().ok());
-            Doing::Runs { ran: nanos.map(Duration::from_nanos) }
+            ThreadActivity::Runs { ran: nanos.map(Duration::from_nanos) }
         }
         Some('D')
             if [waits_in, says("wchan").unwrap_or_default()].iter().any(|name| is_about_pages(name)) =>
         {
-            Doing::WaitsForPage
+            ThreadActivity::WaitsForPage
         }
-        _ => Doing::Other,
+        _ => ThreadActivity::Other,
     }
 }
 
@@ -354,13 +354,13 @@ mod tests {
     #[test]
     fn who_closes_his_files_without_being_told_to_is_known_by_his_memory() {
         let without_memory = |flags| parse_leaving("State:\tD (disk sleep)\n", || Some(stat(flags, 9)));
-        assert_eq!(without_memory(0x0040_0004), Some(Leaving::Exits(9)));
+        assert_eq!(without_memory(0x0040_0004), Some(ImplicitClose::Exits(9)));
         assert_eq!(without_memory(0x0020_0040), None, "a thread of the kernel");
         let with_code = |size| {
             let status = format!("VmStk:\t     132 kB\nVmExe:\t{size:8} kB\n");
             parse_leaving(&status, || unreachable!("whoever becomes another program holds its lock"))
         };
-        assert_eq!((with_code(0), with_code(2792)), (Some(Leaving::Execs), None));
+        assert_eq!((with_code(0), with_code(2792)), (Some(ImplicitClose::Execs), None));
         assert_eq!((leaving(std::process::id()), leaving(u32::MAX)), (None, None));
     }
 

@@ -5,8 +5,8 @@ use crate::cli::MountWish;
 use crate::daemon::{PidFile, Starter};
 use crate::fail::Failure;
 use crate::fuse::Dfs;
+use crate::fuse::interrupt::PendingRequests;
 use crate::kernel_cache::notify::KernelNotifier;
-use crate::killable::Registry;
 use crate::mountpoint::{self, Mount};
 use crate::options::Options;
 use dfs_client::{Client, ClientConfig};
@@ -146,7 +146,7 @@ struct Served {
 /// A mount that is there.
 struct Running {
     session: Session<Dfs>,
-    registry: Arc<Registry>,
+    registry: Arc<PendingRequests>,
     /// As the kernel lists it.
     mount: Option<Mount>,
     _pid_file: Option<PidFile>,
@@ -162,7 +162,7 @@ impl Served {
             ),
             None => None,
         };
-        let registry = Arc::new(Registry::new(self.limit));
+        let registry = Arc::new(PendingRequests::new(self.limit));
         let fs = Dfs::new(self.client.clone(), root, Arc::clone(&registry), self.runtime.handle().clone());
         let shared = fs.shared();
         let config = kernel_config(&wish.options, &self.client.cluster_id(), is_root());

@@ -1,39 +1,34 @@
 //! The FUSE adapter: decodes a request, calls the client, replies. It decides nothing about files; what belongs to FUSE
 //! alone (the kernel's pages, its numbers, its patience) is decided in the modules around.
 
-mod answer;
-mod attributes;
-mod closing;
 mod convert;
-mod direct;
-mod dirs;
-mod ends;
-mod files;
-mod forget;
+pub mod errno;
+mod file_growth;
 mod handles;
-mod ioctl;
-mod locks;
-mod renames;
+pub mod interrupt;
+mod invalidation;
+mod ops;
+mod reply;
 mod state;
 
-pub use ioctl::SERVER_PID;
+pub use ops::ioctl::SERVER_PID;
 pub use state::Dfs;
 
-use crate::errno::errno;
 use crate::kernel_cache::dir_cache::DirCacheMode;
-use crate::killable::Patience;
-use answer::{Answer, Caller, at_once};
 use convert::{kind_of_mode, time_change};
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind};
 use dfs_proto::{InodeNo, limits};
-use dirs::Dir;
-use files::WriteTo;
+use errno::errno;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, IoctlFlags,
     KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
     ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
+use interrupt::InterruptPolicy;
+use ops::dirs::Dir;
+use ops::files::WriteTo;
+use reply::{Caller, Responder, at_once};
 use state::ask_kernel;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -68,14 +63,14 @@ impl Filesystem for Dfs {
             (!waits).then_some((found, ttl))
         };
         let tell = |reply, known: (Option<Attr>, Duration)| {
-            Answer::at_once(request, reply).known(fs, known);
+            Responder::at_once(request, reply).known(fs, known);
             if let Some(attr) = known.0 {
                 fs.inodes.called(InodeNo(attr.ino), parent, child);
             }
         };
         let Some(reply) = at_once(reply, known, tell) else { return };
         let (child, caller) = (bytes::Bytes::copy_from_slice(child), Caller::of(request));
-        fs.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let client = &fs.client;
             // With file handles (NFS, open_by_handle_at) the kernel asks for these two as well.
             if &child[..] == b"." || (&child[..] == b".." && parent == fs.inodes.root()) {
@@ -143,7 +138,7 @@ impl Filesystem for Dfs {
             fs.tells_attr(request.pid(), &attr, ttl);
             return reply.attr(&ttl, &shown);
         }
-        fs.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let (attr, _settled) = match fs.settle_end(ino).await {
                 Some((attr, settled)) => (attr, Some(settled)),
                 None => (fs.client.getattr(ino).await, None),
@@ -194,7 +189,7 @@ impl Filesystem for Dfs {
             ..v1::SetAttr::default()
         };
         let caller = Caller::of(request);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             match fs.setattr(caller, change, file.as_deref()).await {
                 Ok(attr) => answer.attr_set(&fs, &attr),
                 Err(error) => answer.fail(&error),
@@ -204,7 +199,7 @@ impl Filesystem for Dfs {
 
     fn readlink(&self, request: &Request, node: fuser::INodeNo, reply: ReplyData) {
         let ino = self.inode(node);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             answer.give(fs.client.readlink(ino).await, |reply, target| reply.data(&target));
         });
     }
@@ -333,7 +328,7 @@ impl Filesystem for Dfs {
     ) {
         let (ino, parent, child) = (self.inode(node), self.inode(new_parent), name(new_child));
         let caller = Caller::of(request);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let linked = fs.client.link(&caller.cred(), ino, parent, &child).await;
             fs.changed_by(caller.thread, [parent]);
             answer.linked(&fs, linked);
@@ -342,7 +337,7 @@ impl Filesystem for Dfs {
 
     fn open(&self, request: &Request, node: fuser::INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let (ino, caller) = (self.inode(node), Caller::of(request));
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.open(caller, ino, flags.0, answer).await;
         });
     }
@@ -368,7 +363,7 @@ impl Filesystem for Dfs {
             ..v1::Create::default()
         };
         let caller = Caller::of(request);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.create(caller, what, flags, answer).await;
         });
     }
@@ -396,7 +391,7 @@ impl Filesystem for Dfs {
             self.0.hearers.asks(request.pid());
         }
         let id = request.unique().0;
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             if direct {
                 fs.read_directly(&file, offset, size, answer).await;
             } else {
@@ -435,7 +430,7 @@ impl Filesystem for Dfs {
         if let Some(file) = self.0.files.get(handle) {
             file.lockers.closed_by(owner);
         }
-        self.0.serve(request, reply, Patience::KilledOrDying, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::KilledOrDying, move |fs, answer| async move {
             fs.flush(handle, owner.0, answer).await;
         });
     }
@@ -455,7 +450,7 @@ impl Filesystem for Dfs {
         let locks: Vec<_> =
             owners.into_iter().map(|owner| self.0.client.closing(self.inode(node), owner)).collect();
         // Nobody waits for this answer.
-        self.0.serve(request, reply, Patience::Endless, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Endless, move |fs, answer| async move {
             fs.release(handle, locks, answer).await;
         });
     }
@@ -469,7 +464,7 @@ impl Filesystem for Dfs {
         reply: ReplyEmpty,
     ) {
         let ino = self.inode(node);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.fsync(ino, handle, answer).await;
         });
     }
@@ -500,7 +495,7 @@ impl Filesystem for Dfs {
         let Some(dir) = self.0.dirs.get(handle) else {
             return reply.error(Errno::EBADF);
         };
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.list(&dir, offset, &answer).await;
         });
     }
@@ -516,7 +511,7 @@ impl Filesystem for Dfs {
         let Some(dir) = self.0.dirs.get(handle) else {
             return reply.error(Errno::EBADF);
         };
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.list(&dir, offset, &answer).await;
         });
     }
@@ -552,7 +547,7 @@ impl Filesystem for Dfs {
     }
 
     fn statfs(&self, request: &Request, _node: fuser::INodeNo, reply: ReplyStatfs) {
-        self.0.serve(request, reply, Patience::Killed, |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, |fs, answer| async move {
             answer.give(fs.client.statfs().await, |reply, stats| {
                 let blocks = |bytes: u64| bytes / u64::from(STATFS_BLOCK);
                 let free = blocks(stats.free_bytes);
@@ -593,7 +588,7 @@ impl Filesystem for Dfs {
         let lacks = || fs.client.lacks_xattr(ino, key.as_bytes()).then_some(());
         let Some(reply) = at_once(reply, lacks, |reply, ()| reply.error(none)) else { return };
         let (key, caller) = (name(key), Caller::of(request));
-        fs.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             match fs.client.getxattr(&caller.reader(&fs.client), ino, &key).await {
                 Ok(value) => answer.value(&value, room),
                 Err(error) if error.code == ErrorCode::ErrorNoData => answer.refuse(none),
@@ -605,9 +600,9 @@ impl Filesystem for Dfs {
     fn listxattr(&self, request: &Request, node: fuser::INodeNo, room: u32, reply: ReplyXattr) {
         let (ino, caller) = (self.inode(node), Caller::of(request));
         let lacks = || self.0.client.lacks_xattrs(ino).then_some(());
-        let tell = |reply, ()| Answer::at_once(request, reply).value(&[], room);
+        let tell = |reply, ()| Responder::at_once(request, reply).value(&[], room);
         let Some(reply) = at_once(reply, lacks, tell) else { return };
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             match fs.client.listxattr(&caller.cred(), ino).await {
                 Ok(names) => {
                     let list: Vec<u8> =
@@ -647,7 +642,7 @@ impl Filesystem for Dfs {
         let Some(lock) = self.lock(owner, (start, end), typ, pid) else {
             return reply.error(Errno::EINVAL);
         };
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.getlk(ino, lock, answer).await;
         });
     }
@@ -675,7 +670,7 @@ impl Filesystem for Dfs {
             file.lockers.add(owner);
         }
         let lock = v1::Lock { wait: sleep && typ != libc::F_UNLCK, ..lock };
-        let patience = if lock.wait { Patience::AnySignal } else { Patience::Killed };
+        let patience = if lock.wait { InterruptPolicy::AnySignal } else { InterruptPolicy::Killed };
         let thread = request.pid();
         self.0.serve(request, reply, patience, move |fs, answer| async move {
             fs.setlk(ino, lock, thread, answer).await;
@@ -694,7 +689,7 @@ impl Filesystem for Dfs {
         reply: ReplyIoctl,
     ) {
         let (ino, caller, input) = (self.inode(node), Caller::of(request), input.to_vec());
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.ioctl(caller, ino, command, input, room, answer).await;
         });
     }
@@ -723,7 +718,7 @@ impl Filesystem for Dfs {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.lseek(handle, offset, whence, answer).await;
         });
     }
@@ -742,7 +737,7 @@ impl Filesystem for Dfs {
         reply: ReplyWrite,
     ) {
         let caller = Caller::of(request);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.copy_file_range(caller, (handle, offset), (to_handle, to_offset), length, answer).await;
         });
     }

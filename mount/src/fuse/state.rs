@@ -1,18 +1,18 @@
 //! What every request may need, and what the requests have in common.
 
-use super::answer::{Answer, Caller, at_once};
 use super::convert::{lock_end, lock_type};
-use super::dirs::Dir;
-use super::ends::Hearers;
-use super::files::File;
-use super::forget::{Forgetter, NAME_TTL};
+use super::file_growth::SizeRecipients;
 use super::handles::Handles;
-use super::renames::Renames;
+use super::interrupt::{InterruptPolicy, PendingRequests};
+use super::invalidation::{Invalidator, NAME_TTL};
+use super::ops::dirs::Dir;
+use super::ops::files::File;
+use super::ops::rename_race::RenameRetries;
+use super::reply::{Caller, Responder, at_once};
 use crate::kernel_cache::dir_cache::DirCache;
 use crate::kernel_cache::inflight_io::InflightIo;
 use crate::kernel_cache::inodes::InodeTable;
 use crate::kernel_cache::notify::KernelNotifier;
-use crate::killable::{Patience, Registry};
 use crate::procfs;
 use bytes::Bytes;
 use dfs_client::Client;
@@ -52,32 +52,32 @@ const WANTED: [InitFlags; 16] = [
 ];
 
 /// What every request may need.
-pub struct Shared {
+pub struct MountState {
     pub client: Client,
     pub inodes: InodeTable,
     pub files: Handles<File>,
     pub dirs: Handles<Dir>,
     pub listings: DirCache,
-    pub registry: Arc<Registry>,
+    pub registry: Arc<PendingRequests>,
     pub runtime: Handle,
     /// Whether this kernel keeps SELinux labels.
     pub labels: bool,
     /// Writes that wait for something.
     pub requests: InflightIo,
-    pub hearers: Hearers,
-    pub renames: Renames,
+    pub hearers: SizeRecipients,
+    pub renames: RenameRetries,
     /// Set once the mount is there.
     pub kernel: OnceLock<KernelNotifier>,
 }
 
 /// The file system as the FUSE library sees it.
-pub struct Dfs(pub Arc<Shared>);
+pub struct Dfs(pub Arc<MountState>);
 
 impl Dfs {
     /// Serves `client`'s files with `root` as the root.
     #[must_use]
-    pub fn new(client: Client, root: InodeNo, registry: Arc<Registry>, runtime: Handle) -> Self {
-        Self(Arc::new(Shared {
+    pub fn new(client: Client, root: InodeNo, registry: Arc<PendingRequests>, runtime: Handle) -> Self {
+        Self(Arc::new(MountState {
             client,
             inodes: InodeTable::new(root),
             files: Handles::default(),
@@ -87,15 +87,15 @@ impl Dfs {
             runtime,
             labels: procfs::has_selinux(),
             requests: InflightIo::default(),
-            hearers: Hearers::default(),
-            renames: Renames::default(),
+            hearers: SizeRecipients::default(),
+            renames: RenameRetries::default(),
             kernel: OnceLock::new(),
         }))
     }
 
     /// What to tell of the kernel once it is there.
     #[must_use]
-    pub fn shared(&self) -> Arc<Shared> {
+    pub fn shared(&self) -> Arc<MountState> {
         Arc::clone(&self.0)
     }
 
@@ -108,10 +108,10 @@ impl Dfs {
         &self,
         request: &Request,
         reply: ReplyEmpty,
-        change: impl FnOnce(Arc<Shared>, Caller) -> W + Send + 'static,
+        change: impl FnOnce(Arc<MountState>, Caller) -> W + Send + 'static,
     ) {
         let caller = Caller::of(request);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             answer.empty(change(fs, caller).await);
         });
     }
@@ -145,7 +145,7 @@ impl Dfs {
         reply: ReplyEmpty,
     ) {
         let remove = |client: &Client, cred: &Cred| client.remove_at_once(cred, parent, name, directory);
-        let tell = |reply, removed| Answer::at_once(request, reply).empty(removed);
+        let tell = |reply, removed| Responder::at_once(request, reply).empty(removed);
         let Some(reply) = at_once(reply, || self.change_at_once(request, parent, remove), tell) else {
             return;
         };
@@ -170,11 +170,11 @@ impl Dfs {
         };
         let tell = |reply, made| {
             let ttl = what.as_ref().map(|what| self.0.name_ttl(InodeNo(what.parent), &what.name));
-            Answer::at_once(request, reply).entry(&self.0, made, ttl.unwrap_or_default());
+            Responder::at_once(request, reply).entry(&self.0, made, ttl.unwrap_or_default());
         };
         let Some(reply) = at_once(reply, made, tell) else { return };
         let caller = Caller::of(request);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let what = match what {
                 Ok(what) => what,
                 Err(error) => return answer.fail(&error),
@@ -199,12 +199,12 @@ impl Dfs {
     }
 }
 
-impl Shared {
+impl MountState {
     /// Takes the means to tell the kernel something.
     pub fn mounted(self: &Arc<Self>, kernel: KernelNotifier) {
         // A second time cannot be: one mount a process.
         let _ = self.kernel.set(kernel);
-        self.client.serve_kernel(Arc::new(Forgetter(Arc::downgrade(self))));
+        self.client.serve_kernel(Arc::new(Invalidator(Arc::downgrade(self))));
     }
 
     /// How long the kernel may believe what a name stands for.

@@ -1,9 +1,9 @@
 //! Attributes that are set, and whose doing that is: the kernel says the same for different system calls, and `/proc` tells them apart.
 
-use super::answer::Caller;
 use super::files::File;
 use super::locks::in_call;
-use super::state::Shared;
+use crate::fuse::reply::Caller;
+use crate::fuse::state::MountState;
 use crate::procfs;
 use dfs_client::OpenFlags;
 use dfs_proto::attr::CAPABILITY;
@@ -48,7 +48,7 @@ const COPIERS: &[libc::c_long] = &[
     libc::SYS_chmod,
 ];
 
-impl Shared {
+impl MountState {
     /// Changes attributes; `file`: the one through which a size is set.
     pub async fn setattr(
         self: &Arc<Self>,
@@ -145,13 +145,13 @@ impl Shared {
 
     /// Whether somebody's bytes may end set-user-id or set-group-id. The kernel does not ask for the mode after them, and would run the
     /// program with its owner's rights as long as it believes what it has.
-    pub(super) fn may_end_privileges(&self, caller: Caller, ino: InodeNo) -> bool {
+    pub(in crate::fuse) fn may_end_privileges(&self, caller: Caller, ino: InodeNo) -> bool {
         let known = self.client.cached_attr(ino);
         self.client.taken_for(&caller.without_groups()).uid != 0
             && known.is_none_or(|(attr, _)| attr.mode & PRIVILEGED != 0)
     }
 
-    pub(super) fn is_open_for_writing(&self, ino: InodeNo) -> bool {
+    pub(in crate::fuse) fn is_open_for_writing(&self, ino: InodeNo) -> bool {
         self.client.is_written(ino) && self.files.any(|file| file.open.ino == ino && file.open.flags.write)
     }
 }

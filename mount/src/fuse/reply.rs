@@ -2,9 +2,9 @@
 //! the answer exactly once, whoever gives it.
 
 use super::convert::file_attr;
-use super::state::Shared;
-use crate::errno::{errno, is_fault};
-use crate::killable::{Interrupt, Patience, Refuse, Slot};
+use super::errno::{errno, is_fault};
+use super::interrupt::{ErrorReply, Interrupt, InterruptPolicy, ReplySlot};
+use super::state::MountState;
 use crate::procfs::{self, Rights};
 use dfs_client::{Client, FsError};
 use dfs_proto::v1::{Attr, Cred, ErrorCode, Kind};
@@ -75,16 +75,16 @@ pub fn at_once<R, T>(reply: R, know: impl FnOnce() -> Option<T>, tell: impl FnOn
 }
 
 /// The right to answer a request, shared with whoever may interrupt it.
-pub struct Answer<R: Refuse> {
-    slot: Arc<Slot<R>>,
+pub struct Responder<R: ErrorReply> {
+    slot: Arc<ReplySlot<R>>,
     /// The one that asked.
     pub thread: u32,
 }
 
-impl<R: Refuse> Answer<R> {
+impl<R: ErrorReply> Responder<R> {
     /// For a request that need not wait: nobody interrupts it.
     pub fn at_once(request: &Request, reply: R) -> Self {
-        Self { slot: Slot::new(reply), thread: request.pid() }
+        Self { slot: ReplySlot::new(reply), thread: request.pid() }
     }
 
     /// Answers. False: the request was interrupted, what was done for it must be undone.
@@ -123,7 +123,7 @@ impl<R: Refuse> Answer<R> {
     }
 }
 
-impl Answer<ReplyEmpty> {
+impl Responder<ReplyEmpty> {
     pub fn empty(&self, result: FsResult<()>) {
         self.give(result, |reply, ()| reply.ok());
     }
@@ -141,7 +141,7 @@ impl Answer<ReplyEmpty> {
     }
 }
 
-impl Answer<ReplyXattr> {
+impl Responder<ReplyXattr> {
     /// As getxattr(2) and listxattr(2): with room 0 how long it is, ERANGE when it does not fit.
     pub fn value(&self, value: &[u8], room: u32) {
         let length = u32::try_from(value.len()).unwrap_or(u32::MAX);
@@ -155,20 +155,20 @@ impl Answer<ReplyXattr> {
     }
 }
 
-impl Answer<ReplyEntry> {
+impl Responder<ReplyEntry> {
     /// Tells of an inode that was linked: the kernel takes the answer in without a look at what it was told since, so it must
     /// believe nothing of it.
-    pub fn linked(&self, fs: &Shared, found: FsResult<Attr>) {
+    pub fn linked(&self, fs: &MountState, found: FsResult<Attr>) {
         self.told(fs, found, Duration::ZERO, |_| Duration::ZERO);
     }
 
     /// Tells of an inode that was looked up or made; `ttl`: how long its name may be believed.
-    pub fn entry(&self, fs: &Shared, found: FsResult<Attr>, ttl: Duration) {
+    pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, ttl: Duration) {
         self.told(fs, found, ttl, |attr| fs.ttl(attr));
     }
 
     /// Tells what a name is known to stand for, and how long that may be believed.
-    pub fn known(&self, fs: &Shared, (found, ttl): (Option<Attr>, Duration)) {
+    pub fn known(&self, fs: &MountState, (found, ttl): (Option<Attr>, Duration)) {
         match found {
             Some(attr) => self.entry(fs, Ok(attr), ttl),
             None => self.absent(&fs.as_kernel_can(ttl)),
@@ -176,11 +176,17 @@ impl Answer<ReplyEntry> {
     }
 
     /// An inode with attributes that are not to be believed.
-    pub fn stranger(&self, fs: &Shared, attr: &Attr) {
+    pub fn stranger(&self, fs: &MountState, attr: &Attr) {
         self.told(fs, Ok(*attr), Duration::ZERO, |_| Duration::ZERO);
     }
 
-    fn told(&self, fs: &Shared, found: FsResult<Attr>, ttl: Duration, attr_ttl: impl Fn(&Attr) -> Duration) {
+    fn told(
+        &self,
+        fs: &MountState,
+        found: FsResult<Attr>,
+        ttl: Duration,
+        attr_ttl: impl Fn(&Attr) -> Duration,
+    ) {
         let attr = match found {
             Ok(attr) => attr,
             Err(error) => return self.fail(&error),
@@ -223,18 +229,18 @@ impl Answer<ReplyEntry> {
     }
 }
 
-impl Answer<ReplyAttr> {
+impl Responder<ReplyAttr> {
     /// Tells of attributes that were asked for.
-    pub fn attr(&self, fs: &Shared, attr: &Attr) {
+    pub fn attr(&self, fs: &MountState, attr: &Attr) {
         self.attr_for(fs, attr, fs.ttl(attr));
     }
 
     /// Tells of attributes that were set: as with a link, the kernel must believe nothing of them.
-    pub fn attr_set(&self, fs: &Shared, attr: &Attr) {
+    pub fn attr_set(&self, fs: &MountState, attr: &Attr) {
         self.attr_for(fs, attr, Duration::ZERO);
     }
 
-    fn attr_for(&self, fs: &Shared, attr: &Attr, ttl: Duration) {
+    fn attr_for(&self, fs: &MountState, attr: &Attr, ttl: Duration) {
         match fs.shown(attr) {
             Ok(shown) => {
                 fs.tells_attr(self.thread, attr, ttl);
@@ -245,20 +251,20 @@ impl Answer<ReplyAttr> {
     }
 }
 
-impl Shared {
+impl MountState {
     /// Carries out a request. What needs no waiting is done before this returns; the rest goes on by itself.
-    pub fn serve<R: Refuse, W: Future<Output = ()> + Send + 'static>(
+    pub fn serve<R: ErrorReply, W: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         request: &Request,
         reply: R,
-        patience: Patience,
-        work: impl FnOnce(Arc<Self>, Answer<R>) -> W,
+        patience: InterruptPolicy,
+        work: impl FnOnce(Arc<Self>, Responder<R>) -> W,
     ) {
-        let slot = Slot::new(reply);
+        let slot = ReplySlot::new(reply);
         let interrupt = Arc::clone(&slot) as Arc<dyn Interrupt>;
         let (unique, thread) = (request.unique().0, request.pid());
         // A reply that is dropped is EIO.
-        dfs_env::begin(&self.runtime, work(Arc::clone(self), Answer { slot, thread }), || {
+        dfs_env::begin(&self.runtime, work(Arc::clone(self), Responder { slot, thread }), || {
             self.registry.add(unique, thread, patience, interrupt)
         });
     }

@@ -1,12 +1,12 @@
 //! Open files: open, create, read, write, flush, release, and what else takes a handle.
 
-use super::answer::{Answer, Caller, bad_handle};
-use super::closing::{ClosedWith, Lockers};
-use super::convert::open_flags;
-use super::direct::{Refusal, WriteReply};
-use super::ends::Outgrown;
-use super::state::Shared;
-use crate::killable::{Patience, Refuse};
+use super::close_state::{CloseError, LockOwners};
+use super::direct_io::{FailedDirectWrite, WriteReply};
+use crate::fuse::convert::open_flags;
+use crate::fuse::file_growth::GrowthGuard;
+use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
+use crate::fuse::reply::{Caller, Responder, bad_handle};
+use crate::fuse::state::MountState;
 use bytes::Bytes;
 use dfs_client::leases::Term;
 use dfs_client::{Closing, OpenFile, Privileges, SeekKind};
@@ -35,20 +35,20 @@ pub struct File {
     append: bool,
     /// Opened with O_APPEND or O_DIRECT.
     pub writes_directly: bool,
-    pub lockers: Lockers,
+    pub lockers: LockOwners,
     /// Of the last direct write through it.
-    pub refusal: Refusal,
-    closed_with: ClosedWith,
+    pub refusal: FailedDirectWrite,
+    closed_with: CloseError,
 }
 
 /// A request that is registered as not answered yet, until this is dropped, whatever ends it.
-struct Waiting {
-    fs: Arc<Shared>,
+struct InflightGuard {
+    fs: Arc<MountState>,
     ino: InodeNo,
     id: u64,
 }
 
-impl Drop for Waiting {
+impl Drop for InflightGuard {
     fn drop(&mut self) {
         self.fs.requests.end(self.ino, self.id);
     }
@@ -70,13 +70,19 @@ impl File {
     }
 }
 
-impl Shared {
+impl MountState {
     /// The open file behind a handle.
     pub fn file(&self, handle: FileHandle) -> FsResult<Arc<File>> {
         self.files.get(handle).ok_or_else(bad_handle)
     }
 
-    pub async fn open(self: &Arc<Self>, caller: Caller, ino: InodeNo, flags: i32, answer: Answer<ReplyOpen>) {
+    pub async fn open(
+        self: &Arc<Self>,
+        caller: Caller,
+        ino: InodeNo,
+        flags: i32,
+        answer: Responder<ReplyOpen>,
+    ) {
         if flags & libc::O_TRUNC != 0 {
             // Else the kernel could bring them back into the emptied file.
             self.bring_mapped(ino).await;
@@ -104,7 +110,7 @@ impl Shared {
         }
     }
 
-    pub async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Answer<ReplyCreate>) {
+    pub async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
         let (parent, name) = (InodeNo(what.parent), what.name.clone());
         let made = self.client.create_open(&caller.cred(), what, open_flags(flags)).await;
         self.changed_by(caller.thread, [parent]);
@@ -155,8 +161,8 @@ impl Shared {
             (false, true) => FopenFlags::FOPEN_KEEP_CACHE,
             (false, false) => FopenFlags::empty(),
         };
-        let (lockers, refusal) = (Lockers::default(), Refusal::default());
-        let closed_with = ClosedWith::default();
+        let (lockers, refusal) = (LockOwners::default(), FailedDirectWrite::default());
+        let closed_with = CloseError::default();
         let writes_directly = append || flags & libc::O_DIRECT != 0;
         (self.files.insert(File { open, append, writes_directly, lockers, refusal, closed_with }), how)
     }
@@ -202,15 +208,20 @@ impl Shared {
                         return reply.written(written);
                     }
                     let (waiting, term) = (self.write_waits(ino, id, &range), self.client.lease_term(ino));
-                    return self.serve(request, reply, Patience::Killed, move |fs, answer| async move {
-                        fs.show_written(ino, id, &range).await;
-                        drop(waiting);
-                        answer.send(|reply| reply.written(written));
-                        fs.drop_pages_unless_leased(ino, term, range).await;
-                    });
+                    return self.serve(
+                        request,
+                        reply,
+                        InterruptPolicy::Killed,
+                        move |fs, answer| async move {
+                            fs.show_written(ino, id, &range).await;
+                            drop(waiting);
+                            answer.send(|reply| reply.written(written));
+                            fs.drop_pages_unless_leased(ino, term, range).await;
+                        },
+                    );
                 }
                 Ok(Some(Err(error))) => {
-                    return self.serve(request, reply, Patience::Endless, |_, answer| async move {
+                    return self.serve(request, reply, InterruptPolicy::Endless, |_, answer| async move {
                         answer.fail(&error);
                     });
                 }
@@ -219,7 +230,7 @@ impl Shared {
                 Err(_) => return reply.refuse(Errno::EIO),
             }
         }
-        let patience = if write_back { Patience::Endless } else { Patience::Killed };
+        let patience = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
         let data = Bytes::copy_from_slice(data);
         let privileges = ended_by(Caller::cred);
         let caller = Caller::of(request);
@@ -278,9 +289,9 @@ impl Shared {
         }
     }
 
-    fn write_waits(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) -> Waiting {
+    fn write_waits(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) -> InflightGuard {
         self.requests.begin_write(ino, id, range.clone());
-        Waiting { fs: Arc::clone(self), ino, id }
+        InflightGuard { fs: Arc::clone(self), ino, id }
     }
 
     /// Reads. What stays in the kernel was read under a lease that lasts.
@@ -290,12 +301,12 @@ impl Shared {
         file: &File,
         offset: u64,
         size: u32,
-        answer: Answer<ReplyData>,
+        answer: Responder<ReplyData>,
     ) {
         let (ino, range) = (file.open.ino, offset..offset.saturating_add(size.into()));
         self.requests.begin_read(ino, id, range.clone());
         // Whoever is killed is answered before it is read, and holds no pages any more.
-        let waiting = Waiting { fs: Arc::clone(self), ino, id };
+        let waiting = InflightGuard { fs: Arc::clone(self), ino, id };
         tokio::select! {
             biased;
             () = self.read_under_lease(waiting, file, range, &answer) => {}
@@ -304,17 +315,17 @@ impl Shared {
     }
 
     /// Reads what does not stay in the kernel, which holds no pages for it.
-    pub async fn read_directly(&self, file: &File, offset: u64, size: u32, answer: Answer<ReplyData>) {
+    pub async fn read_directly(&self, file: &File, offset: u64, size: u32, answer: Responder<ReplyData>) {
         let read = self.client.read(&file.open, offset, size as usize).await;
         answer.give(read, |reply, bytes| reply.data(&bytes));
     }
 
     async fn read_under_lease(
         self: &Arc<Self>,
-        waiting: Waiting,
+        waiting: InflightGuard,
         file: &File,
         range: Range<u64>,
-        answer: &Answer<ReplyData>,
+        answer: &Responder<ReplyData>,
     ) {
         let (ino, id, offset) = (waiting.ino, waiting.id, range.start);
         let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
@@ -368,7 +379,7 @@ impl Shared {
             (to.offset, None)
         } else {
             // What nobody here reads is looked at without waiting for the disks.
-            let mark = || self.inodes.is_read(ino).then(|| Outgrown::new(self, ino));
+            let mark = || self.inodes.is_read(ino).then(|| GrowthGuard::new(self, ino));
             self.client.append_marked(&file.open, data, privileges, mark).await?
         };
         if self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.inodes.changed(ino, 0) {
@@ -376,14 +387,14 @@ impl Shared {
             self.forget_attr(ino);
         }
         if self.hearers.has(ino) {
-            until_it_is_gone.get_or_insert_with(|| Outgrown::new(self, ino));
+            until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
             self.outwait_hearers(ino).await;
         }
         if self.inodes.has_read_pages(ino) {
             // The kernel has dropped its pages where it thought that the bytes go, and before they went. Others may have read the old end
             // of the file since: in their page there are zeroes behind it.
             let end = offset.max(to.offset).saturating_add(data.len() as u64);
-            until_it_is_gone.get_or_insert_with(|| Outgrown::new(self, ino));
+            until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
             self.drop_pages_of(ino, offset.min(to.offset)..end).await;
         }
         drop(until_it_is_gone);
@@ -396,7 +407,7 @@ impl Shared {
 
     /// What close(2) waits for: locks of the closing process are given up, what it wrote is on its way, and durable unless it is
     /// little and all goes well.
-    pub async fn flush(&self, handle: FileHandle, owner: u64, answer: Answer<ReplyEmpty>) {
+    pub async fn flush(&self, handle: FileHandle, owner: u64, answer: Responder<ReplyEmpty>) {
         let Ok(file) = self.file(handle) else {
             return answer.refuse(Errno::EBADF);
         };
@@ -424,7 +435,7 @@ impl Shared {
         });
     }
 
-    pub async fn fsync(&self, ino: InodeNo, handle: FileHandle, answer: Answer<ReplyEmpty>) {
+    pub async fn fsync(&self, ino: InodeNo, handle: FileHandle, answer: Responder<ReplyEmpty>) {
         let file = self.files.get(handle);
         let tell = |synced: FsResult<()>| match &file {
             Some(file) => file.closed_with.fsync(synced, |synced| answer.is_heard(synced)),
@@ -434,7 +445,7 @@ impl Shared {
     }
 
     /// The last close of an open file; `locks`: those to be given up with it.
-    pub async fn release(&self, handle: FileHandle, locks: Vec<Closing>, answer: Answer<ReplyEmpty>) {
+    pub async fn release(&self, handle: FileHandle, locks: Vec<Closing>, answer: Responder<ReplyEmpty>) {
         let Some(file) = self.files.remove(handle) else {
             return answer.refuse(Errno::EBADF);
         };
@@ -471,7 +482,7 @@ impl Shared {
     }
 
     /// What a program has written through a mapping is data, too. The kernel may not have brought it yet, and looks at no mapping itself.
-    pub(super) async fn bring_mapped(self: &Arc<Self>, ino: InodeNo) {
+    pub(in crate::fuse) async fn bring_mapped(self: &Arc<Self>, ino: InodeNo) {
         let may_be_mapped =
             |file: &File| file.open.ino == ino && file.open.flags.read && file.open.flags.write;
         if self.client.is_written(ino)
@@ -488,7 +499,7 @@ impl Shared {
         handle: FileHandle,
         offset: i64,
         whence: i32,
-        answer: Answer<ReplyLseek>,
+        answer: Responder<ReplyLseek>,
     ) {
         let found = async {
             let kind = match whence {
@@ -522,7 +533,7 @@ impl Shared {
         from: (FileHandle, u64),
         to: (FileHandle, u64),
         length: u64,
-        answer: Answer<ReplyWrite>,
+        answer: Responder<ReplyWrite>,
     ) {
         let copied = async {
             let (source, target) = (self.file(from.0)?, self.file(to.0)?);

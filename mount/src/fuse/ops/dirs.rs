@@ -7,12 +7,12 @@
 //! it drop the ACLs that it has. If it has most of what it asks for, the first answer is the two dots and nothing else: then it
 //! goes on without asking for attributes.
 
-use super::answer::Answer;
-use super::convert::{file_attr, file_type};
-use super::forget::LISTING;
-use super::state::Shared;
+use crate::fuse::convert::{file_attr, file_type};
+use crate::fuse::interrupt::ErrorReply;
+use crate::fuse::invalidation::LISTING;
+use crate::fuse::reply::Responder;
+use crate::fuse::state::MountState;
 use crate::kernel_cache::dir_cache::{DirCache, DirReader};
-use crate::killable::Refuse;
 use dfs_client::Edition;
 use dfs_proto::v1::{Attr, Cred, DirEntry, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
@@ -107,14 +107,14 @@ impl Dir {
 }
 
 /// A reply that entries are added to until it is full (`add` answers true).
-pub trait Listing: Refuse {
+pub trait Listing: ErrorReply {
     const PLUS: bool;
-    fn add(&mut self, entry: &Line<'_>) -> bool;
+    fn add(&mut self, entry: &ListedEntry<'_>) -> bool;
     fn ok(self);
 }
 
 /// One entry as it is listed.
-pub struct Line<'a> {
+pub struct ListedEntry<'a> {
     node: fuser::INodeNo,
     cookie: u64,
     name: &'a OsStr,
@@ -125,7 +125,7 @@ pub struct Line<'a> {
 
 impl Listing for ReplyDirectory {
     const PLUS: bool = false;
-    fn add(&mut self, line: &Line<'_>) -> bool {
+    fn add(&mut self, line: &ListedEntry<'_>) -> bool {
         self.add(line.node, line.cookie, line.kind, line.name)
     }
     fn ok(self) {
@@ -135,7 +135,7 @@ impl Listing for ReplyDirectory {
 
 impl Listing for ReplyDirectoryPlus {
     const PLUS: bool = true;
-    fn add(&mut self, line: &Line<'_>) -> bool {
+    fn add(&mut self, line: &ListedEntry<'_>) -> bool {
         let Some((attr, generation, ttl)) = &line.attr else { return true };
         self.add(line.node, line.cookie, line.name, ttl, attr, Generation(*generation))
     }
@@ -144,9 +144,9 @@ impl Listing for ReplyDirectoryPlus {
     }
 }
 
-impl Shared {
+impl MountState {
     /// Answers with the entries that follow `position`.
-    pub async fn list<L: Listing>(self: &Arc<Self>, dir: &Dir, position: u64, answer: &Answer<L>) {
+    pub async fn list<L: Listing>(self: &Arc<Self>, dir: &Dir, position: u64, answer: &Responder<L>) {
         let mut page = dir.page.lock().await;
         let caches = dir.reader().caches();
         self.listings.reads(dir.ino, &mut dir.reader());
@@ -329,7 +329,7 @@ impl Shared {
         for (cookie, name, attr) in dots {
             let Ok(node) = self.inodes.node(InodeNo(attr.ino)) else { continue };
             let Ok(shown) = file_attr(attr, node) else { continue };
-            let line = Line {
+            let line = ListedEntry {
                 node,
                 cookie: *cookie,
                 name: OsStr::new(name),
@@ -371,14 +371,18 @@ impl Shared {
         told
     }
 
-    fn line<'a>(&self, entry: &'a DirEntry, attr: Option<&(Attr, Duration)>) -> Result<Line<'a>, FsError> {
+    fn line<'a>(
+        &self,
+        entry: &'a DirEntry,
+        attr: Option<&(Attr, Duration)>,
+    ) -> Result<ListedEntry<'a>, FsError> {
         let node = self.inodes.node(InodeNo(entry.ino))?;
         let attr = match attr {
             Some((attr, ttl)) => Some((self.shown(attr)?, attr.generation, *ttl)),
             None => None,
         };
         let name = OsStr::from_bytes(&entry.name);
-        Ok(Line { node, cookie: entry.cookie, name, kind: file_type(entry.kind)?, attr })
+        Ok(ListedEntry { node, cookie: entry.cookie, name, kind: file_type(entry.kind)?, attr })
     }
 
     /// The attributes to list an entry with, and how long the name and they may be believed: as long as the client does. What

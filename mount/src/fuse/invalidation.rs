@@ -10,7 +10,7 @@
 //!   may wait for the very client that waits for us: such pages, which nobody can read until the answer, are left out. A write
 //!   drops its page after its answer; a read that was left out begins again, under a lease of its own, and so brings nothing old.
 
-use super::state::Shared;
+use super::state::MountState;
 use crate::kernel_cache::inflight_io::{ALL, PAGE, without};
 use crate::kernel_cache::notify::{KernelNotifier, NotifyOutcome};
 use crate::procfs;
@@ -34,9 +34,9 @@ const NO_PROCESSOR: Duration = Duration::from_secs(5);
 pub const NAME_TTL: Duration = Duration::from_secs(1);
 
 /// Drops what the kernel has cached, as the client asks for it.
-pub struct Forgetter(pub Weak<Shared>);
+pub struct Invalidator(pub Weak<MountState>);
 
-impl dfs_client::KernelNotifier for Forgetter {
+impl dfs_client::KernelNotifier for Invalidator {
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()> {
         let fs = self.0.upgrade();
         async move {
@@ -48,7 +48,7 @@ impl dfs_client::KernelNotifier for Forgetter {
     }
 }
 
-impl Shared {
+impl MountState {
     async fn forget(self: &Arc<Self>, ino: InodeNo) {
         let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) else { return };
         let Some(known) = self.inodes.known(ino) else { return };
@@ -98,7 +98,7 @@ impl Shared {
         }
     }
 
-    /// [`Shared::forget_attr`] of a file that may have lost set-user-id or set-group-id.
+    /// [`MountState::forget_attr`] of a file that may have lost set-user-id or set-group-id.
     pub(super) fn forget_privileges(&self, ino: InodeNo) {
         // Whoever runs it next asks for the mode: his answer is not to be dropped because somebody gives the file another name.
         self.inodes.rights_changed(ino);
@@ -118,7 +118,7 @@ impl Shared {
         }
     }
 
-    /// [`Shared::changed_by`] of an extended attribute. An ACL sets the mode, too.
+    /// [`MountState::changed_by`] of an extended attribute. An ACL sets the mode, too.
     pub fn xattr_changed(&self, thread: u32, ino: InodeNo, name: &[u8]) {
         self.changed_by(thread, [ino]);
         if name == acl::ACCESS {

@@ -5,9 +5,9 @@
 //!   page to do so (`fuse_change_attributes` in fs/fuse/inode.c). It would clear what was appended since: an append waits for such *hearers*,
 //!   and drops the page after them.
 
-use super::state::Shared;
+use super::state::MountState;
 use crate::kernel_cache::inflight_io::PAGE;
-use crate::procfs::{self, Doing};
+use crate::procfs::{self, ThreadActivity};
 use dfs_proto::v1::Attr;
 use dfs_proto::{FsResult, InodeNo};
 use std::collections::VecDeque;
@@ -28,38 +28,38 @@ const PAUSE: Duration = Duration::from_millis(1);
 const HEARERS_MAX: usize = 64;
 
 /// A file to which a program adds something, as long as this lives: see [`super::requests::InflightIo::outgrows`].
-pub struct Outgrown {
-    fs: Arc<Shared>,
+pub struct GrowthGuard {
+    fs: Arc<MountState>,
     ino: InodeNo,
 }
 
-impl Outgrown {
-    pub fn new(fs: &Arc<Shared>, ino: InodeNo) -> Self {
+impl GrowthGuard {
+    pub fn new(fs: &Arc<MountState>, ino: InodeNo) -> Self {
         fs.requests.outgrows(ino);
         Self { fs: Arc::clone(fs), ino }
     }
 }
 
-impl Drop for Outgrown {
+impl Drop for GrowthGuard {
     fn drop(&mut self) {
         self.fs.requests.has_dropped(self.ino);
     }
 }
 
 /// A file whose lease was waited for because of an answer. It is to live until that is given: from then on others may have the lease.
-pub struct Settled {
-    fs: Arc<Shared>,
+pub struct SettledSize {
+    fs: Arc<MountState>,
     ino: InodeNo,
 }
 
-impl Drop for Settled {
+impl Drop for SettledSize {
     fn drop(&mut self) {
         self.fs.client.has_read(self.ino);
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Hearer {
+struct SizeRecipient {
     ino: InodeNo,
     thread: u32,
     told: Instant,
@@ -67,15 +67,15 @@ struct Hearer {
 
 /// Threads that were told a new end of an open file, and may not be done with it.
 #[derive(Default)]
-pub struct Hearers {
+pub struct SizeRecipients {
     /// The latest first.
-    all: Mutex<VecDeque<Hearer>>,
+    all: Mutex<VecDeque<SizeRecipient>>,
     /// One of them is done.
     done: Notify,
 }
 
-impl Hearers {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Hearer>> {
+impl SizeRecipients {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<SizeRecipient>> {
         // Every change is a single step: a poisoned list is whole.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         while all.back().is_some_and(|hearer| hearer.told.elapsed() > HEARD) {
@@ -88,7 +88,7 @@ impl Hearers {
         let mut all = self.lock();
         all.retain(|other| (other.ino, other.thread) != (ino, thread));
         all.truncate(HEARERS_MAX - 1);
-        all.push_front(Hearer { ino, thread, told: Instant::now() });
+        all.push_front(SizeRecipient { ino, thread, told: Instant::now() });
     }
 
     /// Whether a file has any.
@@ -96,7 +96,7 @@ impl Hearers {
         self.lock().iter().any(|hearer| hearer.ino == ino)
     }
 
-    fn of(&self, ino: InodeNo) -> Vec<Hearer> {
+    fn of(&self, ino: InodeNo) -> Vec<SizeRecipient> {
         self.lock().iter().filter(|hearer| hearer.ino == ino).copied().collect()
     }
 
@@ -105,7 +105,7 @@ impl Hearers {
         self.remove(|hearer| hearer.thread == thread);
     }
 
-    fn remove(&self, is_done: impl Fn(&Hearer) -> bool) {
+    fn remove(&self, is_done: impl Fn(&SizeRecipient) -> bool) {
         let mut all = self.lock();
         let before = all.len();
         all.retain(|hearer| !is_done(hearer));
@@ -116,16 +116,16 @@ impl Hearers {
     }
 }
 
-impl Shared {
+impl MountState {
     /// Before the kernel is told of a file that programs here have open. Whoever reads up to its end, or seeks there, goes by the last answer
     /// that the kernel took in, be it another program's: under a lease it has none from before the last write elsewhere. Answers the
     /// attributes to tell: newer ones may have an end that comes too early. None: that was not to be seen to.
-    pub async fn settle_end(self: &Arc<Self>, ino: InodeNo) -> Option<(FsResult<Attr>, Settled)> {
+    pub async fn settle_end(self: &Arc<Self>, ino: InodeNo) -> Option<(FsResult<Attr>, SettledSize)> {
         if !self.client.is_open(ino) {
             return None;
         }
         // One for all turns: to drop it is to give up the lease, also for the read that is waited for.
-        let settled = Settled { fs: Arc::clone(self), ino };
+        let settled = SettledSize { fs: Arc::clone(self), ino };
         // From when the lease is here: to get it may take longer than that.
         let mut began = None;
         loop {
@@ -201,12 +201,12 @@ impl Shared {
 }
 
 /// Whether a hearer may not be done, by what he does now.
-fn may_still_clear(hearer: &Hearer, ran_before: &mut Option<Duration>) -> bool {
+fn may_still_clear(hearer: &SizeRecipient, ran_before: &mut Option<Duration>) -> bool {
     match procfs::doing(hearer.thread) {
-        Doing::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,
-        Doing::Runs { ran: None } => hearer.told.elapsed() < 10 * RAN,
-        Doing::WaitsForPage => true,
-        Doing::Other => false,
+        ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,
+        ThreadActivity::Runs { ran: None } => hearer.told.elapsed() < 10 * RAN,
+        ThreadActivity::WaitsForPage => true,
+        ThreadActivity::Other => false,
     }
 }
 
@@ -216,11 +216,11 @@ mod tests {
 
     #[test]
     fn a_hearer_is_done_when_he_asks_again_or_was_told_long_ago() {
-        let (hearers, ino) = (Hearers::default(), InodeNo(3));
+        let (hearers, ino) = (SizeRecipients::default(), InodeNo(3));
         let threads = || hearers.of(ino).iter().map(|hearer| hearer.thread).collect::<Vec<_>>();
         // However long this test has no processor.
         let told = Instant::now() + 1000 * HEARD;
-        hearers.lock().extend([3, 2, 1].map(|thread| Hearer { ino, thread, told }));
+        hearers.lock().extend([3, 2, 1].map(|thread| SizeRecipient { ino, thread, told }));
         hearers.asks(2);
         assert!(hearers.has(ino) && !hearers.has(InodeNo(4)));
         assert_eq!(threads(), [3, 1]);

@@ -1,7 +1,7 @@
 //! The few ioctls that make sense here: chattr's flags, and who serves a mount.
 
-use super::answer::{Answer, Caller};
-use super::state::Shared;
+use crate::fuse::reply::{Caller, Responder};
+use crate::fuse::state::MountState;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -61,7 +61,7 @@ fn from_xflags(xflags: u32) -> Option<u32> {
     (to_xflags(flags) == xflags).then_some(flags)
 }
 
-impl Shared {
+impl MountState {
     pub async fn ioctl(
         self: &Arc<Self>,
         caller: Caller,
@@ -69,7 +69,7 @@ impl Shared {
         number: u32,
         input: Vec<u8>,
         room: u32,
-        answer: Answer<ReplyIoctl>,
+        answer: Responder<ReplyIoctl>,
     ) {
         let result = match Command::parse(number, &input) {
             None => return answer.refuse(Errno::ENOTTY),

@@ -26,7 +26,7 @@ const LATE: Duration = Duration::from_secs(1);
 
 /// What ends the wait of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Patience {
+pub enum InterruptPolicy {
     /// SIGKILL.
     Killed,
     /// SIGKILL, also when the process is already closing its files because of it; and execve(2), which closes files, too.
@@ -38,13 +38,13 @@ pub enum Patience {
 }
 
 /// A reply of the FUSE library that can say no.
-pub trait Refuse: Send + 'static {
+pub trait ErrorReply: Send + 'static {
     fn refuse(self, errno: Errno);
 }
 
 macro_rules! refuse {
     ($($reply:ident),*) => {
-        $(impl Refuse for fuser::$reply {
+        $(impl ErrorReply for fuser::$reply {
             fn refuse(self, errno: Errno) {
                 self.error(errno);
             }
@@ -69,13 +69,13 @@ refuse!(
 );
 
 /// A reply that is used once, by the operation or by an interruption, whichever comes first.
-pub struct Slot<R> {
+pub struct ReplySlot<R> {
     reply: Mutex<Option<R>>,
     timed_out: AtomicBool,
     interrupted: Notify,
 }
 
-impl<R: Refuse> Slot<R> {
+impl<R: ErrorReply> ReplySlot<R> {
     #[must_use]
     pub fn new(reply: R) -> Arc<Self> {
         let (timed_out, interrupted) = (AtomicBool::new(false), Notify::new());
@@ -106,7 +106,7 @@ pub trait Interrupt: Send + Sync {
     fn time_out(&self) -> bool;
 }
 
-impl<R: Refuse> Interrupt for Slot<R> {
+impl<R: ErrorReply> Interrupt for ReplySlot<R> {
     fn interrupt(&self) {
         if let Some(reply) = self.take() {
             reply.refuse(Errno::EINTR);
@@ -123,29 +123,29 @@ impl<R: Refuse> Interrupt for Slot<R> {
     }
 }
 
-struct Waiting {
+struct PendingRequest {
     thread: u32,
     since: Instant,
-    patience: Patience,
+    patience: InterruptPolicy,
     request: Arc<dyn Interrupt>,
 }
 
 #[derive(Default)]
-struct Table {
-    waiting: HashMap<u64, Waiting>,
+struct PendingTable {
+    waiting: HashMap<u64, PendingRequest>,
     stopped: bool,
 }
 
 /// The requests that wait for the cluster. Bounded by the kernel, which has one request a thread and `max_background`.
 #[derive(Default)]
-pub struct Registry {
+pub struct PendingRequests {
     /// How old a request may grow; `None`: as old as it does.
     limit: Option<Duration>,
-    table: Mutex<Table>,
+    table: Mutex<PendingTable>,
     changed: Condvar,
 }
 
-impl Registry {
+impl PendingRequests {
     #[must_use]
     pub fn new(limit: Option<Duration>) -> Self {
         Self { limit, ..Self::default() }
@@ -156,25 +156,28 @@ impl Registry {
         self: &Arc<Self>,
         unique: u64,
         thread: u32,
-        patience: Patience,
+        patience: InterruptPolicy,
         request: Arc<dyn Interrupt>,
-    ) -> Option<Guard> {
+    ) -> Option<PendingGuard> {
         // Thread 0 is the kernel itself or another pid namespace: nobody to look up.
-        let patience =
-            if thread == 0 && patience != Patience::AnySignal { Patience::Endless } else { patience };
-        if (patience == Patience::Endless && self.limit.is_none())
-            || thread == 0 && patience == Patience::AnySignal
+        let patience = if thread == 0 && patience != InterruptPolicy::AnySignal {
+            InterruptPolicy::Endless
+        } else {
+            patience
+        };
+        if (patience == InterruptPolicy::Endless && self.limit.is_none())
+            || thread == 0 && patience == InterruptPolicy::AnySignal
         {
             return None;
         }
         let mut table = self.lock();
         let first = table.waiting.is_empty();
-        table.waiting.insert(unique, Waiting { thread, since: Instant::now(), patience, request });
+        table.waiting.insert(unique, PendingRequest { thread, since: Instant::now(), patience, request });
         drop(table);
         if first {
             self.changed.notify_one();
         }
-        Some(Guard { registry: Arc::clone(self), unique })
+        Some(PendingGuard { registry: Arc::clone(self), unique })
     }
 
     /// Starts the thread that looks after the requests.
@@ -226,8 +229,8 @@ impl Registry {
         signals: impl Fn(u32) -> Option<procfs::Signals>,
         dying: impl Fn(u32) -> bool,
     ) {
-        let age = |waiting: &Waiting| now.saturating_duration_since(waiting.since);
-        let old: Vec<(u32, Patience, Duration, Arc<dyn Interrupt>)> = self
+        let age = |waiting: &PendingRequest| now.saturating_duration_since(waiting.since);
+        let old: Vec<(u32, InterruptPolicy, Duration, Arc<dyn Interrupt>)> = self
             .lock()
             .waiting
             .values()
@@ -237,21 +240,21 @@ impl Registry {
         // One thread may have many requests under way (readahead): it is looked up once.
         let mut seen: HashMap<u32, Option<procfs::Signals>> = HashMap::new();
         for (thread, patience, age, request) in old {
-            if patience != Patience::AnySignal && self.limit.is_some_and(|limit| age >= limit) {
+            if patience != InterruptPolicy::AnySignal && self.limit.is_some_and(|limit| age >= limit) {
                 if request.time_out() {
                     tracing::warn!(seconds = age.as_secs(), "a request was given up");
                 }
                 continue;
             }
-            if patience == Patience::Endless {
+            if patience == InterruptPolicy::Endless {
                 continue;
             }
             let Some(state) = *seen.entry(thread).or_insert_with(|| signals(thread)) else { continue };
             let leaves = match patience {
-                Patience::Killed => state.killed(),
-                Patience::KilledOrDying => state.killed() || dying(thread),
-                Patience::AnySignal => state.interrupted(),
-                Patience::Endless => false,
+                InterruptPolicy::Killed => state.killed(),
+                InterruptPolicy::KilledOrDying => state.killed() || dying(thread),
+                InterruptPolicy::AnySignal => state.interrupted(),
+                InterruptPolicy::Endless => false,
             };
             if leaves {
                 request.interrupt();
@@ -259,19 +262,19 @@ impl Registry {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, PendingTable> {
         // Every change is a single step: a poisoned table is whole.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A request that waits; dropped when it no longer does.
-pub struct Guard {
-    registry: Arc<Registry>,
+pub struct PendingGuard {
+    registry: Arc<PendingRequests>,
     unique: u64,
 }
 
-impl Drop for Guard {
+impl Drop for PendingGuard {
     fn drop(&mut self) {
         self.registry.lock().waiting.remove(&self.unique);
     }
@@ -282,7 +285,7 @@ mod tests {
     use super::*;
     use std::sync::mpsc;
 
-    impl Refuse for mpsc::Sender<Option<i32>> {
+    impl ErrorReply for mpsc::Sender<Option<i32>> {
         fn refuse(self, errno: Errno) {
             self.send(Some(errno.code())).expect("the test listens");
         }
@@ -294,10 +297,15 @@ mod tests {
 
     #[test]
     fn only_old_requests_of_killed_threads_are_answered_and_only_once() {
-        let registry = Arc::new(Registry::default());
+        let registry = Arc::new(PendingRequests::default());
         let (sender, answers) = mpsc::channel();
-        let slots: Vec<_> = (0..4).map(|_| Slot::new(sender.clone())).collect();
-        let patience = [Patience::Killed, Patience::AnySignal, Patience::KilledOrDying, Patience::Endless];
+        let slots: Vec<_> = (0..4).map(|_| ReplySlot::new(sender.clone())).collect();
+        let patience = [
+            InterruptPolicy::Killed,
+            InterruptPolicy::AnySignal,
+            InterruptPolicy::KilledOrDying,
+            InterruptPolicy::Endless,
+        ];
         let guards: Vec<_> = slots
             .iter()
             .zip(patience)
@@ -328,11 +336,15 @@ mod tests {
     #[test]
     fn what_is_too_old_is_answered_whoever_asks_except_waits_for_locks() {
         let limit = Duration::from_secs(9);
-        let registry = Arc::new(Registry::new(Some(limit)));
+        let registry = Arc::new(PendingRequests::new(Some(limit)));
         let (sender, answers) = mpsc::channel();
-        let slots: Vec<_> = (0..4).map(|_| Slot::new(sender.clone())).collect();
-        let asked =
-            [(7, Patience::Killed), (0, Patience::Killed), (7, Patience::Endless), (7, Patience::AnySignal)];
+        let slots: Vec<_> = (0..4).map(|_| ReplySlot::new(sender.clone())).collect();
+        let asked = [
+            (7, InterruptPolicy::Killed),
+            (0, InterruptPolicy::Killed),
+            (7, InterruptPolicy::Endless),
+            (7, InterruptPolicy::AnySignal),
+        ];
         let guards: Vec<_> = (0..)
             .zip(&slots)
             .zip(asked)
@@ -353,10 +365,10 @@ mod tests {
     #[test]
     fn time_in_which_the_process_did_not_run_makes_no_request_older() {
         let limit = Duration::from_secs(60);
-        let registry = Arc::new(Registry::new(Some(limit)));
+        let registry = Arc::new(PendingRequests::new(Some(limit)));
         let (sender, answers) = mpsc::channel();
-        let slot = Slot::new(sender);
-        let _waits = registry.add(1, 7, Patience::Killed, slot);
+        let slot = ReplySlot::new(sender);
+        let _waits = registry.add(1, 7, InterruptPolicy::Killed, slot);
         let alive = |_| Some(procfs::Signals::default());
         let hour = Duration::from_secs(3600);
         let woken = Instant::now() + hour;
@@ -369,7 +381,7 @@ mod tests {
 
     #[test]
     fn the_watching_thread_sleeps_without_requests_and_ends_when_told() {
-        let registry = Arc::new(Registry::default());
+        let registry = Arc::new(PendingRequests::default());
         let thread = registry.watch().expect("a thread");
         registry.stop();
         thread.join().expect("it ends");

@@ -18,11 +18,11 @@
 //!
 //! A write from a bad address fails before it comes here. Its size is known by the system call that its program is in.
 
-use super::answer::Caller;
 use super::files::{File, WriteTo};
 use super::locks::in_call;
-use super::state::Shared;
-use crate::killable::Refuse;
+use crate::fuse::interrupt::ErrorReply;
+use crate::fuse::reply::Caller;
+use crate::fuse::state::MountState;
 use dfs_proto::FsResult;
 use dfs_proto::v1::{Attr, ErrorCode};
 use fuser::{Errno, ReplyWrite, WriteFlags};
@@ -40,9 +40,9 @@ const WRITES: &[libc::c_long] = &[
 
 /// Where the last write through an open file began, and its error, if it was a direct one that failed.
 #[derive(Default)]
-pub struct Refusal(Mutex<Option<(u64, Errno)>>);
+pub struct FailedDirectWrite(Mutex<Option<(u64, Errno)>>);
 
-impl Refusal {
+impl FailedDirectWrite {
     // Every change is a single step: a poisoned one is whole.
     fn replace(&self, refused: Option<(u64, Errno)>) -> Option<(u64, Errno)> {
         std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), refused)
@@ -92,7 +92,7 @@ impl WriteReply {
     }
 }
 
-impl Refuse for WriteReply {
+impl ErrorReply for WriteReply {
     fn refuse(self, errno: Errno) {
         let mut again = false;
         if let Some((file, offset)) = self.direct {
@@ -107,7 +107,7 @@ impl Refuse for WriteReply {
     }
 }
 
-impl Shared {
+impl MountState {
     /// What to answer when a size is to be set through a file that may be the kernel's wish. None: it is the program's.
     pub async fn spare(&self, caller: Caller, file: &File, size: u64) -> FsResult<Option<Attr>> {
         // Its last write may never have come here.
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn an_error_is_for_the_next_write_from_the_same_place() {
-        let refusal = Refusal::default();
+        let refusal = FailedDirectWrite::default();
         assert_eq!(refusal.begin(4096), None);
         refusal.replace(Some((4096, Errno::ENOSPC)));
         assert_eq!((refusal.begin(4096), refusal.begin(4096)), (Some(Errno::ENOSPC), None));
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn only_the_next_size_may_be_the_kernels_and_only_from_the_end_that_it_knew() {
-        let refusal = Refusal::default();
+        let refusal = FailedDirectWrite::default();
         assert!(!refusal.may_be_kernels(4096));
         refusal.replace(Some((4096, Errno::EIO)));
         assert!(refusal.may_be_kernels(4096) && !refusal.may_be_kernels(4096));

@@ -1,9 +1,9 @@
 //! Advisory locks. The FUSE library does not say whether a lock is flock's or fcntl's, so both share one space, as on NFS. Where it
 //! counts, as an flock becomes another one, the thread that asks is looked up in `/proc`.
 
-use super::answer::Answer;
-use super::convert::{kernel_lock_end, lock_number};
-use super::state::Shared;
+use crate::fuse::convert::{kernel_lock_end, lock_number};
+use crate::fuse::reply::Responder;
+use crate::fuse::state::MountState;
 use crate::procfs;
 use dfs_proto::v1::{self, ErrorCode, lock};
 use dfs_proto::{FsResult, InodeNo};
@@ -14,9 +14,9 @@ use std::time::Duration;
 const LOOKS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(1);
 
-impl Shared {
+impl MountState {
     /// Tells which lock is in the way.
-    pub async fn getlk(&self, ino: InodeNo, lock: v1::Lock, answer: Answer<ReplyLock>) {
+    pub async fn getlk(&self, ino: InodeNo, lock: v1::Lock, answer: Responder<ReplyLock>) {
         match self.client.getlk(ino, lock).await {
             Ok(state) if state.held => {
                 let typ = lock_number(state.r#type());
@@ -32,7 +32,7 @@ impl Shared {
 
     /// Takes or gives up a lock, waiting for it when `lock.wait` says so, until a signal comes or the masters have been silent
     /// for too long. `thread`: who asks.
-    pub async fn setlk(&self, ino: InodeNo, lock: v1::Lock, thread: u32, answer: Answer<ReplyEmpty>) {
+    pub async fn setlk(&self, ino: InodeNo, lock: v1::Lock, thread: u32, answer: Responder<ReplyEmpty>) {
         let taken = tokio::select! {
             biased;
             // Dropping the wait takes it back at the master, also if the lock comes at this moment: its owner has what it had before.

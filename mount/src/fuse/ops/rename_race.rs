@@ -10,7 +10,7 @@
 //! by another one, hears ESTALE. Then the kernel looks both names up anew, and its program hears that the old one is gone.
 
 use super::locks::in_call;
-use super::state::Shared;
+use crate::fuse::state::MountState;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
 use std::collections::VecDeque;
@@ -29,9 +29,9 @@ const MOST: usize = 1024;
 
 /// Threads whose rename(2) looks its names up again. It does so once: of a second ESTALE its program would hear.
 #[derive(Default)]
-pub struct Renames(Mutex<VecDeque<u32>>);
+pub struct RenameRetries(Mutex<VecDeque<u32>>);
 
-impl Renames {
+impl RenameRetries {
     fn again(&self) -> MutexGuard<'_, VecDeque<u32>> {
         // Every change is a single step: a poisoned list is whole.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -53,7 +53,7 @@ impl Renames {
     }
 }
 
-impl Shared {
+impl MountState {
     /// Whether a file that was found has no other name than this, and the kernel knows it by another one.
     pub fn is_moved(&self, found: &Attr, dir: InodeNo, name: &[u8]) -> bool {
         // overlayfs does not look again, and keeps the error.

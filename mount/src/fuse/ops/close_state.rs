@@ -8,23 +8,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// dup2(2), and whoever wrote is still there: the next close and the next fsync through an open file tell of it again. Later closes do not:
 /// programs that a shell runs one after the other share its output file, and most of them fail if closing it does.
 #[derive(Default)]
-pub struct ClosedWith(Mutex<Untold>);
+pub struct CloseError(Mutex<DeferredError>);
 
 #[derive(Default)]
-struct Untold {
+struct DeferredError {
     by_close: Option<FsError>,
     by_fsync: Option<FsError>,
 }
 
-impl ClosedWith {
+impl CloseError {
     // Every change is a single step: a poisoned one is whole.
-    fn untold(&self) -> MutexGuard<'_, Untold> {
+    fn untold(&self) -> MutexGuard<'_, DeferredError> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn note(&self, error: &FsError) {
         let error = Some(error.clone());
-        *self.untold() = Untold { by_close: error.clone(), by_fsync: error };
+        *self.untold() = DeferredError { by_close: error.clone(), by_fsync: error };
     }
 
     /// Tells what became of a close; `tell` answers whether that was heard.
@@ -54,9 +54,9 @@ impl ClosedWith {
 /// Owners that have asked for locks through an open file. Those of a process end with any close by it, which names its owner; those of the
 /// open file itself (flock, F_OFD_SETLK) end with its last close, at which the kernel does not name it unless it was flock.
 #[derive(Default)]
-pub struct Lockers(Mutex<Vec<u64>>);
+pub struct LockOwners(Mutex<Vec<u64>>);
 
-impl Lockers {
+impl LockOwners {
     // Every change is a single step: a poisoned list is whole.
     fn owners(&self) -> MutexGuard<'_, Vec<u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn what_no_process_has_closed_is_locked_by_the_open_file() {
-        let lockers = Lockers::default();
+        let lockers = LockOwners::default();
         for owner in [1, 2, 1, 3] {
             lockers.add(LockOwner(owner));
         }
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn an_error_of_a_close_is_told_again_but_not_for_ever() {
-        let (closed_with, full) = (ClosedWith::default(), FsError::from(ErrorCode::ErrorNoSpace));
+        let (closed_with, full) = (CloseError::default(), FsError::from(ErrorCode::ErrorNoSpace));
         let close = |heard: bool| {
             let mut told = Ok(());
             closed_with.close(Ok(()), |closed| {

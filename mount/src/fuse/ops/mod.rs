@@ -1,0 +1,10 @@
+//! Request handlers, one module for each family of FUSE operations.
+
+pub mod close_state;
+pub mod direct_io;
+pub mod dirs;
+pub mod files;
+pub mod ioctl;
+pub mod locks;
+pub mod rename_race;
+pub mod setattr;
