@@ -9,40 +9,32 @@
 //! cli, options ── run (connect, mount, serve, flush, unmount) ── mountpoint, daemon, assist      unmount
 //! ```
 
-mod assist;
-mod cli;
-mod daemon;
-mod fail;
 mod fuse;
 mod kernel_cache;
-mod mountpoint;
-mod options;
+mod process;
 mod procfs;
-mod remount;
-mod run;
-mod unmount;
 
-use cli::{MountWish, Wish};
-use daemon::{Role, Starter};
 use dfs_env::Env;
-use fail::Failure;
+use process::cli::{Action, MountRequest};
+use process::daemonize::{Role, StartupNotifier};
+use process::failure::Failure;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use tracing_subscriber::EnvFilter;
 
 fn main() -> ExitCode {
-    let result = daemon::open_standard_streams()
+    let result = process::daemonize::open_standard_streams()
         .map_err(Failure::operation)
-        .and_then(|()| cli::parse(std::env::args_os()))
-        .and_then(|wish| match wish {
-            Wish::Show(text) => {
+        .and_then(|()| process::cli::parse(std::env::args_os()))
+        .and_then(|action| match action {
+            Action::Show(text) => {
                 print!("{text}");
                 Ok(0)
             }
-            Wish::Unmount { place, how } => unmount::run(&place, how).map(|()| 0),
-            Wish::Assist { task, place } => Ok(assist::run(task, &place)),
-            Wish::Mount(wish) => mount(&wish),
+            Action::Unmount { place, how } => process::unmount::run(&place, how).map(|()| 0),
+            Action::Assist { task, place } => Ok(process::syscall_helper::run(task, &place)),
+            Action::Mount(action) => mount(&action),
         });
     match result {
         Ok(status) => ExitCode::from(status),
@@ -54,38 +46,43 @@ fn main() -> ExitCode {
 }
 
 /// Everything that can be checked without a thread is checked before the process goes to the background.
-fn mount(wish: &MountWish) -> Result<u8, Failure> {
-    if wish.options.remount {
-        return if wish.fake { Ok(0) } else { remount::run(&wish.place, &wish.options).map(|()| 0) };
+fn mount(action: &MountRequest) -> Result<u8, Failure> {
+    if action.options.remount {
+        return if action.fake {
+            Ok(0)
+        } else {
+            process::remount::run(&action.place, &action.options).map(|()| 0)
+        };
     }
-    let filter = log_filter(wish)?;
-    let place = mountpoint::check(&wish.place)?;
+    let filter = log_filter(action)?;
+    let place = process::mountpoint::check(&action.place)?;
     // The process would keep a file of its own mount open: killed, it would wait for itself to close it, and for ever.
-    if let Some(log) = wish.log_file.as_ref().filter(|log| mountpoint::covers(&place, log)) {
+    if let Some(log) = action.log_file.as_ref().filter(|log| process::mountpoint::covers(&place, log)) {
         return Err(Failure::usage(format!("log file {} is in the mount itself", log.display())));
     }
-    let config = run::settings(&Env::real(), &wish.options, &place)?;
-    if wish.fake {
+    let config = process::lifecycle::settings(&Env::real(), &action.options, &place)?;
+    if action.fake {
         return Ok(0);
     }
-    let starter = if wish.foreground {
-        Starter::Foreground
+    let starter = if action.foreground {
+        StartupNotifier::Foreground
     } else {
-        let role = daemon::detach().map_err(|error| Failure::operation(format!("fork: {error}")))?;
+        let role =
+            process::daemonize::detach().map_err(|error| Failure::operation(format!("fork: {error}")))?;
         match role {
             Role::Parent(status) => return Ok(status),
             Role::Child(starter) => starter,
         }
     };
-    if let Err(failure) = start_logging(wish, filter) {
+    if let Err(failure) = start_logging(action, filter) {
         starter.failed(&failure);
         return Ok(failure.status);
     }
-    Ok(run::serve(wish, place, config, starter))
+    Ok(process::lifecycle::serve(action, place, config, starter))
 }
 
-fn log_filter(wish: &MountWish) -> Result<EnvFilter, Failure> {
-    let text = match &wish.log {
+fn log_filter(action: &MountRequest) -> Result<EnvFilter, Failure> {
+    let text = match &action.log {
         Some(text) => text.clone(),
         None => std::env::var("RUST_LOG").unwrap_or_else(|_| "info".to_owned()),
     };
@@ -97,9 +94,9 @@ fn log_filter(wish: &MountWish) -> Result<EnvFilter, Failure> {
 }
 
 /// To the log file; else, in the foreground, to standard error; else nowhere: what goes wrong reaches the programs.
-fn start_logging(wish: &MountWish, filter: EnvFilter) -> Result<(), Failure> {
+fn start_logging(action: &MountRequest, filter: EnvFilter) -> Result<(), Failure> {
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
-    match &wish.log_file {
+    match &action.log_file {
         Some(path) => {
             let file = std::fs::File::options()
                 .create(true)
@@ -108,7 +105,7 @@ fn start_logging(wish: &MountWish, filter: EnvFilter) -> Result<(), Failure> {
                 .map_err(|error| Failure::operation(format!("log file {}: {error}", path.display())))?;
             log.with_ansi(false).with_writer(Mutex::new(file)).init();
         }
-        None if wish.foreground => {
+        None if action.foreground => {
             log.with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).init();
         }
         None => log.with_writer(std::io::sink).init(),

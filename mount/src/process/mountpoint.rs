@@ -1,6 +1,6 @@
 //! The place of a mount: whether it may be used, what is mounted there, and taking that away.
 
-use crate::fail::Failure;
+use super::failure::Failure;
 use std::ffi::CString;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -19,7 +19,7 @@ const LOOK: Duration = Duration::from_millis(10);
 
 /// How to unmount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum UnmountMode {
     /// Not while it is used.
     Now,
     /// Out of the tree at once; files that are open keep it alive until they are closed.
@@ -123,7 +123,7 @@ pub fn check(named: &Path) -> Result<PathBuf, Failure> {
             }
             return Err(Failure::usage(format!("mount point {shown} is busy: dfs is mounted there already")));
         }
-        unmount(&place, How::Lazy).map_err(|error| {
+        unmount(&place, UnmountMode::Lazy).map_err(|error| {
             Failure::operation(format!("{shown}: a dead mount is there and could not be removed: {error}"))
         })?;
     }
@@ -195,13 +195,13 @@ fn statfs(place: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// As umount2(2); EBUSY when it is used.
-pub fn unmount(place: &Path, how: How) -> io::Result<()> {
+pub fn unmount(place: &Path, how: UnmountMode) -> io::Result<()> {
     let path = CString::new(place.as_os_str().as_bytes())?;
     let flags = libc::UMOUNT_NOFOLLOW
         | match how {
-            How::Now => 0,
-            How::Lazy => libc::MNT_DETACH,
-            How::Abort => libc::MNT_DETACH | libc::MNT_FORCE,
+            UnmountMode::Now => 0,
+            UnmountMode::Lazy => libc::MNT_DETACH,
+            UnmountMode::Abort => libc::MNT_DETACH | libc::MNT_FORCE,
         };
     // SAFETY: `path` ends with a zero byte and outlives the call.
     if unsafe { libc::umount2(path.as_ptr(), flags) } == 0 {
@@ -213,7 +213,7 @@ pub fn unmount(place: &Path, how: How) -> io::Result<()> {
     }
     // Not root: the set-user-id helper may.
     let mut helper = Command::new("fusermount3");
-    helper.arg("-u").args((how != How::Now).then_some("-z")).arg("--").arg(place);
+    helper.arg("-u").args((how != UnmountMode::Now).then_some("-z")).arg("--").arg(place);
     let output =
         helper.output().map_err(|cause| io::Error::new(cause.kind(), format!("fusermount3: {cause}")))?;
     if output.status.success() {

@@ -1,9 +1,9 @@
 //! `mount -o remount`: changes what the kernel decides about a mount. How dfs-mount works stays as it was mounted.
 
-use crate::fail::Failure;
-use crate::mountpoint;
-use crate::options::Options;
-use crate::unmount::{check_mounted, flush};
+use super::failure::Failure;
+use super::mountpoint;
+use super::options::Options;
+use super::unmount::{check_mounted, flush};
 use std::path::Path;
 
 /// Changes a mount. What was written before it became read-only is durable when this returns.

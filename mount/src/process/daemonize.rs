@@ -1,13 +1,13 @@
 //! Going to the background: the command returns when the mount is usable, or with the one line that says why it is not.
 
-use crate::fail::Failure;
+use super::failure::Failure;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::path::PathBuf;
 
 /// Tells whoever started dfs-mount how it went; once.
-pub enum Starter {
+pub enum StartupNotifier {
     /// A shell that waits in the foreground, or systemd.
     Foreground,
     /// The parent process, which waits at the other end of a pipe.
@@ -19,7 +19,7 @@ pub enum Role {
     /// The one that the user started: to exit with this status.
     Parent(u8),
     /// The one that serves the mount.
-    Child(Starter),
+    Child(StartupNotifier),
 }
 
 /// Forks; the child leaves the terminal. To be called before any thread is started.
@@ -36,7 +36,7 @@ pub fn detach() -> io::Result<Role> {
             // SAFETY: touches no memory. It cannot fail: a forked child leads no process group.
             unsafe { libc::setsid() };
             std::env::set_current_dir("/")?;
-            Ok(Role::Child(Starter::Parent(File::from(OwnedFd::from(writer)))))
+            Ok(Role::Child(StartupNotifier::Parent(File::from(OwnedFd::from(writer)))))
         }
         _ => {
             drop(writer);
@@ -62,7 +62,7 @@ fn report(said: &[u8]) -> u8 {
     }
 }
 
-impl Starter {
+impl StartupNotifier {
     /// The mount is usable. From here on output goes to `log`, or nowhere.
     ///
     /// # Errors

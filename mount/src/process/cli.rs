@@ -1,9 +1,9 @@
 //! The command line, also as mount(8) and umount(8) call their helpers.
 
-use crate::assist::Task;
-use crate::fail::Failure;
-use crate::mountpoint::How;
-use crate::options::Options;
+use super::failure::Failure;
+use super::mountpoint::UnmountMode;
+use super::options::Options;
+use super::syscall_helper::HelperTask;
 use clap::Parser;
 use clap::error::ErrorKind;
 use std::ffi::OsString;
@@ -68,7 +68,7 @@ struct Cli {
     force: bool,
     /// What dfs-mount has another process do for it.
     #[arg(long, hide = true, value_enum)]
-    assist: Option<Task>,
+    assist: Option<HelperTask>,
     #[arg(help = "[SOURCE] MOUNTPOINT", value_name = "[SOURCE] MOUNTPOINT", required = true, num_args = 1..=2)]
     places: Vec<OsString>,
 
@@ -94,15 +94,15 @@ struct Cli {
 
 /// What to do.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Wish {
-    Mount(Box<MountWish>),
+pub enum Action {
+    Mount(Box<MountRequest>),
     Unmount {
         place: PathBuf,
-        how: How,
+        how: UnmountMode,
     },
     /// A call that dfs-mount cannot make itself.
     Assist {
-        task: Task,
+        task: HelperTask,
         place: PathBuf,
     },
     /// A text for standard output: help or version.
@@ -111,7 +111,7 @@ pub enum Wish {
 
 /// A mount that somebody wants.
 #[derive(Debug, PartialEq, Eq)]
-pub struct MountWish {
+pub struct MountRequest {
     pub place: PathBuf,
     pub options: Options,
     pub foreground: bool,
@@ -126,7 +126,7 @@ pub struct MountWish {
 ///
 /// # Errors
 /// With one line when it makes no sense.
-pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Wish, Failure> {
+pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Failure> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     // umount(8) calls its helper by this name.
     let umount = arguments
@@ -136,7 +136,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Wish, Fail
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
-            return Ok(Wish::Show(error.to_string()));
+            return Ok(Action::Show(error.to_string()));
         }
         Err(error) => return Err(Failure::usage(first_line(&error))),
     };
@@ -144,7 +144,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Wish, Fail
     let place = PathBuf::from(places.pop().expect("clap wants at least one"));
     let source = places.pop();
     if let Some(task) = cli.assist {
-        return Ok(Wish::Assist { task, place });
+        return Ok(Action::Assist { task, place });
     }
     if umount || cli.unmount {
         if source.is_some() {
@@ -152,11 +152,11 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Wish, Fail
         }
         // umount(8) calls it -f.
         let how = match (cli.force || (umount && cli.fake), cli.lazy) {
-            (true, _) => How::Abort,
-            (false, true) => How::Lazy,
-            (false, false) => How::Now,
+            (true, _) => UnmountMode::Abort,
+            (false, true) => UnmountMode::Lazy,
+            (false, false) => UnmountMode::Now,
         };
-        return Ok(Wish::Unmount { place, how });
+        return Ok(Action::Unmount { place, how });
     }
     if cli.lazy || cli.force {
         return Err(Failure::usage("--lazy and --force go with --unmount"));
@@ -174,7 +174,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Wish, Fail
         std::path::absolute(&path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
     };
     options.config = options.config.map(absolute).transpose()?;
-    Ok(Wish::Mount(Box::new(MountWish {
+    Ok(Action::Mount(Box::new(MountRequest {
         place,
         options,
         foreground: cli.foreground,
@@ -201,13 +201,13 @@ fn first_line(error: &clap::Error) -> String {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Wish, Failure> {
+    fn parsed(line: &str) -> Result<Action, Failure> {
         parse(line.split_whitespace().map(OsString::from))
     }
 
-    fn mount(line: &str) -> MountWish {
+    fn mount(line: &str) -> MountRequest {
         match parsed(line) {
-            Ok(Wish::Mount(wish)) => *wish,
+            Ok(Action::Mount(action)) => *action,
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -231,11 +231,11 @@ mod tests {
 
     #[test]
     fn unmounting_is_understood_in_both_spellings() {
-        let wanted = |how| Ok(Wish::Unmount { place: "/mnt/dfs".into(), how });
-        assert_eq!(parsed("dfs-mount --unmount /mnt/dfs"), wanted(How::Now));
-        assert_eq!(parsed("/sbin/umount.fuse.dfs /mnt/dfs -l"), wanted(How::Lazy));
-        assert_eq!(parsed("/sbin/umount.fuse.dfs /mnt/dfs -l -f"), wanted(How::Abort));
-        assert_eq!(parsed("dfs-mount --unmount --force /mnt/dfs"), wanted(How::Abort));
+        let wanted = |how| Ok(Action::Unmount { place: "/mnt/dfs".into(), how });
+        assert_eq!(parsed("dfs-mount --unmount /mnt/dfs"), wanted(UnmountMode::Now));
+        assert_eq!(parsed("/sbin/umount.fuse.dfs /mnt/dfs -l"), wanted(UnmountMode::Lazy));
+        assert_eq!(parsed("/sbin/umount.fuse.dfs /mnt/dfs -l -f"), wanted(UnmountMode::Abort));
+        assert_eq!(parsed("dfs-mount --unmount --force /mnt/dfs"), wanted(UnmountMode::Abort));
     }
 
     #[test]
@@ -254,6 +254,8 @@ mod tests {
             assert_eq!(failure.status, 2);
             assert!(failure.line.contains(words) && !failure.line.contains('\n'), "{line}: {failure}");
         }
-        assert!(matches!(parsed("dfs-mount --help"), Ok(Wish::Show(text)) if text.contains("subdir=/PATH")));
+        assert!(
+            matches!(parsed("dfs-mount --help"), Ok(Action::Show(text)) if text.contains("subdir=/PATH"))
+        );
     }
 }

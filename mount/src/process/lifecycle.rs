@@ -1,14 +1,14 @@
 //! The life of a mount: connect, mount, serve, flush, unmount.
 
-use crate::assist::{Task, assist};
-use crate::cli::MountWish;
-use crate::daemon::{PidFile, Starter};
-use crate::fail::Failure;
+use super::cli::MountRequest;
+use super::daemonize::{PidFile, StartupNotifier};
+use super::failure::Failure;
+use super::mountpoint::{self, Mount};
+use super::options::Options;
+use super::syscall_helper::{HelperTask, assist};
 use crate::fuse::Dfs;
 use crate::fuse::interrupt::PendingRequests;
 use crate::kernel_cache::notify::KernelNotifier;
-use crate::mountpoint::{self, Mount};
-use crate::options::Options;
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Env;
 use dfs_proto::v1::{ErrorCode, Kind};
@@ -64,7 +64,7 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
 }
 
 /// Serves a mount until it is unmounted or a signal asks for its end. Answers the exit status.
-pub fn serve(wish: &MountWish, place: PathBuf, config: ClientConfig, starter: Starter) -> u8 {
+pub fn serve(action: &MountRequest, place: PathBuf, config: ClientConfig, starter: StartupNotifier) -> u8 {
     let runtime = match dfs_env::runtime::build("dfs") {
         Ok(runtime) => runtime,
         Err(error) => return fail(starter, &Failure::operation(error)),
@@ -80,14 +80,14 @@ pub fn serve(wish: &MountWish, place: PathBuf, config: ClientConfig, starter: St
     // Before there is a mount that a signal could leave behind.
     let listening = {
         let _runtime = served.runtime.enter();
-        Ending::listen()
+        ShutdownRequests::listen()
     };
     let mut ending = match listening {
         Ok(ending) => ending,
         Err(error) => return fail(starter, &Failure::operation(format!("no signal handler: {error}"))),
     };
-    let (status, patience) = match served.start(wish) {
-        Ok(running) => served.run(running, wish, starter, &mut ending),
+    let (status, patience) = match served.start(action) {
+        Ok(running) => served.run(running, action, starter, &mut ending),
         Err(failure) => (fail(starter, &failure), Duration::MAX),
     };
     let flushed = served.runtime.block_on(served.leave(patience, &mut ending));
@@ -105,14 +105,14 @@ pub fn serve(wish: &MountWish, place: PathBuf, config: ClientConfig, starter: St
 }
 
 /// What asks for the end of a mount. The second time it is in a hurry.
-struct Ending {
+struct ShutdownRequests {
     terminate: Signal,
     interrupt: Signal,
     /// It was asked for before.
     again: bool,
 }
 
-impl Ending {
+impl ShutdownRequests {
     fn listen() -> io::Result<Self> {
         let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         Ok(Self { terminate, interrupt, again: false })
@@ -127,7 +127,7 @@ impl Ending {
     }
 }
 
-fn fail(starter: Starter, failure: &Failure) -> u8 {
+fn fail(starter: StartupNotifier, failure: &Failure) -> u8 {
     tracing::error!("{failure}");
     starter.failed(failure);
     failure.status
@@ -144,7 +144,7 @@ struct Served {
 }
 
 /// A mount that is there.
-struct Running {
+struct ActiveMount {
     session: Session<Dfs>,
     registry: Arc<PendingRequests>,
     /// As the kernel lists it.
@@ -153,9 +153,9 @@ struct Running {
 }
 
 impl Served {
-    fn start(&self, wish: &MountWish) -> Result<Running, Failure> {
-        let root = self.root(&wish.options)?;
-        let pid_file = match &wish.pid_file {
+    fn start(&self, action: &MountRequest) -> Result<ActiveMount, Failure> {
+        let root = self.root(&action.options)?;
+        let pid_file = match &action.pid_file {
             Some(path) => Some(
                 PidFile::create(path.clone())
                     .map_err(|error| Failure::operation(format!("pid file {}: {error}", path.display())))?,
@@ -165,7 +165,7 @@ impl Served {
         let registry = Arc::new(PendingRequests::new(self.limit));
         let fs = Dfs::new(self.client.clone(), root, Arc::clone(&registry), self.runtime.handle().clone());
         let shared = fs.shared();
-        let config = kernel_config(&wish.options, &self.client.cluster_id(), is_root());
+        let config = kernel_config(&action.options, &self.client.cluster_id(), is_root());
         let session = Session::new(fs, &self.place, &config).map_err(|error| {
             let hint = match error.kind() {
                 io::ErrorKind::NotFound => "; is the kernel module loaded (modprobe fuse)?",
@@ -175,7 +175,7 @@ impl Served {
             Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
         })?;
         // A new epoch makes every name invalid, good ones, too, and overlayfs never looks up again what was invalid once.
-        let kernel = KernelNotifier::new(&session, !wish.options.overlay)
+        let kernel = KernelNotifier::new(&session, !action.options.overlay)
             .map_err(|error| Failure::operation(format!("no descriptor for the device: {error}")))?;
         shared.mounted(kernel);
         let watching = registry.watch().map_err(|error| Failure::operation(format!("no thread: {error}")))?;
@@ -186,7 +186,7 @@ impl Served {
         if let Some(mount) = &mount {
             mountpoint::set_read_ahead(mount, READ_AHEAD_KIB);
         }
-        Ok(Running { session, registry, mount, _pid_file: pid_file })
+        Ok(ActiveMount { session, registry, mount, _pid_file: pid_file })
     }
 
     /// The directory that becomes the root.
@@ -205,12 +205,12 @@ impl Served {
     /// Answers the exit status, and for how long what is left may be written.
     fn run(
         &self,
-        running: Running,
-        wish: &MountWish,
-        starter: Starter,
-        ending: &mut Ending,
+        running: ActiveMount,
+        action: &MountRequest,
+        starter: StartupNotifier,
+        ending: &mut ShutdownRequests,
     ) -> (u8, Duration) {
-        let Running { session, registry, mount, _pid_file } = running;
+        let ActiveMount { session, registry, mount, _pid_file } = running;
         let (ended, mut end) = oneshot::channel();
         let thread = std::thread::Builder::new().name("fuse".to_owned()).spawn(move || {
             // Nobody listens any more when the process is about to exit.
@@ -223,7 +223,7 @@ impl Served {
         let mut unmounted = false;
         let ended = self.runtime.block_on(async {
             tracing::info!(place = %self.place.display(), cluster = %self.client.cluster_id(), "mounted");
-            if let Err(error) = starter.ready(wish.log_file.as_ref()) {
+            if let Err(error) = starter.ready(action.log_file.as_ref()) {
                 tracing::warn!(%error, "whoever started this could not be told that the mount is usable");
             }
             tokio::select! {
@@ -243,7 +243,7 @@ impl Served {
     async fn stop(
         &self,
         end: &mut oneshot::Receiver<io::Result<()>>,
-        ending: &mut Ending,
+        ending: &mut ShutdownRequests,
         unmounted: &mut bool,
     ) -> (u8, Duration) {
         tracing::info!("unmounting");
@@ -263,7 +263,7 @@ impl Served {
         }
         if hurry {
             tracing::warn!("programs that still use the mount get errors from here on");
-            if let Err(error) = assist(Task::Abort, &self.place, LINGER).await {
+            if let Err(error) = assist(HelperTask::Abort, &self.place, LINGER).await {
                 tracing::error!(%error, "the mount could not be removed");
             }
         }
@@ -277,7 +277,7 @@ impl Served {
     /// What programs changed in shared mappings, then everything that is kept here. Answers as [`Served::run`].
     async fn write_out(&self) -> (u8, Duration) {
         let all = async {
-            match assist(Task::Write, &self.place, KERNEL_FLUSH.min(self.bound)).await {
+            match assist(HelperTask::Write, &self.place, KERNEL_FLUSH.min(self.bound)).await {
                 Ok(()) => {}
                 Err(error) => tracing::warn!(%error, "the kernel's pages could not all be written"),
             }
@@ -301,7 +301,7 @@ impl Served {
     async fn unmount(&self) {
         let mut told = false;
         loop {
-            match assist(Task::Unmount, &self.place, LINGER).await {
+            match assist(HelperTask::Unmount, &self.place, LINGER).await {
                 Ok(()) => return,
                 // Somebody unmounted it meanwhile.
                 Err(error) if error.raw_os_error() == Some(libc::EINVAL) => return,
@@ -316,7 +316,7 @@ impl Served {
     }
 
     /// Ends the session. `patience`: for how long what is left may be written first, if there is any.
-    async fn leave(&self, patience: Duration, ending: &mut Ending) -> FsResult<()> {
+    async fn leave(&self, patience: Duration, ending: &mut ShutdownRequests) -> FsResult<()> {
         if !patience.is_zero() {
             let hurry = async {
                 let first = !ending.again;
@@ -344,7 +344,7 @@ impl Served {
         let Ok(Some(there)) = mountpoint::mounted_on(&self.place) else { return };
         // Another dfs-mount may have waited for this place, and its mount have the number that ours had: that one answers. As long as
         // ours is there nobody else has its number, and it may be this process that answers.
-        let task = if unmounted { Task::Clear } else { Task::Abort };
+        let task = if unmounted { HelperTask::Clear } else { HelperTask::Abort };
         if ours == Some(&there)
             && let Err(error) = self.runtime.block_on(assist(task, &self.place, 2 * LINGER))
         {

@@ -1,10 +1,10 @@
 //! `dfs-mount --unmount` and `umount.fuse.dfs`: returns when everything written is durable and the process has ended, so
 //! that `umount /mnt/dfs; poweroff` loses nothing.
 
-use crate::daemon::wait_for_end;
-use crate::fail::Failure;
+use super::daemonize::wait_for_end;
+use super::failure::Failure;
+use super::mountpoint::{self, FS_TYPE, Mount, UnmountMode};
 use crate::fuse::SERVER_PID;
-use crate::mountpoint::{self, FS_TYPE, How, Mount};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -19,14 +19,15 @@ const LAZY_FLUSH: Duration = Duration::from_secs(10);
 const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Flushes and unmounts; with [`How::Abort`] only the latter.
+/// Flushes and unmounts; with [`UnmountMode::Abort`] only the latter.
 ///
 /// # Errors
 /// Nothing of dfs is mounted there; it is busy; bytes could not be written (then it stays mounted, unless `how` says otherwise).
-pub fn run(named: &Path, how: How) -> Result<(), Failure> {
+pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
     let shown = named.display();
     // Whoever wants to be rid of it asks it nothing: it may not answer.
-    let place = if how == How::Abort { std::path::absolute(named) } else { mountpoint::resolve(named) };
+    let place =
+        if how == UnmountMode::Abort { std::path::absolute(named) } else { mountpoint::resolve(named) };
     let place = place.map_err(|error| Failure::usage(format!("{shown}: {error}")))?;
     let mount = check_mounted(&place, named)?;
     let unmount = |how| {
@@ -35,15 +36,15 @@ pub fn run(named: &Path, how: How) -> Result<(), Failure> {
             _ => Failure::operation(format!("{shown}: {error}")),
         })
     };
-    if how == How::Abort {
+    if how == UnmountMode::Abort {
         return unmount(how);
     }
     if mountpoint::is_dead(&place) {
-        return unmount(How::Lazy);
+        return unmount(UnmountMode::Lazy);
     }
-    let process = match flush_within(&place, (how == How::Lazy).then_some(LAZY_FLUSH)) {
+    let process = match flush_within(&place, (how == UnmountMode::Lazy).then_some(LAZY_FLUSH)) {
         Ok(process) => process,
-        Err(error) if how == How::Lazy => {
+        Err(error) if how == UnmountMode::Lazy => {
             eprintln!("dfs-mount: {shown}: not everything could be written: {error}");
             return unmount(how);
         }
@@ -59,7 +60,7 @@ pub fn run(named: &Path, how: How) -> Result<(), Failure> {
     // Where directories above it are bound (`mount --rbind`), the other mounts have gone with this one.
     let stays = is_bound && times_mounted()? > 0;
     // A lazy unmount lives as long as files are open, and the process serves what a bind mount was made of.
-    if how == How::Lazy || stays {
+    if how == UnmountMode::Lazy || stays {
         return Ok(());
     }
     match wait_for_end(process, END) {
@@ -71,7 +72,7 @@ pub fn run(named: &Path, how: How) -> Result<(), Failure> {
     }
 }
 
-fn unmount_when_idle(place: &Path, how: How) -> io::Result<()> {
+fn unmount_when_idle(place: &Path, how: UnmountMode) -> io::Result<()> {
     let deadline = Instant::now() + BUSY_TIMEOUT;
     loop {
         match mountpoint::unmount(place, how) {
@@ -131,9 +132,9 @@ mod tests {
     fn what_is_not_mounted_cannot_be_unmounted() {
         let dir = tempfile::tempdir().expect("temporary directory");
         for place in [dir.path().to_owned(), dir.path().join("missing"), "/proc".into()] {
-            let failure = run(&place, How::Now).expect_err("not ours");
+            let failure = run(&place, UnmountMode::Now).expect_err("not ours");
             assert_eq!(failure.status, 2, "{failure}");
-            assert_eq!(run(&place, How::Abort).expect_err("not ours").status, 2);
+            assert_eq!(run(&place, UnmountMode::Abort).expect_err("not ours").status, 2);
         }
     }
 }

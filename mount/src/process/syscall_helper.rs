@@ -1,7 +1,7 @@
 //! A process beside dfs-mount for the calls that may wait for dfs-mount: a thread of its own would hang in the kernel with the
 //! device open, and the mount could not even be ended with SIGKILL.
 
-use crate::mountpoint::{self, How};
+use super::mountpoint::{self, UnmountMode};
 use clap::ValueEnum;
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ const OTHER: u8 = 255;
 
 /// What it does; its exit status is an errno.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Task {
+pub enum HelperTask {
     /// Has the kernel hand over what programs have changed in shared mappings.
     Write,
     /// As umount(8).
@@ -28,9 +28,9 @@ pub enum Task {
 }
 
 /// A process that does not outlive the wish for it.
-struct Assistant(Child);
+struct HelperProcess(Child);
 
-impl Drop for Assistant {
+impl Drop for HelperProcess {
     fn drop(&mut self) {
         // It may have ended; and one that hangs in the kernel ends when dfs-mount does.
         if matches!(self.0.try_wait(), Ok(None)) {
@@ -43,12 +43,12 @@ impl Drop for Assistant {
 ///
 /// # Errors
 /// What the call said; TimedOut after `bound`.
-pub async fn assist(task: Task, place: &Path, bound: Duration) -> io::Result<()> {
+pub async fn assist(task: HelperTask, place: &Path, bound: Duration) -> io::Result<()> {
     let name = task.to_possible_value().expect("no task is hidden").get_name().to_owned();
     let mut command = Command::new("/proc/self/exe");
     command.args(["--assist", &name]).arg(place);
     let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    let (mut assistant, until) = (Assistant(child), Instant::now() + bound);
+    let (mut assistant, until) = (HelperProcess(child), Instant::now() + bound);
     loop {
         if let Some(status) = assistant.0.try_wait()? {
             return match status.code() {
@@ -65,12 +65,12 @@ pub async fn assist(task: Task, place: &Path, bound: Duration) -> io::Result<()>
 }
 
 /// Does it, in that process. Answers the exit status.
-pub fn run(task: Task, place: &Path) -> u8 {
+pub fn run(task: HelperTask, place: &Path) -> u8 {
     let done = match task {
-        Task::Write => write_pages(place),
-        Task::Unmount => mountpoint::unmount(place, How::Now),
-        Task::Clear if !mountpoint::is_dead(place) => Ok(()),
-        Task::Abort | Task::Clear => mountpoint::unmount(place, How::Abort),
+        HelperTask::Write => write_pages(place),
+        HelperTask::Unmount => mountpoint::unmount(place, UnmountMode::Now),
+        HelperTask::Clear if !mountpoint::is_dead(place) => Ok(()),
+        HelperTask::Abort | HelperTask::Clear => mountpoint::unmount(place, UnmountMode::Abort),
     };
     match done {
         Ok(()) => 0,
@@ -95,8 +95,8 @@ mod tests {
     #[test]
     fn the_exit_status_is_the_errno() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        assert_eq!(run(Task::Write, dir.path()), 0);
-        assert_eq!(run(Task::Clear, dir.path()), 0, "it is not dead, and left alone");
-        assert_eq!(i32::from(run(Task::Write, &dir.path().join("missing"))), libc::ENOENT);
+        assert_eq!(run(HelperTask::Write, dir.path()), 0);
+        assert_eq!(run(HelperTask::Clear, dir.path()), 0, "it is not dead, and left alone");
+        assert_eq!(i32::from(run(HelperTask::Write, &dir.path().join("missing"))), libc::ENOENT);
     }
 }
