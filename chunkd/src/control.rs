@@ -9,8 +9,8 @@
 use crate::copy::Copier;
 use crate::history::History;
 use crate::store::Store;
-use crate::store::orders::Settled;
-use crate::store::queue::ChunkOrder;
+use crate::store::commands::CommandOutcome;
+use crate::store::queue::ChunkCommand;
 use crate::terms::Terms;
 use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
@@ -407,7 +407,7 @@ impl Control {
         (ChunkId(chunk), done)
     }
 
-    async fn obey(&self, order: v1::Order) -> FsResult<Settled> {
+    async fn obey(&self, order: v1::Order) -> FsResult<CommandOutcome> {
         use v1::order::Op;
         // To verify needs no disk that can be written.
         match order.op {
@@ -415,11 +415,11 @@ impl Control {
             _ => self.terms.keep(order.term).await?,
         }
         let (chunk, order) = match order.op {
-            Some(Op::Fence(fence)) => (fence.chunk, ChunkOrder::Fence(Epoch(fence.epoch))),
+            Some(Op::Fence(fence)) => (fence.chunk, ChunkCommand::Fence(Epoch(fence.epoch))),
             Some(Op::Seal(seal)) => {
-                (seal.chunk, ChunkOrder::Seal { epoch: Epoch(seal.epoch), length: seal.length })
+                (seal.chunk, ChunkCommand::Seal { epoch: Epoch(seal.epoch), length: seal.length })
             }
-            Some(Op::Delete(delete)) => (delete.chunk, ChunkOrder::Delete),
+            Some(Op::Delete(delete)) => (delete.chunk, ChunkCommand::Delete),
             Some(Op::Copy(copy)) => return self.copier.copy(copy).await,
             Some(Op::Gather(gather)) => return self.copier.gather_pieces(gather).await,
             Some(Op::Verify(verify)) => return self.store.verify(ChunkId(verify.chunk)).await,

@@ -5,9 +5,9 @@
 
 use crate::lock;
 use crate::store::Store;
-use crate::store::draft::Draft;
-use crate::store::orders::Settled;
-use crate::store::queue::ChunkOrder;
+use crate::store::commands::CommandOutcome;
+use crate::store::queue::ChunkCommand;
+use crate::store::staged_replica::StagedReplica;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::error::ErrorCode;
@@ -53,13 +53,13 @@ pub(crate) struct Whole {
 /// How a replica's making begins.
 pub(crate) enum Begun {
     /// It is here already.
-    Here(Settled),
+    Here(CommandOutcome),
     Making(Making),
 }
 
 /// A replica that is being made: by one task, on the disk's threads.
 #[derive(Clone)]
-pub(crate) struct Making(Arc<Mutex<Draft>>);
+pub(crate) struct Making(Arc<Mutex<StagedReplica>>);
 
 impl Making {
     pub(crate) fn length(&self) -> u64 {
@@ -99,7 +99,7 @@ impl Copier {
     /// # Errors
     /// ERROR_BUSY while the chunk is being copied here already; ERROR_NO_SPACE; ERROR_UNAVAILABLE or ERROR_CORRUPT when
     /// the sources together do not have every record; what the disk says.
-    pub async fn copy(&self, order: v1::CopyOrder) -> FsResult<Settled> {
+    pub async fn copy(&self, order: v1::CopyOrder) -> FsResult<CommandOutcome> {
         let what = Whole {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),
@@ -132,13 +132,13 @@ impl Copier {
     }
 
     /// Closes a replica that has every record, makes it durable and puts it in its place.
-    pub(crate) async fn install(&self, chunk: ChunkId, draft: Making) -> FsResult<Settled> {
+    pub(crate) async fn install(&self, chunk: ChunkId, draft: Making) -> FsResult<CommandOutcome> {
         let finishing = draft.clone();
         self.env.blocking(move || Ok(lock(&finishing.0).finish())).await??;
         let Some(draft) = Arc::into_inner(draft.0).and_then(|draft| draft.into_inner().ok()) else {
             return Err(FsError::new(ErrorCode::ErrorIo, format!("chunk {chunk}: the copy is still in use")));
         };
-        let settled = self.store.order(chunk, ChunkOrder::Install(Box::new(draft))).await?;
+        let settled = self.store.order(chunk, ChunkCommand::Install(Box::new(draft))).await?;
         tracing::debug!(%chunk, length = settled.length, "copied");
         Ok(settled)
     }
@@ -179,13 +179,13 @@ impl Copier {
     }
 
     /// A good replica that is here already.
-    async fn is_here(&self, what: &Whole) -> FsResult<Option<Settled>> {
+    async fn is_here(&self, what: &Whole) -> FsResult<Option<CommandOutcome>> {
         let good = |found: &v1::ChunkFound| found.sealed && !found.damaged && found.length == what.length;
         if !self.store.found(what.chunk).is_some_and(|found| good(&found)) {
             return Ok(None);
         }
         // After everything that was ordered before, a deletion perhaps; and what a start found may not be on the disk yet.
-        let seal = ChunkOrder::Seal { epoch: what.epoch, length: what.length };
+        let seal = ChunkCommand::Seal { epoch: what.epoch, length: what.length };
         match self.store.order(what.chunk, seal).await {
             // A slow disk is no reason to write all of it once more.
             Err(error) if error.code == ErrorCode::ErrorTimedOut => Err(error),

@@ -5,7 +5,7 @@
 //! there, and has it deleted if it does not want it any more.
 
 use crate::copy::{Begun, Copier, Failed, Making, Whole, unavailable};
-use crate::store::orders::Settled;
+use crate::store::commands::CommandOutcome;
 use bytes::Bytes;
 use dfs_proto::checksum::{crc32c, unit_checksums};
 use dfs_proto::error::ErrorCode;
@@ -185,14 +185,14 @@ impl Copier {
     ///
     /// # Errors
     /// ERROR_INVALID; ERROR_NO_SPACE; ERROR_UNAVAILABLE or ERROR_CORRUPT when a piece is not to be had; what the disk says.
-    pub async fn gather_pieces(&self, order: v1::GatherOrder) -> FsResult<Settled> {
+    pub async fn gather_pieces(&self, order: v1::GatherOrder) -> FsResult<CommandOutcome> {
         check(&order)?;
         let wait = Duration::from_millis(if order.wait_ms > 0 { order.wait_ms } else { FETCH_TOKEN_MS });
         let late = |_| FsError::new(ErrorCode::ErrorTimedOut, format!("not gathered within {wait:?}"));
         tokio::time::timeout(wait, self.gather_all(&order)).await.map_err(late)?
     }
 
-    async fn gather_all(&self, order: &v1::GatherOrder) -> FsResult<Settled> {
+    async fn gather_all(&self, order: &v1::GatherOrder) -> FsResult<CommandOutcome> {
         let what = Whole {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),

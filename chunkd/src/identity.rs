@@ -257,7 +257,7 @@ fn begin(disk: &dyn Disk, path: &Path, cluster: &str, node: u64) -> io::Result<(
 mod tests {
     use super::*;
     use crate::lock;
-    use crate::store::test_disk::TestDisk;
+    use crate::store::tests::disk::TestDisk;
 
     fn dirs(root: &Path, names: &[&str]) -> Vec<PathBuf> {
         names.iter().map(|name| root.join(name)).collect()

@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use store::Store;
 use store::dirs::{DataDir, Dirs};
-use store::pace::HUNG;
+use store::disk_watchdog::HUNG;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

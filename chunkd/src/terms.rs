@@ -14,8 +14,8 @@
 
 use crate::lock;
 use crate::store::dirs::{DataDir, PATIENCE_MS};
+use crate::store::disk_watchdog::slot;
 use crate::store::durable;
-use crate::store::pace::slot;
 use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
 use dfs_env::disk::{Disk, DiskFile, OpenMode};

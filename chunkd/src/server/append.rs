@@ -7,7 +7,7 @@
 
 use super::{Context, Gate};
 use crate::store::append::NewRecord;
-use crate::store::durable::Held;
+use crate::store::durable::WriteProgress;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, RECORD_MAX, REPLICAS_MAX};
 use dfs_proto::token::Rights;
@@ -27,7 +27,7 @@ type ReplicaResult = Result<Reached, Failed>;
 /// What all replicas that have answered hold, and what the fullest of their daemons takes besides.
 #[derive(Clone, Copy)]
 struct Reached {
-    held: Held,
+    held: WriteProgress,
     free_bytes: u64,
 }
 
@@ -116,7 +116,7 @@ async fn take(
                     Err(Failed { error: failure.into(), node, address })
                 }
                 Ok(reply) => Ok(Reached {
-                    held: Held { length: reply.length, synced: reply.synced },
+                    held: WriteProgress { length: reply.length, synced: reply.synced },
                     free_bytes: reply.free_bytes,
                 }),
                 // A daemon that does not answer does not tell its number.
@@ -175,7 +175,8 @@ fn new_record(request: v1::AppendRequest) -> NewRecord {
 
 /// What all replicas hold; the first failure ends the wait.
 async fn gather(all: &mut FuturesUnordered<impl Future<Output = ReplicaResult>>) -> ReplicaResult {
-    let mut least = Reached { held: Held { length: u64::MAX, synced: u64::MAX }, free_bytes: u64::MAX };
+    let mut least =
+        Reached { held: WriteProgress { length: u64::MAX, synced: u64::MAX }, free_bytes: u64::MAX };
     while let Some(one) = all.next().await {
         let Reached { held, free_bytes } = one?;
         least.held.length = least.held.length.min(held.length);
@@ -202,7 +203,7 @@ impl Context {
     async fn append_here(
         &self,
         chunk: ChunkId,
-        append: impl Future<Output = FsResult<Held>>,
+        append: impl Future<Output = FsResult<WriteProgress>>,
     ) -> ReplicaResult {
         let mut append = pin!(append);
         let mut seen = self.store.progress(chunk);

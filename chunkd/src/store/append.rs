@@ -1,8 +1,8 @@
 //! Appends: each record is judged, what passes is written with as few calls as can be.
 
+use super::chunk::{Chunk, Phase, State};
 use super::dirs::DataDir;
 use super::durable::{self, failed};
-use super::file::{Chunk, Phase, State};
 use super::format::{Entry, FILE_HEADER, FileHeader, RECORD_HEADER_MAX, Record, RecordKind, digest};
 use crate::lock;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Data directories: where chunk files stand, how much room is left, and which directory has failed.
 
-use super::pace::{HUNG, Pace};
+use super::disk_watchdog::{DiskWatchdog, HUNG};
 use crate::lock;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
@@ -21,12 +21,12 @@ pub struct DataDir {
     pub path: PathBuf,
     /// Bytes of all chunk files here.
     used_bytes: AtomicU64,
-    room: Mutex<Room>,
+    room: Mutex<SpaceEstimate>,
     /// A start has not seen all of its files yet.
     unread: AtomicBool,
     /// Apart, as reads may be answered from memory while nothing can be written.
-    pub reads: Pace,
-    pub changes: Pace,
+    pub reads: DiskWatchdog,
+    pub changes: DiskWatchdog,
     /// Bounds the fdatasyncs that run at once.
     pub syncs: Arc<Semaphore>,
     /// Held while the file system is asked for its room.
@@ -34,7 +34,7 @@ pub struct DataDir {
 }
 
 #[derive(Clone, Default)]
-struct Room {
+struct SpaceEstimate {
     total_bytes: u64,
     free_bytes: u64,
     /// Why this directory is not used any more.
@@ -64,14 +64,14 @@ pub struct Totals {
 impl DataDir {
     #[must_use]
     pub fn new(path: PathBuf, failed: Option<String>) -> Arc<Self> {
-        let room = Mutex::new(Room { failed, ..Room::default() });
+        let room = Mutex::new(SpaceEstimate { failed, ..SpaceEstimate::default() });
         Arc::new(Self {
             path,
             used_bytes: AtomicU64::new(0),
             room,
             unread: AtomicBool::new(false),
-            reads: Pace::default(),
-            changes: Pace::default(),
+            reads: DiskWatchdog::default(),
+            changes: DiskWatchdog::default(),
             syncs: Arc::new(Semaphore::new(SYNCS_AT_ONCE)),
             asking: Arc::new(Semaphore::new(1)),
         })
@@ -278,7 +278,7 @@ mod tests {
     fn dirs(capacity: Option<u64>) -> Dirs {
         let all = vec![DataDir::new("/a".into(), None), DataDir::new("/b".into(), None)];
         for (dir, free) in all.iter().zip([1000, 2000]) {
-            *lock(&dir.room) = Room { total_bytes: 5000, free_bytes: free, failed: None };
+            *lock(&dir.room) = SpaceEstimate { total_bytes: 5000, free_bytes: free, failed: None };
         }
         Dirs::new(Env::real(), all, capacity, 100)
     }

@@ -1,7 +1,7 @@
 //! Everything that makes bytes and names survive a crash: the only place with fdatasync, directory syncs, renames and
 //! removals.
 //!
-//! * Bytes: [`Syncs`] lets all who wait for one chunk file share one fdatasync; those who come while it runs share the
+//! * Bytes: [`GroupSync`] lets all who wait for one chunk file share one fdatasync; those who come while it runs share the
 //!   next one. The file's name is synced once, after the first fdatasync.
 //! * Names: `chunks/00` to `chunks/ff` are made and synced before a data directory gets its IDENTITY, so that later only
 //!   the directory that holds a new file needs a sync.
@@ -21,7 +21,7 @@ const PAGE: u64 = 4096;
 
 /// How far a chunk's bytes have come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Held {
+pub struct WriteProgress {
     /// Payload bytes written.
     pub length: u64,
     /// Payload bytes known to be on disk.
@@ -36,14 +36,14 @@ pub struct Held {
 ///                     └──┘ done, somebody came meanwhile: once more
 /// ```
 #[derive(Default)]
-pub struct Syncs {
+pub struct GroupSync {
     running: bool,
-    waiting: Vec<(u64, oneshot::Sender<FsResult<Held>>)>,
+    waiting: Vec<(u64, oneshot::Sender<FsResult<WriteProgress>>)>,
 }
 
-impl Syncs {
+impl GroupSync {
     /// Somebody wants everything below `upto` on disk. True: the caller must start running.
-    pub fn ask(&mut self, upto: u64, done: oneshot::Sender<FsResult<Held>>) -> bool {
+    pub fn ask(&mut self, upto: u64, done: oneshot::Sender<FsResult<WriteProgress>>) -> bool {
         self.waiting.push((upto, done));
         !std::mem::replace(&mut self.running, true)
     }
@@ -55,7 +55,7 @@ impl Syncs {
 
     /// One fdatasync ended. `length`: what the chunk holds now, read while this is locked; `result` is older, and who asked
     /// since then may have written more. False: nobody waits, the runner stops.
-    pub fn ended(&mut self, result: &FsResult<Held>, length: u64) -> bool {
+    pub fn ended(&mut self, result: &FsResult<WriteProgress>, length: u64) -> bool {
         match result {
             Ok(held) => {
                 for (upto, done) in std::mem::take(&mut self.waiting) {
@@ -200,41 +200,41 @@ mod tests {
 
     #[test]
     fn one_sync_serves_all_who_asked_before_it_began() {
-        let mut syncs = Syncs::default();
+        let mut syncs = GroupSync::default();
         let (first, mut first_done) = oneshot::channel();
         let (second, mut second_done) = oneshot::channel();
         assert!(syncs.ask(10, first));
         assert!(!syncs.ask(30, second));
-        assert!(syncs.ended(&Ok(Held { length: 40, synced: 20 }), 40));
+        assert!(syncs.ended(&Ok(WriteProgress { length: 40, synced: 20 }), 40));
         assert_eq!(first_done.try_recv().expect("answered").expect("synced").synced, 20);
         assert!(second_done.try_recv().is_err());
-        assert!(!syncs.ended(&Ok(Held { length: 40, synced: 40 }), 40));
+        assert!(!syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 40));
         assert_eq!(second_done.try_recv().expect("answered").expect("synced").synced, 40);
         assert!(syncs.start());
         let (cut, mut cut_done) = oneshot::channel();
         assert!(!syncs.ask(50, cut));
-        assert!(!syncs.ended(&Ok(Held { length: 40, synced: 40 }), 40));
+        assert!(!syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 40));
         assert!(cut_done.try_recv().expect("answered").is_err());
     }
 
     #[test]
     fn bytes_written_after_a_sync_ended_wait_for_the_next_one() {
-        let mut syncs = Syncs::default();
+        let mut syncs = GroupSync::default();
         let (first, mut first_done) = oneshot::channel();
         let (late, mut late_done) = oneshot::channel();
         assert!(syncs.ask(40, first));
         // Written and asked for between the end of the fdatasync and its being told.
         assert!(!syncs.ask(50, late));
-        assert!(syncs.ended(&Ok(Held { length: 40, synced: 40 }), 50));
+        assert!(syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 50));
         assert!(first_done.try_recv().expect("answered").is_ok());
         assert!(late_done.try_recv().is_err(), "nothing was cut");
-        assert!(!syncs.ended(&Ok(Held { length: 50, synced: 50 }), 50));
+        assert!(!syncs.ended(&Ok(WriteProgress { length: 50, synced: 50 }), 50));
         assert!(late_done.try_recv().expect("answered").is_ok());
     }
 
     #[test]
     fn a_failed_sync_fails_all_who_wait() {
-        let mut syncs = Syncs::default();
+        let mut syncs = GroupSync::default();
         let (done, mut answer) = oneshot::channel();
         assert!(syncs.ask(10, done));
         assert!(!syncs.ended(&Err(FsError::new(ErrorCode::ErrorIo, "gone")), 10));

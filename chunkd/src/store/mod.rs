@@ -2,34 +2,34 @@
 
 pub mod append;
 pub mod cache;
+pub mod chunk;
+pub mod commands;
 pub mod dirs;
-pub mod draft;
+pub mod disk_watchdog;
+mod duplicates;
 pub mod durable;
-pub mod file;
-pub mod orders;
-pub mod pace;
 pub mod queue;
 pub mod recovery;
 pub mod scrub;
-mod spares;
+pub mod staged_replica;
 
 pub use dfs_chunkfile::format;
 
 use crate::lock;
 use append::NewRecord;
+use chunk::{Chunk, Phase};
+use commands::CommandOutcome;
 use dfs_chunkfile::Piece;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SERVED_LATELY_MS;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
 use dirs::{DataDir, Dirs, chunk_of};
-use draft::{DRAFT, Draft};
-use durable::Held;
-use file::{Chunk, Phase};
-use orders::Settled;
-use pace::Pace;
-use queue::{ChunkOrder, Job};
+use disk_watchdog::DiskWatchdog;
+use durable::WriteProgress;
+use queue::{ChunkCommand, Job};
 use recovery::{Found, Opened};
+use staged_replica::{STAGED_SUFFIX, StagedReplica};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::pin::pin;
@@ -47,7 +47,7 @@ const SCANS: u8 = 8;
 const LOOK: Duration = Duration::from_millis(50);
 
 /// What all chunks of a daemon have in common.
-pub struct Shared {
+pub struct StoreContext {
     pub(crate) env: Env,
     /// The cluster's id as file headers carry it.
     cluster: [u8; 16],
@@ -72,7 +72,7 @@ pub struct Shared {
 
 /// The chunks of a daemon. Cheap to clone.
 #[derive(Clone)]
-pub struct Store(pub(crate) Arc<Shared>);
+pub struct Store(pub(crate) Arc<StoreContext>);
 
 /// The cluster's id as file headers carry it.
 #[must_use]
@@ -87,7 +87,7 @@ impl Store {
     /// Opens all chunk files of all directories. A directory that cannot be read is out of use, the others go on. What is on a
     /// disk that stands still is found when that goes on.
     pub async fn open(env: Env, dirs: Dirs, cluster_id: &str) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(StoreContext {
             env,
             cluster: cluster_bytes(cluster_id),
             dirs,
@@ -164,7 +164,7 @@ impl Store {
         &self,
         id: ChunkId,
         dir: Option<Arc<DataDir>>,
-        pace: fn(&DataDir) -> &Pace,
+        pace: fn(&DataDir) -> &DiskWatchdog,
         work: impl Future<Output = FsResult<T>>,
     ) -> FsResult<T> {
         let mut work = pin!(work);
@@ -260,7 +260,7 @@ impl Store {
         id: ChunkId,
         record: NewRecord,
         sync: bool,
-    ) -> impl Future<Output = FsResult<Held>> + Send + use<> {
+    ) -> impl Future<Output = FsResult<WriteProgress>> + Send + use<> {
         let (done, answer) = oneshot::channel();
         self.0.submit(id, Job::Append { record, sync, done });
         async move { answer.await.unwrap_or_else(|_| Err(unanswered(id))) }
@@ -277,7 +277,7 @@ impl Store {
     /// # Errors
     /// See [`Chunk::fence`], [`Chunk::seal`] and [`Chunk::delete`]; ERROR_TIMED_OUT when the disk stands still: the order is
     /// carried out once that goes on, before those that come later.
-    pub async fn order(&self, id: ChunkId, order: ChunkOrder) -> FsResult<Settled> {
+    pub async fn order(&self, id: ChunkId, order: ChunkCommand) -> FsResult<CommandOutcome> {
         let dir = order.dir();
         if dir.is_none() {
             self.look_for(id).await?;
@@ -304,11 +304,17 @@ impl Store {
         self.reading(id, move |chunk| chunk.records(offset, end)).await
     }
 
-    /// Begins a replica of a sealed chunk of `length` bytes; [`ChunkOrder::Install`] ends it.
+    /// Begins a replica of a sealed chunk of `length` bytes; [`ChunkCommand::Install`] ends it.
     ///
     /// # Errors
     /// ERROR_BUSY while another one is being made; ERROR_NO_SPACE; what the disk says.
-    pub async fn draft(&self, id: ChunkId, epoch: Epoch, capacity: ByteLen, length: u64) -> FsResult<Draft> {
+    pub async fn draft(
+        &self,
+        id: ChunkId,
+        epoch: Epoch,
+        capacity: ByteLen,
+        length: u64,
+    ) -> FsResult<StagedReplica> {
         let shared = Arc::clone(&self.0);
         self.0.env.blocking(move || Ok(shared.draft(id, epoch, capacity, length))).await?
     }
@@ -337,7 +343,7 @@ impl Store {
 
     /// How far a chunk's bytes have come; nothing when it is not here.
     #[must_use]
-    pub fn held(&self, id: ChunkId) -> Option<Held> {
+    pub fn held(&self, id: ChunkId) -> Option<WriteProgress> {
         self.known(id).and_then(|chunk| chunk.report().map(|_| chunk.held()))
     }
 
@@ -409,7 +415,7 @@ fn unanswered(id: ChunkId) -> FsError {
     FsError::new(ErrorCode::ErrorIo, format!("chunk {id}: the operation was given up"))
 }
 
-impl Shared {
+impl StoreContext {
     fn next_generation(&self) -> u64 {
         self.generations.fetch_add(1, Ordering::Relaxed)
     }
@@ -446,7 +452,7 @@ impl Shared {
             drop(call);
             for path in paths {
                 let call = dir.reads.begin();
-                if path.extension().is_some_and(|extension| extension == DRAFT) {
+                if path.extension().is_some_and(|extension| extension == STAGED_SUFFIX) {
                     if let Err(error) = durable::forget(&*self.env.disk, &path) {
                         tracing::warn!(path = %path.display(), %error, "a copy that was given up stays");
                     }
@@ -485,7 +491,7 @@ impl Shared {
         if self.serves.load(Ordering::Relaxed) {
             drop(chunks);
             let (done, taken) = oneshot::channel();
-            self.submit(id, Job::Order { order: ChunkOrder::TakeIn(new), done });
+            self.submit(id, Job::Order { order: ChunkCommand::TakeIn(new), done });
             // One after the other, as there may be very many. Another disk that holds up this chunk is not waited for: the chunk is
             // known, and its queue takes the file in later.
             let patience = self.dirs.patience;
@@ -508,14 +514,4 @@ impl Shared {
 }
 
 #[cfg(test)]
-mod draft_tests;
-#[cfg(test)]
-mod flip_tests;
-#[cfg(test)]
-mod hang_tests;
-#[cfg(test)]
-mod race_tests;
-#[cfg(test)]
-pub(crate) mod test_disk;
-#[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -3,14 +3,14 @@
 //! Whoever adds the first job starts the runner; it takes what has gathered (so waiting appends share one write), and
 //! ends when the queue is empty. Syncs run beside it: the fdatasync of record n does not hold up the write of n + 1.
 
-use super::Shared;
+use super::StoreContext;
 use super::append::NewRecord;
+use super::chunk::{Chunk, Phase};
+use super::commands::CommandOutcome;
 use super::dirs::DataDir;
-use super::draft::Draft;
-use super::durable::Held;
-use super::file::{Chunk, Phase};
-use super::orders::Settled;
-use super::pace;
+use super::disk_watchdog;
+use super::durable::WriteProgress;
+use super::staged_replica::StagedReplica;
 use crate::lock;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
@@ -22,16 +22,16 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
 /// Where the answer to an append goes.
-pub type HeldSender = oneshot::Sender<FsResult<Held>>;
+pub type ProgressSender = oneshot::Sender<FsResult<WriteProgress>>;
 
 /// A change of a chunk.
 pub enum Job {
-    Append { record: NewRecord, sync: bool, done: HeldSender },
-    Order { order: ChunkOrder, done: oneshot::Sender<FsResult<Settled>> },
+    Append { record: NewRecord, sync: bool, done: ProgressSender },
+    Order { order: ChunkCommand, done: oneshot::Sender<FsResult<CommandOutcome>> },
 }
 
 /// What the master orders for one chunk.
-pub enum ChunkOrder {
+pub enum ChunkCommand {
     Fence(Epoch),
     Seal {
         epoch: Epoch,
@@ -39,14 +39,14 @@ pub enum ChunkOrder {
     },
     Delete,
     /// Put this finished copy in its place.
-    Install(Box<Draft>),
+    Install(Box<StagedReplica>),
     /// Use this file of it, too, that a disk had which stood still at the start.
     TakeIn(Arc<Chunk>),
     /// Remove what is left of it in other directories.
     DropSpares,
 }
 
-impl ChunkOrder {
+impl ChunkCommand {
     /// The disk that it needs, if that is not the one where the chunk is.
     pub(super) fn dir(&self) -> Option<Arc<DataDir>> {
         match self {
@@ -67,8 +67,8 @@ pub struct Jobs {
 
 /// What the runner does next.
 enum Work {
-    Append(Vec<NewRecord>, Vec<(bool, HeldSender)>),
-    Order(ChunkOrder, oneshot::Sender<FsResult<Settled>>),
+    Append(Vec<NewRecord>, Vec<(bool, ProgressSender)>),
+    Order(ChunkCommand, oneshot::Sender<FsResult<CommandOutcome>>),
 }
 
 /// A runner that panicked leaves a chunk that can be used on: those who wait are told by their dropped senders.
@@ -106,12 +106,12 @@ impl Chunk {
                 Work::Order(order, done) => {
                     let dir = order.dir().or_else(|| self.dir());
                     let change = move |chunk: &Self| match order {
-                        ChunkOrder::Fence(epoch) => chunk.fence(epoch),
-                        ChunkOrder::Seal { epoch, length } => chunk.seal(epoch, length),
-                        ChunkOrder::Delete => chunk.delete().and_then(|()| chunk.drop_spares()),
-                        ChunkOrder::Install(draft) => chunk.install(*draft),
-                        ChunkOrder::TakeIn(other) => Ok(chunk.take_in(other)),
-                        ChunkOrder::DropSpares => chunk.drop_spares(),
+                        ChunkCommand::Fence(epoch) => chunk.fence(epoch),
+                        ChunkCommand::Seal { epoch, length } => chunk.seal(epoch, length),
+                        ChunkCommand::Delete => chunk.delete().and_then(|()| chunk.drop_spares()),
+                        ChunkCommand::Install(draft) => chunk.install(*draft),
+                        ChunkCommand::TakeIn(other) => Ok(chunk.take_in(other)),
+                        ChunkCommand::DropSpares => chunk.drop_spares(),
                     };
                     let result = self.change(dir, change).await;
                     if done.send(result.unwrap_or_else(|error| Err(error.into()))).is_err() {
@@ -176,7 +176,7 @@ impl Chunk {
         None
     }
 
-    async fn run_appends(self: &Arc<Self>, records: Vec<NewRecord>, answers: Vec<(bool, HeldSender)>) {
+    async fn run_appends(self: &Arc<Self>, records: Vec<NewRecord>, answers: Vec<(bool, ProgressSender)>) {
         let bytes: usize = records.iter().map(|record| record.payload.len()).sum();
         let ends: Vec<u64> = records.iter().map(NewRecord::end).collect();
         // A few bytes into the page cache take less time than a change of thread. Creating a file may not be quick, and while the
@@ -193,14 +193,14 @@ impl Chunk {
         for (((sync, done), result), end) in answers.into_iter().zip(results).zip(ends) {
             match result {
                 Ok(length) if sync && defect::has(Defect::AckBeforeSync) => {
-                    let _ = done.send(Ok(Held { length, synced: length }));
+                    let _ = done.send(Ok(WriteProgress { length, synced: length }));
                     if lock(&self.syncs).start() {
                         tokio::spawn(Arc::clone(self).run_syncs());
                     }
                 }
                 Ok(_) if sync && self.held().synced < end => self.ask_sync(end, done),
                 // Whoever asked may have gone.
-                Ok(length) => drop(done.send(Ok(Held { length, synced: self.held().synced }))),
+                Ok(length) => drop(done.send(Ok(WriteProgress { length, synced: self.held().synced }))),
                 Err(error) => drop(done.send(Err(error))),
             }
         }
@@ -211,7 +211,7 @@ impl Chunk {
     }
 
     /// Answers `done` when everything below `upto` is on disk.
-    fn ask_sync(self: &Arc<Self>, upto: u64, done: HeldSender) {
+    fn ask_sync(self: &Arc<Self>, upto: u64, done: ProgressSender) {
         if lock(&self.syncs).ask(upto, done) {
             tokio::spawn(Arc::clone(self).run_syncs());
         }
@@ -221,7 +221,7 @@ impl Chunk {
         loop {
             // Each disk has its own: one that hangs must not take those of the others.
             let slot = match self.dir() {
-                Some(dir) => pace::slot(&dir.syncs).await,
+                Some(dir) => disk_watchdog::slot(&dir.syncs).await,
                 None => None,
             };
             let chunk = Arc::clone(&self);
@@ -251,7 +251,7 @@ impl FromIo for FsError {
     }
 }
 
-impl Shared {
+impl StoreContext {
     /// Adds a job to a chunk's queue; the chunk is made known when it was not.
     pub(super) fn submit(self: &Arc<Self>, id: dfs_proto::ChunkId, mut job: Job) {
         loop {

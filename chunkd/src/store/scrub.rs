@@ -3,8 +3,8 @@
 //! What is found is noted as damage that a read finds is: the next report names it, and the master has it made anew.
 
 use super::Store;
-use super::file::{Chunk, Phase};
-use super::orders::Settled;
+use super::chunk::{Chunk, Phase};
+use super::commands::CommandOutcome;
 use super::recovery;
 use dfs_env::disk::OpenMode;
 use dfs_proto::error::ErrorCode;
@@ -21,13 +21,14 @@ impl Chunk {
     ///
     /// # Errors
     /// ERROR_NO_CHUNK when it was deleted; ERROR_CORRUPT with the first damage; what the disk says.
-    pub fn verify(&self) -> FsResult<Settled> {
+    pub fn verify(&self) -> FsResult<CommandOutcome> {
         let state = self.snapshot();
         if state.phase == Phase::Absent {
             return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here"));
         }
         let sealed = state.phase == Phase::Sealed;
-        let settled = Settled { epoch: state.epoch, length: state.length, digest: state.digest, sealed };
+        let settled =
+            CommandOutcome { epoch: state.epoch, length: state.length, digest: state.digest, sealed };
         let Some((_, path)) = state.place.as_ref().filter(|_| state.phase == Phase::Sealed) else {
             return Ok(settled);
         };
@@ -47,7 +48,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`Chunk::verify`].
-    pub async fn verify(&self, id: ChunkId) -> FsResult<Settled> {
+    pub async fn verify(&self, id: ChunkId) -> FsResult<CommandOutcome> {
         let chunk = self.existing(id)?;
         self.0.env.blocking(move || Ok(chunk.noting(|| chunk.verify()))).await?
     }

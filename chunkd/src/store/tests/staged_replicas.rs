@@ -1,8 +1,8 @@
 //! Copies: as good as their source, never half there, and what they replace stays until they are whole.
 
-use super::test_disk::TestDisk;
-use super::tests::{ID, build, bytes_of, code, entries, open, path, read, store_of};
-use super::*;
+use super::disk::TestDisk;
+use super::{ID, build, bytes_of, code, entries, open, path, read, store_of};
+use crate::store::*;
 use dfs_proto::error::ErrorCode;
 use proptest::prelude::*;
 use std::path::Path;
@@ -22,18 +22,18 @@ fn total(lengths: &[usize]) -> u64 {
     lengths.iter().map(|length| *length as u64).sum()
 }
 
-async fn seal(store: &Store, length: u64) -> FsResult<Settled> {
-    store.order(ID, ChunkOrder::Seal { epoch: EPOCH, length }).await
+async fn seal(store: &Store, length: u64) -> FsResult<CommandOutcome> {
+    store.order(ID, ChunkCommand::Seal { epoch: EPOCH, length }).await
 }
 
 /// Copies the chunk from one store to another.
-async fn copy(from: &Store, to: &Store, length: u64) -> FsResult<Settled> {
+async fn copy(from: &Store, to: &Store, length: u64) -> FsResult<CommandOutcome> {
     let mut draft = to.draft(ID, EPOCH, CAPACITY, length).await?;
     while draft.length() < length {
         draft.add(&from.records(ID, draft.length(), length).await?)?;
     }
     draft.finish()?;
-    to.order(ID, ChunkOrder::Install(Box::new(draft))).await
+    to.order(ID, ChunkCommand::Install(Box::new(draft))).await
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn a_copy_whose_disk_refuses_a_write_goes_on_where_it_was() {
     *lock(&disk.faults.write_below) = None;
     draft.add(&records[1..]).expect("taken");
     draft.finish().expect("whole");
-    to.order(ID, ChunkOrder::Install(Box::new(draft))).await.expect("installed");
+    to.order(ID, ChunkCommand::Install(Box::new(draft))).await.expect("installed");
     assert!(read(&to, 0, 60).await.expect("read") == bytes_of(&lengths));
     to.verify(ID).await.expect("every byte");
 }
@@ -132,7 +132,7 @@ async fn a_copy_left_by_a_crash_is_removed_by_the_next_start() {
     let mut draft = to.draft(ID, EPOCH, CAPACITY, 30).await.expect("begun");
     draft.add(&from.records(ID, 0, 30).await.expect("read")).expect("taken");
     std::mem::forget(draft);
-    assert_eq!(disk.files(), [path().with_extension(draft::DRAFT)]);
+    assert_eq!(disk.files(), [path().with_extension(draft::STAGED_SUFFIX)]);
     let again = open(&disk).await;
     assert_eq!((disk.files().len(), again.count()), (0, 0));
 }
@@ -171,7 +171,7 @@ async fn a_copy_that_is_late_does_not_make_a_sealed_chunk_longer() {
     draft.add(&from.records(ID, 0, 60).await.expect("read")).expect("taken");
     draft.finish().expect("whole");
     let sealed = seal(&to, 30).await.expect("sealed");
-    assert_eq!(code(to.order(ID, ChunkOrder::Install(Box::new(draft))).await), ErrorCode::ErrorConflict);
+    assert_eq!(code(to.order(ID, ChunkCommand::Install(Box::new(draft))).await), ErrorCode::ErrorConflict);
     assert_eq!(seal(&to, 30).await, Ok(sealed));
     assert_eq!(disk.files(), [path()], "nothing is left over");
 }
@@ -186,9 +186,9 @@ async fn a_fence_finds_a_copy_only_with_its_name_on_the_disk() {
     draft.finish().expect("whole");
     // The process is killed right after the rename.
     *lock(&disk.faults.changes_left) = Some(0);
-    assert!(to.order(ID, ChunkOrder::Install(Box::new(draft))).await.is_err());
+    assert!(to.order(ID, ChunkCommand::Install(Box::new(draft))).await.is_err());
     *lock(&disk.faults.changes_left) = None;
-    let fenced = open(&disk).await.order(ID, ChunkOrder::Fence(EPOCH)).await.expect("fenced");
+    let fenced = open(&disk).await.order(ID, ChunkCommand::Fence(EPOCH)).await.expect("fenced");
     assert!(fenced.sealed && fenced.length == 60, "{fenced:?}");
     disk.cut_power(|| false);
     assert_eq!(seal(&open(&disk).await, 60).await, Ok(fenced));
@@ -231,7 +231,7 @@ proptest! {
             let disk = TestDisk::default();
             let store = open(&disk).await;
             build(&store, &lengths, true).await;
-            store.order(ID, ChunkOrder::Fence(EPOCH)).await.expect("fenced");
+            store.order(ID, ChunkCommand::Fence(EPOCH)).await.expect("fenced");
             seal(&store, total(&lengths)).await.expect("sealed");
             let bytes = disk.content(&path()).expect("there").len();
             assert_eq!(store.verify(ID).await.expect("whole").length, total(&lengths));

@@ -1,9 +1,9 @@
 //! A disk that hangs: those who need it are told, and nobody else waits for it.
 
-use super::pace::HUNG;
-use super::test_disk::TestDisk;
-use super::tests::{ID, build, code, open, payload, record};
-use super::*;
+use super::disk::TestDisk;
+use super::{ID, build, code, open, payload, record};
+use crate::store::disk_watchdog::HUNG;
+use crate::store::*;
 use dfs_proto::limits::SYNCS_AT_ONCE;
 use std::path::{Path, PathBuf};
 
@@ -59,7 +59,7 @@ async fn a_disk_that_hangs_holds_up_no_other_one_and_those_who_need_it_are_told(
     for chunk in &good {
         soon(append(*chunk, 100, true)).await.expect("its disk works");
     }
-    let fence = || ChunkOrder::Fence(Epoch(2));
+    let fence = || ChunkCommand::Fence(Epoch(2));
     let error = soon(store.order(ChunkId(hung[0]), fence())).await.expect_err("its disk hangs");
     assert!(error.code == ErrorCode::ErrorTimedOut && error.message.contains("/a"), "{error}");
     soon(store.order(ChunkId(good[0]), fence())).await.expect("its disk works");
@@ -93,7 +93,7 @@ async fn a_disk_that_hangs_while_a_start_looks_at_its_files_is_used_when_it_goes
     let _hangs = Hangs(disk.clone());
     *lock(&disk.faults.hung) = Some("/a".into());
     let store = soon(start(&disk)).await;
-    let fence = |chunk| store.order(ChunkId(chunk), ChunkOrder::Fence(Epoch(2)));
+    let fence = |chunk| store.order(ChunkId(chunk), ChunkCommand::Fence(Epoch(2)));
     soon(fence(good[0])).await.expect("its disk works");
     assert_eq!(code(soon(fence(late[0])).await), ErrorCode::ErrorTimedOut, "it may be there");
     assert_eq!(code(soon(store.read(ChunkId(late[0]), 0, 100)).await), ErrorCode::ErrorTimedOut);
@@ -121,16 +121,16 @@ async fn a_fence_of_what_may_be_on_a_disk_that_hangs_for_good_is_refused_for_goo
     tokio::time::pause();
     let hanging = dir.reads.begin();
     tokio::time::advance(HUNG).await;
-    assert_eq!(code(store.order(ID, ChunkOrder::Fence(Epoch(2))).await), ErrorCode::ErrorIo);
+    assert_eq!(code(store.order(ID, ChunkCommand::Fence(Epoch(2))).await), ErrorCode::ErrorIo);
     drop(hanging);
-    assert_eq!(code(store.order(ID, ChunkOrder::Fence(Epoch(2))).await), ErrorCode::ErrorTimedOut);
+    assert_eq!(code(store.order(ID, ChunkCommand::Fence(Epoch(2))).await), ErrorCode::ErrorTimedOut);
 }
 
 #[tokio::test]
 async fn that_a_disk_hung_says_nothing_against_what_is_on_it() {
     let store = open(&TestDisk::default()).await;
     build(&store, &[100], true).await;
-    let seal = || store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 100 });
+    let seal = || store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 100 });
     seal().await.expect("sealed");
     let found = || store.found(ID).map(|found| (found.damaged, found.away));
     let (chunk, dir) = (store.known(ID).expect("known"), store.dir_of(ID).expect("it has a file"));

@@ -1,14 +1,20 @@
 //! Chunk files through their whole life, on a disk that loses power, flips bits and fails.
 
+mod bit_flips;
+pub(crate) mod disk;
+mod hung_disk;
+mod races;
+mod staged_replicas;
+
 use super::format::{Entry, FILE_HEADER, RECORD_HEADER, chunk_length};
 use super::recovery::Condition;
-use super::test_disk::TestDisk;
 use super::*;
 use bytes::Bytes;
 use dfs_env::Disk;
 use dfs_proto::checksum::{unit_checksums, units_match};
 use dfs_proto::limits::CHECKSUM_UNIT;
 use dfs_proto::{ByteLen, ByteOffset, Epoch, InodeNo};
+use disk::TestDisk;
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -49,7 +55,7 @@ pub(super) fn record(epoch: u32, offset: u64, payload: Bytes) -> NewRecord {
 }
 
 /// Appends a record of `length` bytes made from its offset.
-async fn add(store: &Store, epoch: u32, offset: u64, length: usize, sync: bool) -> FsResult<Held> {
+async fn add(store: &Store, epoch: u32, offset: u64, length: usize, sync: bool) -> FsResult<WriteProgress> {
     store.append(ID, record(epoch, offset, payload(offset, length)), sync).await
 }
 
@@ -106,7 +112,7 @@ async fn any_range_is_answered_with_whole_units_before_and_after_the_seal() {
     for sealed in [false, true] {
         if sealed {
             store
-                .order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: whole.len() as u64 })
+                .order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: whole.len() as u64 })
                 .await
                 .expect("sealed");
         }
@@ -180,7 +186,7 @@ async fn offsets_follow_the_length_and_retries_must_match() {
     assert_eq!(code(add(&store, 1, 10, 10, false).await), ErrorCode::ErrorNoChunk);
     assert_eq!(store.count(), 0, "a refused append leaves nothing");
     assert_eq!(add(&store, 1, 0, 10, false).await.expect("new").length, 10);
-    assert_eq!(add(&store, 1, 10, 10, true).await.expect("new"), Held { length: 20, synced: 20 });
+    assert_eq!(add(&store, 1, 10, 10, true).await.expect("new"), WriteProgress { length: 20, synced: 20 });
     assert_eq!(add(&store, 1, 0, 10, false).await.expect("a retry").length, 20);
     assert_eq!(code(add(&store, 1, 30, 10, false).await), ErrorCode::ErrorConflict);
     assert_eq!(code(add(&store, 1, 10, 11, false).await), ErrorCode::ErrorConflict);
@@ -192,7 +198,7 @@ async fn offsets_follow_the_length_and_retries_must_match() {
     assert_eq!(code(store.append(ID, damaged, false).await), ErrorCode::ErrorCorrupt);
     let beyond = record(1, u64::MAX - 3, payload(0, 10));
     assert_eq!(code(store.append(ID, beyond, false).await), ErrorCode::ErrorInvalid);
-    assert_eq!(add(&store, 1, 20, 0, true).await.expect("a sync"), Held { length: 20, synced: 20 });
+    assert_eq!(add(&store, 1, 20, 0, true).await.expect("a sync"), WriteProgress { length: 20, synced: 20 });
     assert_eq!(code(add(&store, 1, 21, 0, true).await), ErrorCode::ErrorConflict);
 }
 
@@ -223,7 +229,7 @@ async fn capacity_is_kept_also_when_it_is_eight_bytes() {
     assert_eq!(store.append(ID, small(0, 5), false).await.expect("fits").length, 5);
     assert_eq!(code(store.append(ID, small(5, 4), false).await), ErrorCode::ErrorRange);
     assert_eq!(store.append(ID, small(5, 3), true).await.expect("fits").length, 8);
-    let sealed = store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 8 }).await.expect("sealed");
+    let sealed = store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 8 }).await.expect("sealed");
     assert_eq!(sealed.length, 8);
     assert_eq!(read(&store, 2, 6).await.expect("read").len(), 6);
 }
@@ -233,11 +239,11 @@ async fn a_fence_holds_after_a_restart_and_where_no_chunk_was() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[10, 10], false).await;
-    let fenced = store.order(ID, ChunkOrder::Fence(Epoch(2))).await.expect("fenced");
+    let fenced = store.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("fenced");
     assert_eq!((fenced.epoch, fenced.length), (Epoch(2), 20));
-    assert_eq!(store.order(ID, ChunkOrder::Fence(Epoch(2))).await, Ok(fenced), "again");
-    assert_eq!(code(store.order(ID, ChunkOrder::Fence(Epoch(1))).await), ErrorCode::ErrorStaleEpoch);
-    let nothing = store.order(ChunkId(8), ChunkOrder::Fence(Epoch(2))).await.expect("fenced");
+    assert_eq!(store.order(ID, ChunkCommand::Fence(Epoch(2))).await, Ok(fenced), "again");
+    assert_eq!(code(store.order(ID, ChunkCommand::Fence(Epoch(1))).await), ErrorCode::ErrorStaleEpoch);
+    let nothing = store.order(ChunkId(8), ChunkCommand::Fence(Epoch(2))).await.expect("fenced");
     assert_eq!(nothing.length, 0);
     disk.cut_power(|| false);
     let store = open(&disk).await;
@@ -245,7 +251,7 @@ async fn a_fence_holds_after_a_restart_and_where_no_chunk_was() {
     assert_eq!(code(add(&store, 1, 0, 10, false).await), ErrorCode::ErrorStaleEpoch, "a retry too");
     let late = store.append(ChunkId(8), record(1, 0, payload(0, 10)), false).await;
     assert_eq!(code(late), ErrorCode::ErrorStaleEpoch);
-    assert_eq!(store.order(ID, ChunkOrder::Fence(Epoch(2))).await, Ok(fenced));
+    assert_eq!(store.order(ID, ChunkCommand::Fence(Epoch(2))).await, Ok(fenced));
     assert!(read(&store, 0, 20).await.expect("read") == bytes_of(&[10, 10]));
 }
 
@@ -254,8 +260,8 @@ async fn a_seal_cuts_whole_records_and_is_for_ever() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[10, 20, 30], true).await;
-    let seal = |epoch, length| ChunkOrder::Seal { epoch: Epoch(epoch), length };
-    store.order(ID, ChunkOrder::Fence(Epoch(3))).await.expect("fenced");
+    let seal = |epoch, length| ChunkCommand::Seal { epoch: Epoch(epoch), length };
+    store.order(ID, ChunkCommand::Fence(Epoch(3))).await.expect("fenced");
     assert_eq!(code(store.order(ID, seal(2, 30)).await), ErrorCode::ErrorStaleEpoch);
     assert_eq!(code(store.order(ID, seal(3, 61)).await), ErrorCode::ErrorRange);
     assert_eq!(code(store.order(ID, seal(3, 11)).await), ErrorCode::ErrorConflict);
@@ -268,7 +274,7 @@ async fn a_seal_cuts_whole_records_and_is_for_ever() {
     for store in [store, open(&disk).await] {
         assert_eq!(store.order(ID, seal(3, 30)).await, Ok(sealed), "again");
         assert_eq!(code(store.order(ID, seal(3, 10)).await), ErrorCode::ErrorConflict);
-        assert_eq!(store.order(ID, ChunkOrder::Fence(Epoch(4))).await.expect("known").length, 30);
+        assert_eq!(store.order(ID, ChunkCommand::Fence(Epoch(4))).await.expect("known").length, 30);
         assert_eq!(code(add(&store, 3, 30, 10, false).await), ErrorCode::ErrorConflict);
         assert_eq!(code(read(&store, 20, 11).await), ErrorCode::ErrorRange);
         assert!(read(&store, 0, 30).await.expect("read") == bytes_of(&[10, 20]));
@@ -281,8 +287,8 @@ async fn a_deleted_chunk_is_gone_and_its_space_is_back() {
     let store = open(&disk).await;
     build(&store, &[100], true).await;
     assert!(store.0.dirs.totals().used_bytes > 100);
-    store.order(ID, ChunkOrder::Delete).await.expect("deleted");
-    store.order(ID, ChunkOrder::Delete).await.expect("again");
+    store.order(ID, ChunkCommand::Delete).await.expect("deleted");
+    store.order(ID, ChunkCommand::Delete).await.expect("again");
     assert_eq!((store.0.dirs.totals().used_bytes, store.count()), (0, 0));
     disk.cut_power(|| false);
     assert!(disk.files().is_empty());
@@ -311,7 +317,7 @@ async fn a_seal_that_a_full_disk_refuses_is_made_when_there_is_room() {
     let store = open(&disk).await;
     // Long enough that no zeroes are written ahead.
     build(&store, &[100_000], true).await;
-    let seal = || store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 100_000 });
+    let seal = || store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 100_000 });
     let end = disk.content(&path()).expect("there").len();
     // The Seal record fits, and the footer does not.
     *lock(&disk.faults.longest) = Some(end + RECORD_HEADER);
@@ -368,7 +374,7 @@ async fn small_appends_find_zeroes_written_ahead_and_nothing_of_them_stays() {
     add(&store, 1, length, 10, true).await.expect("appended");
     let before = file_len(&disk);
     let used = store.0.dirs.totals().used_bytes;
-    store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: length + 10 }).await.expect("sealed");
+    store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: length + 10 }).await.expect("sealed");
     assert!(file_len(&disk) + 200_000 < before, "a seal leaves no zeroes");
     assert_eq!(used - store.0.dirs.totals().used_bytes, (before - file_len(&disk)) as u64);
     assert_eq!(read(&store, 0, 100).await.expect("read"), payload(0, 100));
@@ -416,7 +422,7 @@ async fn a_failed_fdatasync_is_never_made_good() {
     disk.faults.sync.store(false, Ordering::Relaxed);
     assert_eq!(code(add(&store, 1, 20, 0, true).await), ErrorCode::ErrorIo);
     assert_eq!(code(add(&store, 1, 20, 10, false).await), ErrorCode::ErrorIo);
-    assert_eq!(code(store.order(ID, ChunkOrder::Fence(Epoch(2))).await), ErrorCode::ErrorIo);
+    assert_eq!(code(store.order(ID, ChunkCommand::Fence(Epoch(2))).await), ErrorCode::ErrorIo);
     assert!(store.report()[0].damaged);
     disk.cut_power(|| false);
     assert_eq!(open(&disk).await.report()[0].length, 10);
@@ -470,14 +476,14 @@ async fn a_flipped_bit_in_the_middle_is_reported_and_nothing_is_cut() {
     assert!(error.message.contains("chunk 4660") && error.message.contains("offset 100"), "{error}");
     assert_eq!(code(add(&store, 1, 100, 10, false).await), ErrorCode::ErrorCorrupt);
     // A fence is kept behind the damage; a seal below it heals the file.
-    assert_eq!(store.order(ID, ChunkOrder::Fence(Epoch(2))).await.expect("fenced").length, 100);
+    assert_eq!(store.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("fenced").length, 100);
     let store = open(&disk).await;
     assert_eq!((store.report()[0].epoch, store.report()[0].length), (2, 100));
     assert_eq!(
-        code(store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 200 }).await),
+        code(store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await),
         ErrorCode::ErrorRange
     );
-    store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 100 }).await.expect("sealed");
+    store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 100 }).await.expect("sealed");
     let found = open(&disk).await.report()[0];
     assert!(found.sealed && !found.damaged && found.length == 100);
 }
@@ -487,7 +493,7 @@ async fn flipped_bits_in_a_sealed_chunk_are_found_by_reads_and_the_store_lives_o
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[100, 100], true).await;
-    store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
+    store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
     let (first, second) = (entries(&[100, 100])[0], entries(&[100, 100])[1]);
     disk.tamper(&path(), |bytes| {
         bytes[usize::try_from(first.payload_position()).expect("small") + 3] ^= 1;
@@ -521,7 +527,7 @@ async fn a_flipped_bit_in_an_open_chunk_is_told_to_the_master_and_again_when_it_
     let told = store.noted().await;
     assert!(told.len() == 1 && told[0].damaged && !told[0].sealed, "{told:?}");
     assert!(read(&store, 100, 100).await.is_ok(), "what is good is read");
-    store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
+    store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
     let told = store.noted().await;
     assert!(told.len() == 1 && told[0].damaged && told[0].sealed, "{told:?}");
 }
@@ -541,7 +547,7 @@ async fn a_torn_footer_is_written_again() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[100, 100], true).await;
-    store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
+    store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
     let whole = disk.content(&path()).expect("there");
     let report = store.report();
     for cut in 1..=104 {
@@ -653,7 +659,7 @@ proptest! {
             build(&store, &lengths, true).await;
             let expected = bytes_of(&lengths);
             if seal {
-                let order = ChunkOrder::Seal { epoch: Epoch(2), length: expected.len() as u64 };
+                let order = ChunkCommand::Seal { epoch: Epoch(2), length: expected.len() as u64 };
                 store.order(ID, order).await.expect("sealed");
             }
             let bit = bit.index(disk.content(&path()).expect("there").len() * 8);
@@ -688,11 +694,11 @@ proptest! {
                 synced = synced.max(held.synced);
             }
             if fence {
-                store.order(ID, ChunkOrder::Fence(Epoch(2))).await.expect("fenced");
+                store.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("fenced");
                 synced = end;
             }
             if seal {
-                let order = ChunkOrder::Seal { epoch: Epoch(2), length: synced };
+                let order = ChunkCommand::Seal { epoch: Epoch(2), length: synced };
                 store.order(ID, order).await.expect(if synced == 0 { "an empty seal" } else { "sealed" });
             }
             let mut bits = keep.iter().cycle();
@@ -709,7 +715,7 @@ proptest! {
                 assert!(read(&store, entry.offset, entry.length as usize).await.expect("read") == expected[range]);
             }
             // Whatever was left behind, the master can always end the chunk at what was synced, and again after that.
-            let seal = ChunkOrder::Seal { epoch: Epoch(3), length: synced };
+            let seal = ChunkCommand::Seal { epoch: Epoch(3), length: synced };
             if found.chunk != 0 {
                 let length = store.order(ID, seal).await.expect("sealed").length;
                 assert_eq!(length, synced);
@@ -742,8 +748,8 @@ proptest! {
                     (synced, end) = (held.synced, held.length);
                 }
             }
-            let fenced = store.order(ID, ChunkOrder::Fence(Epoch(2))).await.is_ok();
-            let seal = || ChunkOrder::Seal { epoch: Epoch(2), length: committed };
+            let fenced = store.order(ID, ChunkCommand::Fence(Epoch(2))).await.is_ok();
+            let seal = || ChunkCommand::Seal { epoch: Epoch(2), length: committed };
             // The master orders a seal only after fences were answered.
             let sealed = fenced && store.order(ID, seal()).await.is_ok();
             let mut bits = keep.iter().cycle();

@@ -1,7 +1,7 @@
 //! What the master orders for one chunk: fence, seal, delete.
 
+use super::chunk::{Chunk, Phase, State};
 use super::durable::{self, failed};
-use super::file::{Chunk, Phase, State};
 use super::format::{
     CHUNK_HEADER_AT, Entry, FILE_HEADER, FileHeader, Record, RecordKind, chunk_length, digest, encode_footer,
 };
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// What a fence or a seal left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settled {
+pub struct CommandOutcome {
     pub epoch: Epoch,
     pub length: u64,
     pub digest: u32,
@@ -30,7 +30,7 @@ impl Chunk {
     ///
     /// # Errors
     /// ERROR_STALE_EPOCH when a higher epoch is here; what the disk says.
-    pub fn fence(&self, epoch: Epoch) -> FsResult<Settled> {
+    pub fn fence(&self, epoch: Epoch) -> FsResult<CommandOutcome> {
         let mut state = self.snapshot();
         if epoch < state.epoch {
             let text = format_args!("epoch {} is here, not {epoch}", state.epoch);
@@ -70,10 +70,10 @@ impl Chunk {
         Err(self.error(code, format_args!("the files in {} are not known", dir.path.display())))
     }
 
-    pub(super) fn settled(&self) -> Settled {
+    pub(super) fn settled(&self) -> CommandOutcome {
         let state = lock(&self.state);
         let sealed = state.phase == Phase::Sealed;
-        Settled { epoch: state.epoch, length: state.length, digest: state.digest, sealed }
+        CommandOutcome { epoch: state.epoch, length: state.length, digest: state.digest, sealed }
     }
 
     /// A record without a payload.
@@ -97,7 +97,7 @@ impl Chunk {
     /// # Errors
     /// ERROR_NO_CHUNK; ERROR_STALE_EPOCH when a higher epoch is here; ERROR_RANGE when fewer bytes are here;
     /// ERROR_CORRUPT when it is sealed and known to be damaged; ERROR_CONFLICT when it was sealed at another length or `length` is inside a record; what the disk says.
-    pub fn seal(&self, epoch: Epoch, length: u64) -> FsResult<Settled> {
+    pub fn seal(&self, epoch: Epoch, length: u64) -> FsResult<CommandOutcome> {
         let mut state = self.snapshot();
         match state.phase {
             Phase::Absent => return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here")),

@@ -8,12 +8,12 @@
 //! What stood in its place stays whole until the rename, so a copy that fails loses nothing: a damaged replica may hold
 //! the only good copy of some record.
 
-use super::Shared;
+use super::StoreContext;
+use super::chunk::{Chunk, Phase, State};
+use super::commands::CommandOutcome;
 use super::dirs::DataDir;
 use super::durable::{self, failed};
-use super::file::{Chunk, Phase, State};
 use super::format::{Entry, FILE_HEADER, FileHeader, Record, RecordKind, digest};
-use super::orders::Settled;
 use super::recovery;
 use crate::lock;
 use dfs_env::DiskFile;
@@ -27,11 +27,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// What a copy's file is called until it is complete.
-pub const DRAFT: &str = "copy";
+pub const STAGED_SUFFIX: &str = "copy";
 
 /// A replica that is being made.
-pub struct Draft {
-    shared: Arc<Shared>,
+pub struct StagedReplica {
+    shared: Arc<StoreContext>,
     dir: Arc<DataDir>,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
@@ -47,7 +47,7 @@ pub struct Draft {
     installed: bool,
 }
 
-impl Shared {
+impl StoreContext {
     /// Begins a replica of `length` bytes. One at a time for each chunk. Blocks.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl Shared {
         epoch: Epoch,
         capacity: ByteLen,
         length: u64,
-    ) -> FsResult<Draft> {
+    ) -> FsResult<StagedReplica> {
         // Where the chunk stands already a rename replaces it in one step. Until then both files are there: where they
         // do not fit, another directory may have room.
         let here = lock(&self.chunks).get(&id).and_then(|chunk| chunk.snapshot().place);
@@ -71,7 +71,7 @@ impl Shared {
         if !lock(&self.drafts).insert(id) {
             return Err(FsError::new(ErrorCode::ErrorBusy, format!("chunk {id}: it is being copied here")));
         }
-        let path = dir.chunk_path(id).with_extension(DRAFT);
+        let path = dir.chunk_path(id).with_extension(STAGED_SUFFIX);
         let header = FileHeader { chunk: id, epoch, capacity, cluster: self.cluster, sealed: false };
         let disk = &*self.env.disk;
         let call = dir.changes.begin();
@@ -83,7 +83,7 @@ impl Shared {
         match made {
             Ok(file) => {
                 dir.account(FILE_HEADER as u64, 0);
-                Ok(Draft {
+                Ok(StagedReplica {
                     shared: Arc::clone(self),
                     dir,
                     path,
@@ -106,7 +106,7 @@ impl Shared {
     }
 }
 
-impl Draft {
+impl StagedReplica {
     /// Where it is made.
     pub(super) fn dir(&self) -> Arc<DataDir> {
         Arc::clone(&self.dir)
@@ -250,7 +250,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for StagedReplica {
     fn drop(&mut self) {
         if !self.installed {
             if let Err(error) = durable::forget(&*self.shared.env.disk, &self.path) {
@@ -267,7 +267,7 @@ impl Chunk {
     ///
     /// # Errors
     /// ERROR_CONFLICT when a later epoch is here, or the chunk was sealed shorter; what the disk says.
-    pub(super) fn install(&self, mut draft: Draft) -> FsResult<Settled> {
+    pub(super) fn install(&self, mut draft: StagedReplica) -> FsResult<CommandOutcome> {
         let old = self.snapshot();
         if old.epoch > draft.header.epoch {
             let text = format_args!("epoch {} is here, the copy has {}", old.epoch, draft.header.epoch);
@@ -332,7 +332,7 @@ impl Chunk {
         }
         let mut now = lock(&self.state);
         now.name_synced = true;
-        Ok(Settled { epoch: now.epoch, length: now.length, digest: now.digest, sealed: true })
+        Ok(CommandOutcome { epoch: now.epoch, length: now.length, digest: now.digest, sealed: true })
     }
 
     /// One record, verified.

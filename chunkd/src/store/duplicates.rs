@@ -4,10 +4,10 @@
 //! one, of the newer epoch, else the longer one. The others stay until that one is sealed and every byte of it has been verified.
 
 use super::Store;
+use super::chunk::{Chunk, Phase, State};
+use super::commands::CommandOutcome;
 use super::dirs::DataDir;
-use super::file::{Chunk, Phase, State};
-use super::orders::Settled;
-use super::queue::ChunkOrder;
+use super::queue::ChunkCommand;
 use crate::lock;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{ChunkId, Epoch, FsResult};
@@ -38,7 +38,7 @@ impl Chunk {
     }
 
     /// Takes in another file of this chunk, which is used if it is the better one.
-    pub(super) fn take_in(&self, other: Arc<Self>) -> Settled {
+    pub(super) fn take_in(&self, other: Arc<Self>) -> CommandOutcome {
         if self.phase() == Phase::Absent || other.rank() > self.rank() {
             // No sync of one file may tell of the other.
             let _alone = lock(&self.syncing);
@@ -58,7 +58,7 @@ impl Chunk {
     ///
     /// # Errors
     /// ERROR_CORRUPT when the file that is used is damaged and no other one can replace it; what the disk says.
-    pub(super) fn drop_spares(&self) -> FsResult<Settled> {
+    pub(super) fn drop_spares(&self) -> FsResult<CommandOutcome> {
         let Some(mut spares) = lock(&self.shared.spares).remove(&self.id) else { return Ok(self.settled()) };
         let result = self.drop_these(&mut spares);
         if !spares.is_empty() {
@@ -67,7 +67,7 @@ impl Chunk {
         result
     }
 
-    fn drop_these(&self, spares: &mut Vec<Arc<Self>>) -> FsResult<Settled> {
+    fn drop_these(&self, spares: &mut Vec<Arc<Self>>) -> FsResult<CommandOutcome> {
         let used = self.snapshot();
         let path_of = |state: &State| state.place.as_ref().map(|(_, path)| path.clone());
         // A copy may have been put over one of them.
@@ -130,7 +130,7 @@ impl Store {
                 return;
             }
             for chunk in chunks {
-                let bytes = match self.order(chunk, ChunkOrder::DropSpares).await {
+                let bytes = match self.order(chunk, ChunkCommand::DropSpares).await {
                     Ok(settled) => settled.length,
                     Err(error) => {
                         tracing::warn!(%error, "another file of this chunk stays");
@@ -158,7 +158,7 @@ mod tests {
         for dir in ["/a", "/b"] {
             let store = store_of(disk, None, &[dir]).await;
             build(&store, &LENGTHS, true).await;
-            store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 20_100 }).await.expect("sealed");
+            store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 20_100 }).await.expect("sealed");
         }
         store_of(disk, None, &["/a", "/b"]).await
     }
@@ -172,7 +172,7 @@ mod tests {
         let disk = TestDisk::default();
         let store = twice(&disk).await;
         assert_eq!((disk.files().len(), store.count()), (2, 1));
-        store.order(ID, ChunkOrder::DropSpares).await.expect("verified");
+        store.order(ID, ChunkCommand::DropSpares).await.expect("verified");
         assert!(disk.files().len() == 1 && is_whole(&store).await);
         let used = disk.content(&disk.files()[0]).expect("there").len() as u64;
         assert_eq!(store.0.dirs.totals().used_bytes, used);
@@ -187,7 +187,7 @@ mod tests {
             let path = disk.files().into_iter().find(|path| path.starts_with(damaged)).expect("there");
             disk.tamper(&path, |bytes| bytes[1_000] ^= 1);
             for _ in 0..2 {
-                store.order(ID, ChunkOrder::DropSpares).await.expect("one is good");
+                store.order(ID, ChunkCommand::DropSpares).await.expect("one is good");
                 assert!(is_whole(&store).await);
             }
             assert!(disk.files().len() == 1 && disk.files()[0] != path, "{damaged}");
@@ -198,7 +198,7 @@ mod tests {
         for path in disk.files() {
             disk.tamper(&path, |bytes| bytes[1_000] ^= 1);
         }
-        assert_eq!(code(store.order(ID, ChunkOrder::DropSpares).await), ErrorCode::ErrorCorrupt);
+        assert_eq!(code(store.order(ID, ChunkCommand::DropSpares).await), ErrorCode::ErrorCorrupt);
         assert!(disk.files().len() == 2 && store.report()[0].damaged);
     }
 
@@ -206,15 +206,15 @@ mod tests {
     async fn bytes_are_kept_and_so_is_the_fence_that_came_while_they_were_away() {
         let disk = TestDisk::default();
         build(&store_of(&disk, None, &["/a"]).await, &LENGTHS, true).await;
-        store_of(&disk, None, &["/b"]).await.order(ID, ChunkOrder::Fence(Epoch(2))).await.expect("fenced");
+        store_of(&disk, None, &["/b"]).await.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("fenced");
         let store = store_of(&disk, None, &["/a", "/b"]).await;
         assert_eq!((store.report()[0].epoch, store.report()[0].length), (2, 20_100));
         let late = store.append(ID, record(1, 20_100, payload(0, 10)), false).await;
         assert_eq!(code(late), ErrorCode::ErrorStaleEpoch);
-        store.order(ID, ChunkOrder::DropSpares).await.expect("nothing to do yet");
+        store.order(ID, ChunkCommand::DropSpares).await.expect("nothing to do yet");
         assert_eq!(disk.files().len(), 2, "the fence is in the other file");
-        store.order(ID, ChunkOrder::Seal { epoch: Epoch(2), length: 20_100 }).await.expect("sealed");
-        store.order(ID, ChunkOrder::DropSpares).await.expect("verified");
+        store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 20_100 }).await.expect("sealed");
+        store.order(ID, ChunkCommand::DropSpares).await.expect("verified");
         assert!(disk.files().len() == 1 && is_whole(&store).await);
     }
 
@@ -225,13 +225,13 @@ mod tests {
         for is_fenced in [false, true] {
             let store = store_of(&disk, None, &["/b"]).await;
             if is_fenced {
-                store.order(ID, ChunkOrder::Fence(Epoch(2))).await.expect("an empty one is made");
+                store.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("an empty one is made");
             }
             let dir = DataDir::new("/a".into(), None);
             let opened = recovery::open(&disk, &dir.chunk_path(ID), ID, store.0.cluster).expect("read");
             let Opened::Chunk(found) = opened else { panic!("it is a chunk") };
             let late = Arc::new(Chunk::found(ID, Arc::clone(&store.0), &dir, found));
-            store.order(ID, ChunkOrder::TakeIn(late)).await.expect("taken in");
+            store.order(ID, ChunkCommand::TakeIn(late)).await.expect("taken in");
             assert!(is_whole(&store).await);
             assert_eq!(store.report()[0].epoch, if is_fenced { 2 } else { 1 });
             assert_eq!(lock(&store.0.spares).len(), usize::from(is_fenced));
@@ -242,7 +242,7 @@ mod tests {
     async fn a_deleted_chunk_leaves_no_file_anywhere() {
         let disk = TestDisk::default();
         let store = twice(&disk).await;
-        store.order(ID, ChunkOrder::Delete).await.expect("deleted");
+        store.order(ID, ChunkCommand::Delete).await.expect("deleted");
         assert!(disk.files().is_empty());
         assert_eq!((store.count(), store.0.dirs.totals().used_bytes), (0, 0));
     }

@@ -17,9 +17,9 @@
 //! holds its name. A seal that cuts writes its epoch into the file header and syncs, cuts and syncs; every seal then
 //! writes Seal record, footer and header and syncs once more.
 
-use super::Shared;
+use super::StoreContext;
 use super::dirs::DataDir;
-use super::durable::{self, Held, failed};
+use super::durable::{self, WriteProgress, failed};
 use super::format::{Entry, chunk_length};
 use super::queue::Jobs;
 use super::recovery::{self, Condition, Found};
@@ -48,9 +48,9 @@ pub enum Phase {
 /// One chunk.
 pub struct Chunk {
     pub id: ChunkId,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<StoreContext>,
     /// Held for moments, never across I/O. Changed by the queue's runner, `synced` and `broken` by syncs too.
-    pub(super) state: Mutex<State>,
+    pub(super) state: Mutex<ChunkState>,
     /// Every data record while the chunk is not sealed; empty afterwards. Locked after `state`.
     pub(super) index: Mutex<Vec<Entry>>,
     /// Held from an fdatasync until what it said is noted: the kernel tells of an error once, to whichever comes first.
@@ -60,13 +60,13 @@ pub struct Chunk {
     pub(super) unlinking: Mutex<()>,
     /// Lock order: the store's map, `jobs`, `syncs`, `syncing`, `unlinking`, `state`, `index`.
     pub(super) jobs: Mutex<Jobs>,
-    pub(super) syncs: Mutex<durable::Syncs>,
+    pub(super) syncs: Mutex<durable::GroupSync>,
     /// Counts what got done, so that those who wait can tell slow from stuck.
     pub progress: AtomicU64,
 }
 
 #[derive(Clone)]
-pub(super) struct State {
+pub(super) struct ChunkState {
     pub(super) phase: Phase,
     pub(super) place: Option<(Arc<DataDir>, PathBuf)>,
     /// Kept open from the first append to the seal, so that an error of a write-back is reported to our fdatasync.
@@ -95,8 +95,8 @@ pub(super) struct State {
 
 impl Chunk {
     /// A chunk without a file.
-    pub(super) fn absent(id: ChunkId, shared: Arc<Shared>) -> Self {
-        let state = State {
+    pub(super) fn absent(id: ChunkId, shared: Arc<StoreContext>) -> Self {
+        let state = ChunkState {
             phase: Phase::Absent,
             place: None,
             file: None,
@@ -128,7 +128,7 @@ impl Chunk {
     }
 
     /// A chunk whose file a start found.
-    pub(super) fn found(id: ChunkId, shared: Arc<Shared>, dir: &Arc<DataDir>, found: Found) -> Self {
+    pub(super) fn found(id: ChunkId, shared: Arc<StoreContext>, dir: &Arc<DataDir>, found: Found) -> Self {
         dir.account(found.file_bytes, 0);
         let chunk = Self::absent(id, shared);
         {
@@ -164,9 +164,9 @@ impl Chunk {
 
     /// How far the chunk's bytes have come.
     #[must_use]
-    pub fn held(&self) -> Held {
+    pub fn held(&self) -> WriteProgress {
         let state = lock(&self.state);
-        Held { length: state.length, synced: state.synced }
+        WriteProgress { length: state.length, synced: state.synced }
     }
 
     /// The chunk as a report to the master names it; nothing when there is no file.
@@ -193,12 +193,12 @@ impl Chunk {
         FsError::new(code, format!("chunk {}: {text}", self.id))
     }
 
-    pub(super) fn snapshot(&self) -> State {
+    pub(super) fn snapshot(&self) -> ChunkState {
         lock(&self.state).clone()
     }
 
     /// The chunk's file, for reads and writes.
-    pub(super) fn open(&self, state: &State) -> FsResult<Arc<dyn DiskFile>> {
+    pub(super) fn open(&self, state: &ChunkState) -> FsResult<Arc<dyn DiskFile>> {
         if let Some(file) = &state.file {
             return Ok(Arc::clone(file));
         }
@@ -238,7 +238,7 @@ impl Chunk {
     /// ERROR_NO_CHUNK when the file was deleted or replaced since `state` was taken: a missing or different file is then no damage.
     pub(super) fn open_path(
         &self,
-        state: &State,
+        state: &ChunkState,
         path: &Path,
         mode: OpenMode,
     ) -> FsResult<std::io::Result<Arc<dyn DiskFile>>> {
@@ -251,12 +251,12 @@ impl Chunk {
         Ok(opened)
     }
 
-    fn is_current(&self, state: &State) -> bool {
+    fn is_current(&self, state: &ChunkState) -> bool {
         lock(&self.state).generation == state.generation
     }
 
     /// Refuses, with its cause, what follows a sync that failed.
-    pub(super) fn check_synced(&self, state: &State) -> FsResult<()> {
+    pub(super) fn check_synced(&self, state: &ChunkState) -> FsResult<()> {
         if !state.sync_failed {
             return Ok(());
         }
@@ -267,7 +267,7 @@ impl Chunk {
     ///
     /// # Errors
     /// When the disk fails now, or failed an earlier sync of this chunk.
-    pub fn sync(&self) -> FsResult<Held> {
+    pub fn sync(&self) -> FsResult<WriteProgress> {
         let _alone = lock(&self.syncing);
         let state = self.snapshot();
         self.check_synced(&state)?;
@@ -287,7 +287,7 @@ impl Chunk {
                 // What was written while the sync ran may not be in it.
                 now.synced = now.synced.max(state.length.min(now.length));
                 now.name_synced = true;
-                Ok(Held { length: now.length, synced: now.synced })
+                Ok(WriteProgress { length: now.length, synced: now.synced })
             }
             Err(error) => {
                 let error = failed("syncing", path, error);

@@ -1,8 +1,8 @@
 //! Reads, fetches and verifications that race with the deletion or the replacement of a replica: none of them reports damage.
 
-use super::test_disk::{Point, TestDisk};
-use super::tests::{ID, build, open, path};
-use super::*;
+use super::disk::{Point, TestDisk};
+use super::{ID, build, open, path};
+use crate::store::*;
 use dfs_env::Disk;
 use std::sync::mpsc;
 
@@ -61,7 +61,7 @@ async fn replica(lengths: &[usize], sealed: bool) -> (TestDisk, Store, Arc<Chunk
     let store = open(&disk).await;
     build(&store, lengths, true).await;
     if sealed {
-        store.order(ID, ChunkOrder::Seal { epoch: EPOCH, length: LENGTH }).await.expect("sealed");
+        store.order(ID, ChunkCommand::Seal { epoch: EPOCH, length: LENGTH }).await.expect("sealed");
     }
     let store = open(&disk).await;
     let chunk = store.known(ID).expect("found");
@@ -70,7 +70,7 @@ async fn replica(lengths: &[usize], sealed: bool) -> (TestDisk, Store, Arc<Chunk
 }
 
 /// A finished copy for `store`, whose records have other boundaries than those of the replica there.
-async fn copy_for(store: &Store) -> Draft {
+async fn copy_for(store: &Store) -> StagedReplica {
     let (_, source, _) = replica(&[200, 100], true).await;
     let mut draft = store.draft(ID, EPOCH, ByteLen(64 << 20), LENGTH).await.expect("begun");
     draft.add(&source.records(ID, 0, LENGTH).await.expect("fetched")).expect("added");

@@ -17,7 +17,7 @@ const CALLS_AT_ONCE: usize = 64;
 pub const HUNG: Duration = Duration::from_secs(60);
 
 /// The calls of one kind to one disk.
-pub struct Pace {
+pub struct DiskWatchdog {
     slots: Arc<Semaphore>,
     calls: Mutex<Calls>,
 }
@@ -30,15 +30,15 @@ struct Calls {
 }
 
 /// A call that has not ended.
-pub struct Call<'a>(&'a Pace);
+pub struct Call<'a>(&'a DiskWatchdog);
 
-impl Default for Pace {
+impl Default for DiskWatchdog {
     fn default() -> Self {
         Self { slots: Arc::new(Semaphore::new(CALLS_AT_ONCE)), calls: Mutex::default() }
     }
 }
 
-impl Pace {
+impl DiskWatchdog {
     /// A place among the threads that may wait for this disk. The thread itself keeps it: who waits for it may give up before.
     pub async fn slot(&self) -> Option<OwnedSemaphorePermit> {
         slot(&self.slots).await
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_disk_stands_still_only_while_something_is_under_way_and_nothing_ends() {
-        let (pace, long) = (Pace::default(), Duration::from_millis(20));
+        let (pace, long) = (DiskWatchdog::default(), Duration::from_millis(20));
         assert!(pace.is_idle() && pace.still_for().is_zero());
         let (hanging, quick) = (pace.begin(), pace.begin());
         std::thread::sleep(long);

@@ -1,8 +1,8 @@
 //! A bit that flips in a chunk file on a real disk is never returned as data, and a sealed chunk's is found by a scrub.
 
-use super::format::FILE_HEADER;
-use super::tests::{entries, payload, record};
-use super::*;
+use super::{entries, payload, record};
+use crate::store::format::FILE_HEADER;
+use crate::store::*;
 use dfs_proto::checksum::units_match;
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::path::Path;
@@ -51,11 +51,11 @@ async fn written(dir: &Path) -> Vec<Written> {
             store.append(id, record(1, entry.offset, bytes), true).await.expect("appended");
         }
         if fenced {
-            store.order(id, ChunkOrder::Fence(Epoch(2))).await.expect("fenced");
+            store.order(id, ChunkCommand::Fence(Epoch(2))).await.expect("fenced");
         }
         let length = lengths.iter().sum::<usize>() as u64;
         if sealed {
-            store.order(id, ChunkOrder::Seal { epoch: Epoch(3), length }).await.expect("sealed");
+            store.order(id, ChunkCommand::Seal { epoch: Epoch(3), length }).await.expect("sealed");
         }
         let file = std::fs::read(path(dir, id)).expect("read");
         all.push(Written { id, lengths: lengths.to_vec(), sealed, file });
