@@ -7,11 +7,11 @@
 //! ```
 
 use crate::copy::Copier;
-use crate::history::History;
+use crate::data_dir::history::History;
+use crate::data_dir::term_fence::TermFence;
 use crate::store::Store;
 use crate::store::commands::CommandOutcome;
 use crate::store::queue::ChunkCommand;
-use crate::terms::Terms;
 use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
 use dfs_env::rpc::{self, Tuning};
@@ -62,7 +62,7 @@ pub struct Control {
     /// What masters said of who they are; tried besides `masters`, which are those of the settings.
     pub told: Arc<Mutex<Vec<String>>>,
     pub info: NodeInfo,
-    pub terms: Arc<Terms>,
+    pub terms: Arc<TermFence>,
     pub history: Arc<History>,
     /// Shared with the chunk service, which takes no appends while it is set.
     pub barred: Arc<AtomicBool>,

@@ -6,29 +6,25 @@
 pub mod config;
 mod control;
 mod copy;
-mod erase;
+mod data_dir;
 mod gather;
-mod history;
-mod identity;
 mod replica;
 mod server;
-mod siblings;
 pub mod store;
-pub mod terms;
 
 pub use config::Config;
-pub use erase::erase;
-pub use identity::StartError;
+pub use data_dir::erase::erase;
+pub use data_dir::identity::StartError;
 
 use control::{Control, NodeInfo};
 use copy::Copier;
+use data_dir::identity::DiskProbe;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1;
 use futures::future::{BoxFuture, join};
-use identity::Answering;
 use server::{ChunkService, Context};
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -85,10 +81,10 @@ impl Daemon {
             env.net.listen(&config.listen).await.map_err(|error| {
                 StartError::Failed(format!("cannot listen on {}: {error}", config.listen))
             })?;
-        let Answering { good: paths, hung, has_identity } = match &config.data[..] {
+        let DiskProbe { good: paths, hung, has_identity } = match &config.data[..] {
             // Without it there is nothing to serve.
-            [only] => Answering { good: vec![only.clone()], ..Answering::default() },
-            all => identity::answering(&env, all, HUNG).await,
+            [only] => DiskProbe { good: vec![only.clone()], ..DiskProbe::default() },
+            all => data_dir::identity::answering(&env, all, HUNG).await,
         };
         if !hung.is_empty() && !has_identity {
             // The others would get the number of another daemon.
@@ -97,7 +93,7 @@ impl Daemon {
         }
         let (claiming, id) = (env.clone(), cluster.clone());
         let mut claim = env
-            .blocking(move || Ok(identity::claim(&claiming, &paths, &id)))
+            .blocking(move || Ok(data_dir::identity::claim(&claiming, &paths, &id)))
             .await
             .map_err(|error| StartError::Failed(error.to_string()))??;
         for path in hung {

@@ -3,7 +3,7 @@
 //! A daemon records the history of the first master that admits it and refuses every other one afterwards. The file stands beside
 //! `IDENTITY`, which older programs would refuse with a new key in it.
 
-use crate::identity::StartError;
+use super::identity::StartError;
 use crate::lock;
 use crate::store::dirs::{DataDir, PATIENCE_MS};
 use crate::store::durable;

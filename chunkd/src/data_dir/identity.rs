@@ -1,10 +1,10 @@
 //! Whose data directories these are: IDENTITY, and the lock against a second daemon.
 
-use crate::history::History;
-use crate::siblings::Siblings;
+use super::directory_list::DirectoryList;
+use super::history::History;
+use super::term_fence::TermFence;
 use crate::store::dirs::DataDir;
 use crate::store::durable;
-use crate::terms::Terms;
 use dfs_env::Env;
 use dfs_env::disk::Disk;
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,7 @@ struct Identity {
 pub struct Claim {
     pub node: u64,
     pub dirs: Vec<Arc<DataDir>>,
-    pub terms: Terms,
+    pub terms: TermFence,
     pub history: History,
     /// Dropped last: the directories are free again.
     pub locks: Vec<Box<dyn Any + Send + Sync>>,
@@ -58,7 +58,7 @@ enum Seen {
 
 /// Data directories by whether their disks answer: to wait for those that do not would keep the others from being used.
 #[derive(Default, Debug, PartialEq, Eq)]
-pub struct Answering {
+pub struct DiskProbe {
     pub good: Vec<PathBuf>,
     pub hung: Vec<PathBuf>,
     /// One of the good ones has an identity. Else it is with a disk that hangs, or there is none yet.
@@ -66,7 +66,7 @@ pub struct Answering {
 }
 
 /// Which disks answer within `patience`.
-pub async fn answering(env: &Env, paths: &[PathBuf], patience: Duration) -> Answering {
+pub async fn answering(env: &Env, paths: &[PathBuf], patience: Duration) -> DiskProbe {
     let asked = paths.iter().map(|path| {
         let (env, path) = (env.clone(), path.clone());
         async move {
@@ -81,7 +81,7 @@ pub async fn answering(env: &Env, paths: &[PathBuf], patience: Duration) -> Answ
         }
     });
     let answered = futures::future::join_all(asked).await;
-    let mut found = Answering::default();
+    let mut found = DiskProbe::default();
     for (path, answer) in paths.iter().zip(answered) {
         let kind = if answer.is_some() { &mut found.good } else { &mut found.hung };
         kind.push(path.clone());
@@ -103,7 +103,7 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
         seen.push(look(disk, path, cluster, &mut locks)?);
     }
     let node = agree_on_node(env, paths, &seen)?;
-    let mut siblings = Siblings::default();
+    let mut siblings = DirectoryList::default();
     for (path, _) in paths.iter().zip(&seen).filter(|(_, seen)| matches!(seen, Seen::Ours(_))) {
         siblings.read(disk, path);
     }
@@ -139,7 +139,7 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
     }
     let history = History::open(env.clone(), &dirs)?;
     siblings.store(disk, &dirs);
-    let terms = Terms::open(env.clone(), &dirs);
+    let terms = TermFence::open(env.clone(), &dirs);
     Ok(Claim { node, dirs, terms, history, locks })
 }
 
@@ -345,7 +345,7 @@ mod tests {
         let found = answering(&env, &paths, Duration::from_secs(2)).await;
         disk.faults.go_on();
         let (good, hung) = (vec![paths[1].clone()], vec![paths[0].clone()]);
-        assert_eq!(found, Answering { good, hung, has_identity: false });
+        assert_eq!(found, DiskProbe { good, hung, has_identity: false });
     }
 
     #[test]

@@ -20,9 +20,9 @@ const NEW_DISK: &str = "NEW-DISK";
 
 /// The paths that a daemon has used as data directories.
 #[derive(Default)]
-pub struct Siblings(BTreeSet<PathBuf>);
+pub struct DirectoryList(BTreeSet<PathBuf>);
 
-impl Siblings {
+impl DirectoryList {
     /// Adds the list of a directory that has an identity. A list that is missing or cannot be read adds nothing.
     pub fn read(&mut self, disk: &dyn Disk, dir: &Path) {
         let bytes = disk.read(&dir.join(FILE)).unwrap_or_default();

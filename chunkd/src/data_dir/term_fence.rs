@@ -38,7 +38,7 @@ const RECORD: usize = 20;
 const PATIENCE: Duration = Duration::from_millis(PATIENCE_MS);
 
 /// The highest term seen.
-pub struct Terms {
+pub struct TermFence {
     env: Env,
     files: Vec<Arc<TermFile>>,
     highest: Mutex<u64>,
@@ -54,7 +54,7 @@ struct TermFile {
     writing: Arc<Semaphore>,
 }
 
-impl Terms {
+impl TermFence {
     /// Reads what the data directories know; a new one gets its file now, while there may be room for it. Blocks.
     #[must_use]
     pub fn open(env: Env, dirs: &[Arc<DataDir>]) -> Self {
@@ -244,8 +244,8 @@ mod tests {
         DataDir::new(path.to_owned(), None)
     }
 
-    fn open(root: &Path) -> Terms {
-        Terms::open(Env::real(), &[dir(root)])
+    fn open(root: &Path) -> TermFence {
+        TermFence::open(Env::real(), &[dir(root)])
     }
 
     #[tokio::test]
@@ -256,12 +256,12 @@ mod tests {
             std::fs::create_dir(&dir.path).expect("made");
         }
         {
-            let terms = Terms::open(Env::real(), &both);
+            let terms = TermFence::open(Env::real(), &both);
             terms.keep(7).await.expect("higher");
             terms.keep(7).await.expect("the same");
             assert_eq!(terms.keep(6).await.expect_err("lower").code, ErrorCode::ErrorNotLeader);
         }
-        let terms = Terms::open(Env::real(), &both[1..]);
+        let terms = TermFence::open(Env::real(), &both[1..]);
         assert_eq!(terms.keep(6).await.expect_err("lower").code, ErrorCode::ErrorNotLeader);
         terms.keep(8).await.expect("higher");
     }
