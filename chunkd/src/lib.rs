@@ -4,11 +4,9 @@
 //! `control.rs` the stream to the master, `identity.rs` whose data directories these are, `history.rs` which cluster history they serve.
 
 pub mod config;
-mod control;
-mod copy;
+mod control_stream;
 mod data_dir;
-mod gather;
-mod replica;
+mod replication;
 mod server;
 pub mod store;
 
@@ -16,8 +14,7 @@ pub use config::Config;
 pub use data_dir::erase::erase;
 pub use data_dir::identity::StartError;
 
-use control::{Control, NodeInfo};
-use copy::Copier;
+use control_stream::{ControlStream, NodeInfo};
 use data_dir::identity::DiskProbe;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
@@ -25,6 +22,7 @@ use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1;
 use futures::future::{BoxFuture, join};
+use replication::copy::Copier;
 use server::{ChunkService, Context};
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -143,7 +141,7 @@ impl Daemon {
         let copier = Arc::new(Copier::new(env.clone(), store.clone(), key.clone()));
         let told = Arc::default();
         let history = Arc::new(claim.history);
-        let control = Control {
+        let control = ControlStream {
             env,
             store: store.clone(),
             copier,

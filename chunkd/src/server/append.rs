@@ -5,7 +5,7 @@
 //! it waits for neither. A task for each request gathers the answers. So many records are on their way at once, and
 //! the answer to record n does not hold up record n + 1.
 
-use super::{Context, Gate};
+use super::{Context, RequestValidator};
 use crate::store::append::NewRecord;
 use crate::store::durable::WriteProgress;
 use dfs_proto::error::ErrorCode;
@@ -43,7 +43,7 @@ pub(super) async fn serve(
     mut requests: Streaming<v1::AppendRequest>,
     replies: Replies,
 ) {
-    let gate = Gate::new(Arc::clone(&context), Rights::APPEND);
+    let gate = RequestValidator::new(Arc::clone(&context), Rights::APPEND);
     let slots = Arc::new(Semaphore::new(APPEND_STREAM_REQUESTS));
     let mut stopping = context.stopping.clone();
     loop {
@@ -70,7 +70,7 @@ pub(super) async fn serve(
 /// Checks a request, hands it to all replicas, and leaves a task that answers it.
 async fn take(
     context: &Arc<Context>,
-    gate: &Gate,
+    gate: &RequestValidator,
     slots: &Arc<Semaphore>,
     mut request: v1::AppendRequest,
     replies: &Replies,

@@ -1,6 +1,6 @@
 //! Records of a sealed chunk for another daemon that makes a replica of it.
 
-use super::{Context, Gate};
+use super::{Context, RequestValidator};
 use dfs_env::LogRateLimit;
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::token::Rights;
@@ -32,7 +32,7 @@ pub(super) async fn serve(context: Arc<Context>, request: v1::FetchRequest, repl
 
 async fn send_all(context: &Arc<Context>, request: &v1::FetchRequest, replies: &Replies) -> FsResult<()> {
     let chunk = ChunkId(request.chunk);
-    Gate::new(Arc::clone(context), Rights::READ).check(request.version, chunk, &request.token)?;
+    RequestValidator::new(Arc::clone(context), Rights::READ).check(request.version, chunk, &request.token)?;
     let mut offset = request.offset;
     while offset < request.length {
         let bytes = u32::try_from(2 * RECORD_MAX).expect("a few MiB");

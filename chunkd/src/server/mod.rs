@@ -3,10 +3,10 @@
 mod append;
 mod fetch;
 mod read;
-mod share;
+mod read_backpressure;
 
 use crate::lock;
-use crate::replica::Replicas;
+use crate::replication::forward::Forwarder;
 use crate::store::Store;
 use bytes::Bytes;
 use dfs_env::Env;
@@ -34,13 +34,13 @@ pub(crate) struct Context {
     pub key: ClusterKey,
     pub node: u64,
     pub address: String,
-    pub replicas: Replicas,
+    pub replicas: Forwarder,
     /// Payload bytes of clients' appends, of forwarded appends, and of copies that other daemons make. Separate, because
     /// an append of a client waits for another daemon and must never keep that daemon's own appends out here.
     pub append_memory: Arc<Semaphore>,
     pub forwarded_memory: Arc<Semaphore>,
     pub fetch_memory: Arc<Semaphore>,
-    /// Bytes of answers to reads that are not taken yet; each stream has its [`share::Share`].
+    /// Bytes of answers to reads that are not taken yet; each stream has its [`read_backpressure::StreamBudget`].
     pub read_bytes: Arc<AtomicUsize>,
     /// Set until a leader admits this daemon for the first time: it takes no appends meanwhile.
     pub barred: Arc<AtomicBool>,
@@ -57,7 +57,7 @@ impl Context {
         address: String,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        let replicas = Replicas::new(env.clone());
+        let replicas = Forwarder::new(env.clone());
         Self {
             env,
             store,
@@ -82,7 +82,7 @@ pub(crate) struct ChunkService(pub Arc<Context>);
 #[tonic::async_trait]
 impl v1::chunk_server::Chunk for ChunkService {
     type AppendStream = ReceiverStream<Result<v1::AppendReply, Status>>;
-    type ReadStream = share::Answers;
+    type ReadStream = read_backpressure::Answers;
     type FetchStream = ReceiverStream<Result<v1::FetchReply, Status>>;
 
     async fn append(
@@ -100,7 +100,7 @@ impl v1::chunk_server::Chunk for ChunkService {
     ) -> Result<Response<Self::ReadStream>, Status> {
         let (replies, outgoing) = mpsc::channel(dfs_proto::limits::READ_STREAM_REQUESTS);
         tokio::spawn(read::serve(Arc::clone(&self.0), request.into_inner(), replies));
-        Ok(Response::new(share::answers(outgoing)))
+        Ok(Response::new(read_backpressure::answers(outgoing)))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<Self::FetchStream>, Status> {
@@ -112,13 +112,13 @@ impl v1::chunk_server::Chunk for ChunkService {
 }
 
 /// Checks what every request carries; remembers the tokens that were good.
-struct Gate {
+struct RequestValidator {
     context: Arc<Context>,
     right: Rights,
     good: Mutex<LruCache<ChunkId, (Bytes, u64)>>,
 }
 
-impl Gate {
+impl RequestValidator {
     fn new(context: Arc<Context>, right: Rights) -> Self {
         Self { context, right, good: Mutex::new(LruCache::new(TOKENS)) }
     }

@@ -1,7 +1,7 @@
 //! Reads: many at once, answered as they come.
 
-use super::share::{Answer, Share};
-use super::{Context, Gate};
+use super::read_backpressure::{Answer, StreamBudget};
+use super::{Context, RequestValidator};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::READ_STREAM_REQUESTS;
 use dfs_proto::token::Rights;
@@ -16,9 +16,9 @@ pub(super) async fn serve(
     mut requests: Streaming<v1::ReadRequest>,
     replies: mpsc::Sender<Answer>,
 ) {
-    let gate = Arc::new(Gate::new(Arc::clone(&context), Rights::READ));
+    let gate = Arc::new(RequestValidator::new(Arc::clone(&context), Rights::READ));
     let slots = Arc::new(Semaphore::new(READ_STREAM_REQUESTS));
-    let share = Share::new(&context.read_bytes);
+    let share = StreamBudget::new(&context.read_bytes);
     let mut stopping = context.stopping.clone();
     loop {
         let request = tokio::select! {
@@ -54,7 +54,7 @@ pub(super) async fn serve(
 }
 
 impl Context {
-    async fn read(&self, gate: &Gate, request: v1::ReadRequest) -> FsResult<v1::ReadReply> {
+    async fn read(&self, gate: &RequestValidator, request: v1::ReadRequest) -> FsResult<v1::ReadReply> {
         let chunk = ChunkId(request.chunk);
         gate.check(request.version, chunk, &request.token)?;
         self.store.serves_client();

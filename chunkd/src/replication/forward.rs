@@ -35,12 +35,12 @@ struct Call {
 
 /// The streams to all other daemons. Cheap to clone.
 #[derive(Clone)]
-pub struct Replicas {
+pub struct Forwarder {
     env: Env,
     links: Arc<Mutex<HashMap<String, mpsc::Sender<Call>>>>,
 }
 
-impl Replicas {
+impl Forwarder {
     #[must_use]
     pub fn new(env: Env) -> Self {
         Self { env, links: Arc::default() }
@@ -144,7 +144,7 @@ impl Link {
 
     /// Works until the stream breaks (and says why) or there is nothing to do for long.
     async fn stream(&mut self, mut streams: Streams, first: Call) -> Option<FsError> {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingForwards::default();
         let mut next = Some(waiting.add(first));
         let bound = Duration::from_millis(FORWARD_PROGRESS_MS);
         let idle = Duration::from_millis(FORWARD_IDLE_MS);
@@ -188,12 +188,12 @@ impl Link {
 
 /// Requests without an answer, by the number that this stream gave them.
 #[derive(Default)]
-struct Waiting {
+struct PendingForwards {
     last_id: u64,
     by_id: HashMap<u64, oneshot::Sender<Answer>>,
 }
 
-impl Waiting {
+impl PendingForwards {
     fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }

@@ -20,7 +20,7 @@ const SURPLUS: usize = 2 * CHECKSUM_UNIT;
 const LONGEST: usize = READ_MAX + SURPLUS;
 
 /// What one stream has of the memory for answers.
-pub(crate) struct Share {
+pub(crate) struct StreamBudget {
     /// Bytes of all streams, and of this one.
     all: Arc<AtomicUsize>,
     own: AtomicUsize,
@@ -29,14 +29,14 @@ pub(crate) struct Share {
     less: Notify,
 }
 
-impl Share {
+impl StreamBudget {
     pub(super) fn new(all: &Arc<AtomicUsize>) -> Arc<Self> {
         let (own, turn, less) = (AtomicUsize::new(0), Mutex::new(()), Notify::new());
         Arc::new(Self { all: Arc::clone(all), own, turn, less })
     }
 
     /// Waits until there is room for the answer to a read of `length` bytes.
-    pub(super) async fn room(self: &Arc<Self>, length: usize) -> Room {
+    pub(super) async fn room(self: &Arc<Self>, length: usize) -> ReplyPermit {
         let bytes = length.min(READ_MAX) + SURPLUS;
         let _turn = self.turn.lock().await;
         while !self.has_room(bytes) {
@@ -45,7 +45,7 @@ impl Share {
         }
         self.own.fetch_add(bytes, Ordering::Relaxed);
         self.all.fetch_add(bytes, Ordering::Relaxed);
-        Room { share: Arc::clone(self), bytes }
+        ReplyPermit { share: Arc::clone(self), bytes }
     }
 
     fn has_room(&self, bytes: usize) -> bool {
@@ -55,12 +55,12 @@ impl Share {
 }
 
 /// Room for an answer, until this is dropped.
-pub(crate) struct Room {
-    share: Arc<Share>,
+pub(crate) struct ReplyPermit {
+    share: Arc<StreamBudget>,
     bytes: usize,
 }
 
-impl Drop for Room {
+impl Drop for ReplyPermit {
     fn drop(&mut self) {
         self.share.own.fetch_sub(self.bytes, Ordering::Relaxed);
         self.share.all.fetch_sub(self.bytes, Ordering::Relaxed);
@@ -68,7 +68,7 @@ impl Drop for Room {
     }
 }
 
-pub(crate) type Answer = (v1::ReadReply, Room);
+pub(crate) type Answer = (v1::ReadReply, ReplyPermit);
 pub(crate) type Answers = Map<ReceiverStream<Answer>, fn(Answer) -> Result<v1::ReadReply, Status>>;
 
 /// The answers as gRPC takes them, which gives their room back.
@@ -84,18 +84,18 @@ mod tests {
     use std::pin::pin;
 
     /// Room for as many answers as a stream may have waiting.
-    fn fill(share: &Arc<Share>, length: usize) -> Vec<Room> {
+    fn fill(share: &Arc<StreamBudget>, length: usize) -> Vec<ReplyPermit> {
         std::iter::from_fn(|| share.room(length).now_or_never()).collect()
     }
 
     #[test]
     fn who_takes_nothing_holds_up_nobody() {
         let all = Arc::new(AtomicUsize::new(0));
-        let slow: Vec<_> = (0..1000).map(|_| fill(&Share::new(&all), READ_MAX)).collect();
+        let slow: Vec<_> = (0..1000).map(|_| fill(&StreamBudget::new(&all), READ_MAX)).collect();
         assert!(slow[0].len() > 16, "there is much for a few");
         assert!(slow.iter().all(|rooms| !rooms.is_empty()));
         assert!(all.load(Ordering::Relaxed) <= READ_MEMORY + slow.len() * LONGEST);
-        let other = Share::new(&all);
+        let other = StreamBudget::new(&all);
         assert_eq!(fill(&other, READ_MAX).len(), 1);
         assert!(fill(&other, 4096).len() > 16, "many short ones");
         drop(slow);
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn an_answer_has_its_room_until_it_is_taken() {
-        let share = Share::new(&Arc::new(AtomicUsize::new(READ_MEMORY)));
+        let share = StreamBudget::new(&Arc::new(AtomicUsize::new(READ_MEMORY)));
         let (replies, queue) = mpsc::channel(1);
         let mut answers = answers(queue);
         let room = share.room(READ_MAX).now_or_never().expect("one it may always have");

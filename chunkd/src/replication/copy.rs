@@ -43,7 +43,7 @@ pub(crate) enum Failed {
 }
 
 /// A replica as it will be.
-pub(crate) struct Whole {
+pub(crate) struct TargetReplica {
     pub chunk: ChunkId,
     pub epoch: Epoch,
     pub capacity: ByteLen,
@@ -51,17 +51,17 @@ pub(crate) struct Whole {
 }
 
 /// How a replica's making begins.
-pub(crate) enum Begun {
+pub(crate) enum CopyStart {
     /// It is here already.
     Here(CommandOutcome),
-    Making(Making),
+    StagedHandle(StagedHandle),
 }
 
 /// A replica that is being made: by one task, on the disk's threads.
 #[derive(Clone)]
-pub(crate) struct Making(Arc<Mutex<StagedReplica>>);
+pub(crate) struct StagedHandle(Arc<Mutex<StagedReplica>>);
 
-impl Making {
+impl StagedHandle {
     pub(crate) fn length(&self) -> u64 {
         lock(&self.0).length()
     }
@@ -100,25 +100,25 @@ impl Copier {
     /// ERROR_BUSY while the chunk is being copied here already; ERROR_NO_SPACE; ERROR_UNAVAILABLE or ERROR_CORRUPT when
     /// the sources together do not have every record; what the disk says.
     pub async fn copy(&self, order: v1::CopyOrder) -> FsResult<CommandOutcome> {
-        let what = Whole {
+        let what = TargetReplica {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),
             capacity: ByteLen(order.capacity),
             length: order.length,
         };
         let draft = match self.begin(&what, order.anew).await? {
-            Begun::Here(settled) => return Ok(settled),
-            Begun::Making(draft) => draft,
+            CopyStart::Here(settled) => return Ok(settled),
+            CopyStart::Making(draft) => draft,
         };
         self.gather(&draft, &order).await?;
         self.install(what.chunk, draft).await
     }
 
     /// Begins to make a replica, unless a good one is here; `anew`: the one that is here is not good.
-    pub(crate) async fn begin(&self, what: &Whole, mut anew: bool) -> FsResult<Begun> {
+    pub(crate) async fn begin(&self, what: &TargetReplica, mut anew: bool) -> FsResult<CopyStart> {
         loop {
             if !anew && let Some(settled) = self.is_here(what).await? {
-                return Ok(Begun::Here(settled));
+                return Ok(CopyStart::Here(settled));
             }
             match self.store.draft(what.chunk, what.epoch, what.capacity, what.length).await {
                 // The order was repeated: the copy that is being made is the one that is wanted.
@@ -126,13 +126,13 @@ impl Copier {
                     anew = false;
                     tokio::time::sleep(JOIN).await;
                 }
-                draft => return Ok(Begun::Making(Making(Arc::new(Mutex::new(draft?))))),
+                draft => return Ok(CopyStart::Making(StagedHandle(Arc::new(Mutex::new(draft?))))),
             }
         }
     }
 
     /// Closes a replica that has every record, makes it durable and puts it in its place.
-    pub(crate) async fn install(&self, chunk: ChunkId, draft: Making) -> FsResult<CommandOutcome> {
+    pub(crate) async fn install(&self, chunk: ChunkId, draft: StagedHandle) -> FsResult<CommandOutcome> {
         let finishing = draft.clone();
         self.env.blocking(move || Ok(lock(&finishing.0).finish())).await??;
         let Some(draft) = Arc::into_inner(draft.0).and_then(|draft| draft.into_inner().ok()) else {
@@ -144,7 +144,7 @@ impl Copier {
     }
 
     /// Goes round the sources until every record is here, or a whole round brought nothing.
-    async fn gather(&self, draft: &Making, order: &v1::CopyOrder) -> FsResult<()> {
+    async fn gather(&self, draft: &StagedHandle, order: &v1::CopyOrder) -> FsResult<()> {
         let chunk = ChunkId(order.chunk);
         loop {
             let (before, mut cause) = (draft.length(), None);
@@ -179,7 +179,7 @@ impl Copier {
     }
 
     /// A good replica that is here already.
-    async fn is_here(&self, what: &Whole) -> FsResult<Option<CommandOutcome>> {
+    async fn is_here(&self, what: &TargetReplica) -> FsResult<Option<CommandOutcome>> {
         let good = |found: &v1::ChunkFound| found.sealed && !found.damaged && found.length == what.length;
         if !self.store.found(what.chunk).is_some_and(|found| good(&found)) {
             return Ok(None);
@@ -194,7 +194,7 @@ impl Copier {
     }
 
     /// Records of the replica that is here and was found damaged.
-    async fn take_own(&self, draft: &Making, order: &v1::CopyOrder) -> Result<(), Failed> {
+    async fn take_own(&self, draft: &StagedHandle, order: &v1::CopyOrder) -> Result<(), Failed> {
         let chunk = ChunkId(order.chunk);
         while draft.length() < order.length {
             let records =
@@ -205,7 +205,7 @@ impl Copier {
     }
 
     /// Takes records from one source until the copy is whole or the source fails.
-    async fn fetch(&self, draft: &Making, order: &v1::CopyOrder, source: &str) -> Result<(), Failed> {
+    async fn fetch(&self, draft: &StagedHandle, order: &v1::CopyOrder, source: &str) -> Result<(), Failed> {
         let bound = Duration::from_millis(FETCH_PROGRESS_MS);
         let late = |_| {
             Failed::There(FsError::new(ErrorCode::ErrorTimedOut, format!("nothing came within {bound:?}")))
@@ -263,7 +263,11 @@ impl Copier {
         Ok(client.fetch(request).await.map_err(|status| unavailable(&status))?.into_inner())
     }
 
-    pub(crate) async fn add(&self, draft: &Making, records: Vec<v1::FetchedRecord>) -> Result<(), Failed> {
+    pub(crate) async fn add(
+        &self,
+        draft: &StagedHandle,
+        records: Vec<v1::FetchedRecord>,
+    ) -> Result<(), Failed> {
         let draft = draft.clone();
         let added = self.env.blocking(move || Ok(lock(&draft.0).add(&records))).await;
         match added.map_err(FsError::from).and_then(std::convert::identity) {

@@ -6,9 +6,9 @@
 //!      └──┘ the next master, or the leader that one names; 50 ms to 1 s between attempts
 //! ```
 
-use crate::copy::Copier;
 use crate::data_dir::history::History;
 use crate::data_dir::term_fence::TermFence;
+use crate::replication::copy::Copier;
 use crate::store::Store;
 use crate::store::commands::CommandOutcome;
 use crate::store::queue::ChunkCommand;
@@ -53,7 +53,7 @@ pub struct NodeInfo {
 
 /// The control client.
 #[derive(Clone)]
-pub struct Control {
+pub struct ControlStream {
     pub env: Env,
     pub store: Store,
     pub copier: Arc<Copier>,
@@ -79,7 +79,7 @@ enum End {
 
 type Frames = mpsc::Sender<v1::NodeFrame>;
 
-impl Control {
+impl ControlStream {
     /// Stays attached to the leader until the daemon stops.
     pub async fn run(self, mut stopping: watch::Receiver<bool>) {
         tokio::select! {

@@ -4,7 +4,7 @@
 //! alike before the master uses what was made. Until then nobody knows the new chunk: the master hears of it when it is
 //! there, and has it deleted if it does not want it any more.
 
-use crate::copy::{Begun, Copier, Failed, Making, Whole, unavailable};
+use super::copy::{Copier, CopyStart, Failed, StagedHandle, TargetReplica, unavailable};
 use crate::store::commands::CommandOutcome;
 use bytes::Bytes;
 use dfs_proto::checksum::{crc32c, unit_checksums};
@@ -193,15 +193,15 @@ impl Copier {
     }
 
     async fn gather_all(&self, order: &v1::GatherOrder) -> FsResult<CommandOutcome> {
-        let what = Whole {
+        let what = TargetReplica {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),
             capacity: ByteLen(order.length),
             length: order.length,
         };
         let settled = match self.begin(&what, false).await? {
-            Begun::Here(settled) => settled,
-            Begun::Making(draft) => {
+            CopyStart::Here(settled) => settled,
+            CopyStart::Making(draft) => {
                 self.take_pieces(&draft, order).await?;
                 self.install(what.chunk, draft).await?
             }
@@ -212,7 +212,7 @@ impl Copier {
         Ok(settled)
     }
 
-    async fn take_pieces(&self, draft: &Making, order: &v1::GatherOrder) -> FsResult<()> {
+    async fn take_pieces(&self, draft: &StagedHandle, order: &v1::GatherOrder) -> FsResult<()> {
         let parts: Vec<Part> = parts(&order.pieces).collect();
         let (mut left, mut readers) = (&parts[..], Readers::default());
         let mut records = Records::new(draft.length());

@@ -1,0 +1,5 @@
+//! Data transfer between chunk daemons: forwarding of appends, re-replication, and rewrites for compaction.
+
+pub mod copy;
+pub mod forward;
+pub mod rewrite;
