@@ -1,11 +1,11 @@
 //! Chunk files: their bytes, and how they are read. Daemons write and read them; clients on the same machine read sealed ones.
 
 pub mod format;
-pub mod indexes;
+pub mod index_cache;
 pub mod read;
 
 pub use format::Entry;
-pub use indexes::Indexes;
+pub use index_cache::Indexes;
 pub use read::{ChunkFile, Piece};
 
 use dfs_proto::ChunkId;

@@ -1,7 +1,7 @@
 //! `dfs backup …`
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use super::status::ask;
 use crate::Result;
 use crate::error::CliError;

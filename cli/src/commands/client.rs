@@ -1,7 +1,7 @@
 //! `dfs client …`
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use super::status::becomes;
 use crate::Result;
 use crate::error::CliError;

@@ -1,7 +1,7 @@
 //! `dfs cluster …`
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use crate::Result;
 use dfs_client::v1::{StatusReply, UpgradeReply, UpgradeRequest};
 use dfs_proto::FeatureLevel;

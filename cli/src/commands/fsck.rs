@@ -1,7 +1,7 @@
 //! `dfs fsck`
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use crate::Result;
 use crate::error::CliError;
 use dfs_client::v1::{FsckReply, FsckRequest};

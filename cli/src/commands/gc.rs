@@ -1,7 +1,7 @@
 //! `dfs gc`
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use crate::Result;
 use crate::format;
 use dfs_client::v1::{GcReply, GcRequest};

@@ -1,7 +1,7 @@
 //! `dfs master …`
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use super::status::{ask, becomes, master_json, master_table};
 use crate::Result;
 use crate::error::CliError;

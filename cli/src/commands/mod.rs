@@ -1,5 +1,6 @@
 //! The commands, one a file.
 
+mod admin_request;
 mod append;
 mod backup;
 mod cat;
@@ -9,7 +10,6 @@ mod df;
 mod fsck;
 mod gc;
 mod get;
-mod leader;
 mod ls;
 mod master;
 mod mkdir;

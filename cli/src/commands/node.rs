@@ -1,7 +1,7 @@
 //! `dfs node …`
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use super::status::{ask, becomes, chunks, node_json, node_table};
 use crate::Result;
 use crate::error::CliError;
@@ -86,7 +86,7 @@ async fn change(context: &Context, node: &Node, change: Change) -> Result<u64> {
     };
     let number = find(&ask(context, false).await?.nodes, &node.name)?;
     let order = async |mut master: dfs_client::v1::admin_client::AdminClient<_>,
-                       by: super::leader::Authority| {
+                       by: super::admin_request::RequestSigner| {
         let (now_ms, proof) = (by.now_ms(), by.proof(what, number));
         master.change_node(ChangeNodeRequest { node: number, change: change.into(), now_ms, proof }).await
     };

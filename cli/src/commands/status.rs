@@ -70,7 +70,7 @@ fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Option<
 }
 
 /// Why nobody told how the cluster is.
-struct Silence {
+struct StatusUnavailable {
     /// A master lives, so there may be a leader soon.
     electing: bool,
     cause: String,
@@ -121,7 +121,7 @@ async fn ask_once(
     config: &ClientConfig,
     network: &Env,
     sessions: bool,
-) -> std::result::Result<StatusReply, Silence> {
+) -> std::result::Result<StatusReply, StatusUnavailable> {
     let bound = config.operation_timeout.unwrap_or(ANSWER).min(ANSWER);
     let end = Instant::now() + bound;
     let ask = |address: String| async move {
@@ -181,19 +181,23 @@ async fn ask_once(
     if causes.is_empty() {
         causes.push("no master leads".to_owned());
     }
-    Err(Silence { electing, cause: format!("cannot reach the cluster: {}", causes.join("; ")) })
+    Err(StatusUnavailable { electing, cause: format!("cannot reach the cluster: {}", causes.join("; ")) })
 }
 
-async fn one(network: &Env, address: &str, sessions: bool) -> std::result::Result<StatusReply, Silence> {
+async fn one(
+    network: &Env,
+    address: &str,
+    sessions: bool,
+) -> std::result::Result<StatusReply, StatusUnavailable> {
     let channel = connect(network, address, Tuning::default())
         .await
-        .map_err(|error| Silence { electing: false, cause: error.to_string() })?;
+        .map_err(|error| StatusUnavailable { electing: false, cause: error.to_string() })?;
     let mut client = AdminClient::new(channel).max_decoding_message_size(dfs_proto::limits::MESSAGE_MAX);
     let reply = client.status(StatusRequest { sessions }).await;
     reply.map(tonic::Response::into_inner).map_err(|status| {
         let cause = format!("{address}: {}", root_cause(&status));
         // It was there to be connected to.
-        Silence { electing: status.code() == Code::Unavailable, cause }
+        StatusUnavailable { electing: status.code() == Code::Unavailable, cause }
     })
 }
 

@@ -27,14 +27,14 @@ pub struct KeyFile {
 }
 
 /// Who gives orders.
-pub struct Authority {
+pub struct RequestSigner {
     key: ClusterKey,
     now_ms: u64,
     /// Of the leader.
     challenge: u64,
 }
 
-impl Authority {
+impl RequestSigner {
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
@@ -50,7 +50,7 @@ impl KeyFile {
     pub async fn order<T>(
         &self,
         context: &Context,
-        order: impl AsyncFn(AdminClient<Channel>, Authority) -> std::result::Result<T, tonic::Status>,
+        order: impl AsyncFn(AdminClient<Channel>, RequestSigner) -> std::result::Result<T, tonic::Status>,
     ) -> Result<T> {
         let shown = self.cluster_key_file.display();
         let key = context.env.disk.read(&self.cluster_key_file);
@@ -75,7 +75,7 @@ impl KeyFile {
                     .await
                     .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
                 let authority =
-                    Authority { key: key.clone(), now_ms: context.env.clock.system_ms(), challenge };
+                    RequestSigner { key: key.clone(), now_ms: context.env.clock.system_ms(), challenge };
                 order(AdminClient::new(channel), authority).await
             };
             match timeout(ANSWER, ordering).await {
