@@ -1,4 +1,4 @@
-//! The daemon's settings: `chunkd.toml`, described in `deploy/chunkd.toml`.
+//! Configuration of the chunk daemon: `chunkd.toml`, documented in `deploy/chunkd.toml`.
 
 use crate::store::dirs::PATIENCE_MS;
 use dfs_proto::limits::FORWARD_PROGRESS_MS;
@@ -6,7 +6,7 @@ use dfs_proto::units::ByteSize;
 use serde::Deserialize;
 use std::path::PathBuf;
 
-/// What `chunkd.toml` says. Sizes in bytes.
+/// The contents of `chunkd.toml`. Sizes are in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {

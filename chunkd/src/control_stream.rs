@@ -1,8 +1,8 @@
-//! The daemon's side of the master's control stream: hello, report, heartbeats, and the orders that come back.
+//! Control stream to the leader: registration, chunk report, heartbeats, and the commands that the leader sends.
 //!
 //! ```text
-//!   Searching ── hello, welcome ──► Attached ── stream ends, silence, refusal ──► Searching
-//!      │  ▲                           report, then heartbeats; orders are carried out side by side
+//!   Searching ── hello, welcome ──► Attached ── stream ends, timeout, refusal ──► Searching
+//!      │  ▲                           report, then heartbeats; commands run concurrently
 //!      └──┘ the next master, or the leader that one names; 50 ms to 1 s between attempts
 //! ```
 
@@ -41,7 +41,7 @@ const UNSEALED_AGAIN: Duration = Duration::from_secs(30);
 /// An order that takes longer does not count among those that are carried out at once: its disk may hang for good.
 const SLOT_KEPT: Duration = Duration::from_secs(60);
 
-/// Who this daemon is.
+/// The identity and location that this daemon registers with.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
     pub node: u64,
@@ -51,7 +51,7 @@ pub struct NodeInfo {
     pub rack: String,
 }
 
-/// The control client.
+/// The daemon's end of the control stream.
 #[derive(Clone)]
 pub struct ControlStream {
     pub env: Env,

@@ -1,7 +1,10 @@
-//! The chunk daemon: append-only, replicated, checksummed files of bytes.
+//! The chunk daemon: stores append-only, replicated, checksummed chunks.
 //!
-//! `store/` has the files, `server/` what clients and other daemons ask, `replica.rs` the forwarding to other daemons,
-//! `control.rs` the stream to the master, `identity.rs` whose data directories these are, `history.rs` which cluster history they serve.
+//! * `store/`: the chunk files on local disks.
+//! * `server/`: the gRPC service for clients and other daemons.
+//! * `replication/`: append forwarding, re-replication and rewrites.
+//! * `control_stream.rs`: heartbeats to the leader and commands from it.
+//! * `data_dir/`: the identity, cluster history and Raft term of the data directories.
 
 pub mod config;
 mod control_stream;

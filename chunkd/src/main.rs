@@ -1,4 +1,4 @@
-//! `dfs-chunkd`: starts the daemon, tells systemd, stops cleanly on SIGTERM.
+//! `dfs-chunkd`: starts the daemon, notifies systemd, and shuts down cleanly on SIGTERM.
 
 use clap::Parser;
 use dfs_chunkd::{Config, Daemon, StartError};

@@ -1,4 +1,4 @@
-//! A daemon and its masters: hello, report, heartbeats, orders, terms, a change of the leader.
+//! Tests of the control stream: registration, report, heartbeats, commands, terms and leader changes.
 
 mod common;
 

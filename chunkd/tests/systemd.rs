@@ -1,4 +1,4 @@
-//! What the program tells systemd.
+//! Tests of the daemon's systemd notifications.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;

@@ -1,7 +1,8 @@
-//! The bytes of a chunk file: header, records, footer. The only place that knows them; `docs/formats/chunk.md` has the map.
+//! Chunk file codec: header, records and footer. No other module knows the byte layout; `docs/formats/chunk.md` has the
+//! map.
 //!
-//! All numbers are little endian. A record knows its own place in the file, so neither a misplaced write nor a copy of
-//! a chunk file that somebody stores *inside* a chunk can be taken for a record of this file.
+//! All numbers are little endian. Each record holds its own position in the file. So neither a misdirected write nor a
+//! chunk file stored as data *inside* a chunk can be mistaken for a record of this file.
 
 use dfs_proto::checksum::{crc32c, crc32c_append};
 use dfs_proto::limits::{CHECKSUM_UNIT, RECORD_MAX};
@@ -30,7 +31,7 @@ pub const CHUNK_HEADER_AT: u64 = 0;
 const FILE_MAGIC: [u8; 8] = *b"dfschunk";
 const TRAILER_MAGIC: [u8; 8] = *b"dfssealx";
 
-/// Why bytes are not what they should be.
+/// Why bytes could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     #[error("it ends too early")]
@@ -92,7 +93,7 @@ pub struct Record {
     pub checksums: Vec<u32>,
 }
 
-/// Where a data record stands: an entry of the index.
+/// An index entry: the position of a data record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
     pub offset: u64,

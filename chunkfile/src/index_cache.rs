@@ -1,11 +1,11 @@
-//! Indexes of sealed chunks that are kept at hand, within a bound.
+//! Index cache: a bounded LRU cache of the record indexes of sealed chunks.
 
 use crate::format::Entry;
 use lru::LruCache;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// By the file that it is of, where each data record of it stands. The least recently used ones go first.
+/// The record index of each cached chunk file. Evicts the least recently used first.
 pub struct Indexes<K: Hash + Eq> {
     kept: Mutex<Kept<K>>,
     entries_max: usize,

@@ -1,4 +1,5 @@
-//! Chunk files: their bytes, and how they are read. Daemons write and read them; clients on the same machine read sealed ones.
+//! The chunk file format and its reader. Chunk daemons write and read chunk files; clients on the same machine read
+//! sealed ones directly (short-circuit reads).
 
 pub mod format;
 pub mod index_cache;

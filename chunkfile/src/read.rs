@@ -1,7 +1,7 @@
-//! Reading from a chunk file: whole checksum units that cover a range, with the checksums that were stored with them.
+//! Verified reads from a chunk file: the whole checksum units that cover a range, with their stored checksums.
 //!
-//! Whoever reads verifies everything, so that damage is found where it is. What a daemon sends is verified once more, end to
-//! end, by whoever asked, so that a bit that flips on the way is found too.
+//! The reader verifies every unit, so corruption is detected at the replica that has it. The receiver of a daemon's
+//! response verifies it again, end to end, which detects corruption in transit.
 
 use crate::format::{
     CHUNK_HEADER_AT, Entry, FILE_HEADER, FileHeader, FormatError, RECORD_HEADER_MAX, Record, RecordKind,

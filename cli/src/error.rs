@@ -1,4 +1,4 @@
-//! Why a command failed: one line for the user and an exit status.
+//! Command errors: a one-line message and an exit status.
 
 use crate::format;
 use dfs_client::FsError;
@@ -54,7 +54,7 @@ pub fn complain(line: &str) {
     let _ = io::stderr().write_all(line.as_bytes());
 }
 
-/// Says what the error is about.
+/// Adds the subject, such as a path, to an error.
 pub trait About<T> {
     /// Puts `subject` in front of the cause.
     fn about(self, subject: impl Display) -> Result<T, CliError>;

@@ -1,4 +1,4 @@
-//! How values look in tables and in JSON: modes, times, sizes, names.
+//! Value formatting for tables and JSON: modes, times, sizes and names.
 
 use dfs_client::v1::{Attr, Kind, Timestamp};
 use serde_json::{Value, json};

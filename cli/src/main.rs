@@ -1,4 +1,4 @@
-//! `dfs`: the file system from the shell, without a mount, and the state of the cluster.
+//! `dfs`: the command-line tool for file access without a mount, and for cluster administration.
 
 mod commands;
 mod error;

@@ -1,4 +1,4 @@
-//! Writing to the terminal: tables for people, JSON for programs, progress on a terminal only.
+//! Command output: tables, JSON, and progress bars, which appear only on a terminal.
 
 use crate::Result;
 use crate::error::About;
@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use std::io::{IsTerminal, Write};
 
-/// How this run talks.
+/// The output mode of this run.
 #[derive(Clone, Copy, Debug)]
 pub struct Output {
     /// JSON instead of tables.

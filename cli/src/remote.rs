@@ -1,4 +1,4 @@
-//! A connected client, acting for the user who runs the program, and paths.
+//! Cluster access for file commands: a connected client with the invoking user's credentials, and path resolution.
 
 use crate::Result;
 use crate::error::{About, CliError, reason};
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 /// As Linux's MAXSYMLINKS.
 const SYMLINKS_MAX: usize = 40;
 
-/// A connected client and on whose behalf it acts.
+/// A connected client and the credentials that it uses.
 #[derive(Clone)]
 pub struct Remote {
     pub client: Client,
@@ -29,7 +29,7 @@ pub enum Last {
     Keep,
 }
 
-/// Where a path leads.
+/// The result of resolving a path.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// The directory and the name in it. The root's are itself and an empty name.

@@ -1,4 +1,5 @@
-//! Where the masters are: `--masters`, `DFS_MASTERS`, `~/.config/dfs/config.toml`, `/etc/dfs/client.toml`, in this order.
+//! Client settings. The masters come from the first of `--masters`, `DFS_MASTERS`, `~/.config/dfs/config.toml` and
+//! `/etc/dfs/client.toml`.
 
 use crate::Result;
 use crate::error::CliError;

@@ -1,9 +1,9 @@
-//! The allocator of every dfs program.
+//! The global allocator of every dfs program: jemalloc.
 //!
-//! Bytes travel in buffers of a MiB. glibc takes each from the kernel and gives it back, and the page faults then cost
-//! more than all else that a read does: reading a GiB through a mount takes 1.6 s of processor time with glibc and 0.5 s
-//! with jemalloc, which keeps what is free for a while. glibc that keeps it, too, needs twice the memory: each thread has
-//! a heap of its own with holes in it.
+//! File data moves in 1 MiB buffers. glibc maps and unmaps each one, and the page faults then cost more than the rest
+//! of a read: reading 1 GiB through a mount takes 1.6 s of CPU time with glibc and 0.5 s with jemalloc, which retains
+//! free memory for a while. glibc tuned to retain it needs twice the memory, because each thread has its own fragmented
+//! heap.
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

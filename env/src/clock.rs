@@ -1,8 +1,8 @@
-//! Wall clock and boot clock.
+//! Clocks: wall-clock time, and the monotonic time since boot.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Tells the time.
+/// A source of time.
 pub trait Clock: Send + Sync + 'static {
     /// The wall clock.
     fn system(&self) -> SystemTime;

@@ -1,7 +1,8 @@
-//! Deliberate defects: a test switches one on to see that its checker notices. Without the feature `defects`, which only tests ask
-//! for, there are none.
+//! Fault injection for the checkers: deliberate defects that a test enables to verify that its checker detects them.
+//!
+//! The defects exist only with the feature `defects`, which only tests enable.
 
-/// What is done wrong.
+/// A deliberate violation of a protocol rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
     /// A client says that it has given a lease back, and goes on believing in it for a moment.
@@ -22,7 +23,7 @@ pub enum Defect {
     PurgedEarly,
     /// A client commits bytes that the daemons have, but not on their disks.
     CommittedUnsynced,
-    /// A daemon that is told to fence cuts what it thinks superfluous, before any seal is committed.
+    /// A chunk daemon truncates a replica when it is fenced, before any seal is committed.
     CutEarly,
     /// Sealing a chunk drops the commits that are prepared of its bytes.
     PreparedDropped,

@@ -1,4 +1,4 @@
-//! Files, as far as dfs needs them. All calls block; see [`crate::Env::blocking`].
+//! Disk abstraction: the file operations that dfs needs. All calls block; see [`crate::Env::blocking`].
 
 use std::fs;
 use std::io;

@@ -1,8 +1,8 @@
-//! Work that begins on the thread that asks for it, and moves to the runtime only when there is something to go on with.
+//! Eager tasks: futures that are first polled on the calling thread and move to the runtime only if they must wait.
 //!
-//! A task that is spawned wakes a thread of the runtime to begin it, and mostly once more when what it waits for has come. Work
-//! that begins here costs the second time only, and none if it need not wait, or if it waits for a thread that blocks for it:
-//! that one goes on with it.
+//! A spawned task wakes a runtime thread to start it, and usually again when its wait ends. An eager task costs only
+//! the second wake-up. It costs none if it never waits, or if it waits for a blocking call: the blocking thread then
+//! continues it.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -29,7 +29,7 @@ thread_local! {
     static WOKEN: RefCell<Option<Vec<(Handle, Work)>>> = const { RefCell::new(None) };
 }
 
-/// From now on this thread goes on with what it wakes; until this is dropped.
+/// While this guard lives, the current thread polls the eager tasks that it wakes.
 struct InlineWakeGuard;
 
 impl InlineWakeGuard {

@@ -1,8 +1,8 @@
-//! The world outside a dfs process behind traits: clock, randomness, disk and network.
+//! Environment abstraction: clock, randomness, disk and network behind traits.
 //!
-//! Every daemon and the client library reach the world through one [`Env`]. The real one is [`Env::real`]; the
-//! simulator in `tests/sim/` brings its own, and so a whole cluster runs in one process from one seed. Sleeping and
-//! time-outs go through `tokio::time`, which the simulator drives.
+//! Every daemon and the client library do all their I/O through one [`Env`]. Production uses [`Env::real`]. The
+//! simulator in `tests/sim/` supplies its own, so a whole cluster runs deterministically in one process from one seed.
+//! Sleeps and timeouts use `tokio::time`, which the simulator drives.
 
 pub mod allocator;
 pub mod clock;
@@ -32,7 +32,7 @@ pub mod seldom {
 
 use std::sync::Arc;
 
-/// Everything outside the process. Cheap to clone.
+/// The clock, disk, network and randomness of a process. Cheap to clone.
 #[derive(Clone)]
 pub struct Env {
     pub clock: Arc<dyn Clock>,
@@ -81,11 +81,13 @@ impl Env {
         let (sender, result) = tokio::sync::oneshot::channel();
         tokio::task::spawn_blocking(move || {
             let result = call();
-            // Whoever waited may have gone.
+            // The caller may have been cancelled.
             eager_task::hand_over(|| drop(sender.send(result)));
         });
         result.await.unwrap_or_else(|_| {
-            Err(std::io::Error::other("a blocking call did not end: it panicked, or the program ends"))
+            Err(std::io::Error::other(
+                "a blocking call did not complete: it panicked, or the process is exiting",
+            ))
         })
     }
 }

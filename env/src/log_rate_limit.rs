@@ -1,12 +1,12 @@
-//! Keeps strangers from filling the log: what anybody who reaches a port can make us say is said once in a while.
+//! Log rate limit: keeps unauthenticated peers from flooding the log with the messages that they can trigger.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The least time between two lines about the same thing.
+/// The minimum interval between two lines of the same message.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// A line of the log that is written once in ten seconds at most. One for each thing that can be said, as a static.
+/// Limits a log message to one line in ten seconds. Declare one static for each message.
 #[derive(Debug, Default)]
 pub struct LogRateLimit(Mutex<Window>);
 
@@ -22,7 +22,7 @@ impl LogRateLimit {
         Self(Mutex::new(Window { last: None, suppressed: 0 }))
     }
 
-    /// Whether it is to be said now, and how many times it was not since it was said last.
+    /// If the message may be logged now: how many lines were suppressed since the last one.
     pub fn now(&self) -> Option<u64> {
         self.at(Instant::now())
     }

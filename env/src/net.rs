@@ -1,4 +1,4 @@
-//! Byte streams between processes.
+//! Network abstraction: byte streams between processes, and their TCP implementation.
 
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -88,8 +88,9 @@ impl Listener for TcpListener {
     }
 }
 
-/// An address on loopback that nothing else uses while this process lives, so that a test may listen, stop and listen on it again: the
-/// process is told by the host, the call by the port. A port that was found free belongs to the next connection that wants one.
+/// A loopback address that nothing else uses while this process lives, so that a test can listen on it repeatedly. The
+/// host part identifies the process, and the port the call. A port that was merely found free could go to the next
+/// outgoing connection.
 #[must_use]
 pub fn loopback_address() -> String {
     static PORT: AtomicU16 = AtomicU16::new(10_000);

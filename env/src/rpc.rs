@@ -1,6 +1,6 @@
-//! gRPC over [`crate::Net`] with the frame and window sizes that bulk streams need.
+//! gRPC transport over [`crate::Net`], with HTTP/2 frame and window sizes tuned for bulk streams.
 //!
-//! With HTTP/2's default 16 KiB frames a stream costs 0.82 CPU-seconds a GiB, with these 0.35 (raw TCP: 0.32).
+//! A stream costs 0.82 CPU-seconds per GiB with the default 16 KiB frames, and 0.35 with these sizes (raw TCP: 0.32).
 
 use crate::{Env, Listener, LogRateLimit, Stream};
 use hyper_util::rt::TokioIo;
@@ -13,10 +13,10 @@ use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Server, Uri};
 
-/// Whoever connects and says nothing for so long is cut off: nobody else looks for him before he has begun to speak HTTP/2.
+/// A new connection that stays silent this long is closed. No other timeout applies before the peer starts HTTP/2.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// HTTP/2 sizes, in bytes, and the bound on connecting.
+/// HTTP/2 sizes in bytes, and the connect timeout.
 #[derive(Clone, Copy, Debug)]
 pub struct Tuning {
     pub frame: u32,
@@ -153,7 +153,7 @@ pub struct Accepted {
     silence: Option<Pin<Box<Sleep>>>,
 }
 
-/// Who is at the other end; in the extensions of every request.
+/// The address of the remote peer. Every request carries it in its extensions.
 #[derive(Clone, Debug)]
 pub struct Peer(pub String);
 

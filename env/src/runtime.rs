@@ -1,4 +1,4 @@
-//! The tokio runtime of a daemon with the files it may open, and tasks that last as long as it does.
+//! Runtime setup for daemons: the tokio runtime, the open file limit, and supervised background tasks.
 
 use futures::FutureExt;
 use std::io;
@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Runtime};
 /// How long work that panicked rests.
 const REST: Duration = Duration::from_millis(100);
 
-/// Does what others wait for without looking after it: if it panics, it begins anew. The panic hook tells of it.
+/// Supervises a background task that others depend on: restarts it after a panic, which the panic hook logs.
 pub async fn lasting<W: Future<Output = ()>>(mut work: impl FnMut() -> W) {
     while AssertUnwindSafe(work()).catch_unwind().await.is_err() {
         tokio::time::sleep(REST).await;
@@ -48,7 +48,7 @@ fn raise_open_files() {
         }
     };
     if !raised {
-        tracing::warn!(error = %io::Error::last_os_error(), "the limit of open files stays as it is");
+        tracing::warn!(error = %io::Error::last_os_error(), "cannot raise the open file limit");
     }
 }
 

@@ -1,8 +1,9 @@
-//! TLS 1.3 over any network.
+//! TLS 1.3 over any [`Net`].
 //!
-//! Masters and chunk daemons vouch for each other: the key of the cluster's *authority* is made from the cluster key, so that each of them
-//! signs a certificate for itself when it starts, and there are no files to hand out or to renew. Clients have the authority's own
-//! certificate, which is no secret, and talk to nobody for whom it has not signed. Who a client is, the protocol says, not TLS.
+//! The key of the cluster's certificate authority is derived from the cluster key. Each master and chunk daemon
+//! therefore signs its own certificate at startup, and there are no files to distribute or renew. Clients hold the
+//! authority's certificate, which is public, and accept only servers that it has signed. TLS does not identify clients;
+//! the protocol does.
 
 use crate::{Env, Listener, LogRateLimit, Net, Stream};
 use async_trait::async_trait;
@@ -110,7 +111,7 @@ fn authority(key: &ClusterKey) -> io::Result<(rcgen::Certificate, Issuer<'static
     Ok((certificate, Issuer::new(params, pair)))
 }
 
-/// Good for ever: whoever has the cluster key can make another one, and who is to have it no more must not know the next cluster key.
+/// Certificates never expire: any holder of the cluster key can issue a new one, so revocation means changing that key.
 fn params() -> io::Result<CertificateParams> {
     let mut params = CertificateParams::new([NAME.to_owned()]).map_err(io::Error::other)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -157,11 +158,11 @@ impl Listener for Accepting {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, peer) = self.listener.accept().await?;
         let (accept, from) = (self.acceptor.accept(stream), peer.clone());
-        // Whoever is slow holds up nobody but himself: it goes on when the stream is read.
+        // The handshake runs when the stream is read, so a slow peer delays no other connection.
         let handshake = async move {
             accept.await.inspect_err(|error| {
                 static REFUSED: LogRateLimit = LogRateLimit::new();
-                // Whoever merely goes away again has done nothing wrong.
+                // A peer that merely disconnects is not logged.
                 if error.kind() == io::ErrorKind::InvalidData
                     && let Some(unsaid) = REFUSED.now()
                 {

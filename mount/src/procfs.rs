@@ -1,4 +1,5 @@
-//! What `/proc` says about the threads whose requests we hold: their groups, and the signals that wait for them.
+//! Thread inspection through `/proc`: the groups, pending signals and current system call of a thread that made a
+//! request.
 
 use dfs_proto::limits;
 use std::fs::File;
@@ -16,7 +17,7 @@ const ROOM: usize = 4096;
 /// read it, and that is done for nearly every request of somebody who is not root.
 static OPEN: [Mutex<Option<(u32, File)>>; KEPT] = [const { Mutex::new(None) }; KEPT];
 
-/// A thread's state as far as it decides whether its request is given up.
+/// The part of a thread's state that decides whether its request is interrupted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Signals {
     /// Signals that wait, for the thread or its process; bit `n - 1` stands for signal `n`.
@@ -73,7 +74,7 @@ pub fn has_selinux() -> bool {
     std::fs::read_to_string("/proc/filesystems").map_or(true, |text| parse_has_selinux(&text))
 }
 
-/// What a thread may do besides what its user and group may.
+/// A thread's rights beyond those of its user and group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
     /// The supplementary groups.
@@ -98,7 +99,7 @@ pub fn parse_groups(status: &str) -> Vec<u32> {
     groups.split_ascii_whitespace().filter_map(|group| group.parse().ok()).take(limits::GROUPS_MAX).collect()
 }
 
-/// What a thread closes its files for, if not because it was told to: nobody looks at the result then.
+/// Why a thread closes files without calling close(2). No program sees the result of such a close.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ImplicitClose {
     /// It ends, with this status.
@@ -214,7 +215,7 @@ pub fn leaving(thread: u32) -> Option<ImplicitClose> {
 /// How the kernel's functions begin in which a thread waits for a locked page, since Linux 5.16 and before.
 const PAGE_WAITS: [&str; 4] = ["folio_wait_bit", "__folio_lock", "wait_on_page_bit", "__lock_page"];
 
-/// What a thread does.
+/// What a thread is currently doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ThreadActivity {
     /// It has a processor or waits for one, and has had one for so long, if the kernel counts that.

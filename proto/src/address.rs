@@ -1,4 +1,4 @@
-//! Addresses as settings and command lines name them.
+//! Network addresses (`host:port`) as written in settings and on command lines.
 
 use std::net::SocketAddrV6;
 

@@ -1,4 +1,4 @@
-//! The error of a file system operation: a code that decides what the caller can do, and the cause in words.
+//! File system errors: a code that determines what the caller can do, and a message with the cause.
 
 use crate::v1;
 pub use crate::v1::ErrorCode;
@@ -7,13 +7,13 @@ use std::fmt;
 /// Why an operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FsError {
-    /// What the caller can do about it; `mount/src/errno.rs` maps it to an errno.
+    /// What the caller can do about it; `mount/src/fuse/errno.rs` maps it to an errno.
     pub code: ErrorCode,
     /// The cause, for people. May be empty.
     pub message: String,
 }
 
-/// What operations on files return.
+/// The result of a file system operation.
 pub type FsResult<T> = Result<T, FsError>;
 
 impl FsError {

@@ -1,4 +1,4 @@
-//! Identifiers and byte units as types of their own, so that one is never mistaken for another.
+//! Newtypes for identifiers and byte units, so that the compiler rejects a mix-up.
 
 use std::fmt;
 

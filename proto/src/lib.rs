@@ -1,4 +1,4 @@
-//! What every part of dfs must agree on: protocols, identifiers, units, errors, limits, checksums and tokens. No I/O.
+//! Shared definitions of dfs: protocols, identifiers, units, errors, limits, checksums and tokens. No I/O.
 
 pub mod address;
 pub mod checksum;

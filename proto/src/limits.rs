@@ -1,4 +1,4 @@
-//! The limits that several parts of the system keep to. Sizes in bytes, times in milliseconds unless the name says otherwise.
+//! Limits shared by several components. Sizes are in bytes and times in milliseconds, unless the name says otherwise.
 
 /// The longest file name.
 pub const NAME_MAX: usize = 255;
@@ -19,7 +19,7 @@ pub const GROUPS_MAX: usize = 65_536;
 
 /// The most masters.
 pub const MASTERS_MAX: usize = 7;
-/// The most addresses of masters that a client or a chunk daemon keeps: its own settings, and what masters told it.
+/// The most master addresses that a client or chunk daemon keeps, from its settings and from the masters.
 pub const MASTER_ADDRESSES_MAX: usize = 32;
 /// A master that was added votes once it lacks no more than so many entries.
 pub const LEARNER_LAG_ENTRIES: u64 = 1000;
@@ -68,7 +68,7 @@ pub const FRAME_REQUESTS_MAX: usize = 1024;
 pub const FRAME_BYTES_MAX: usize = 2 << 20;
 /// The most requests a session may have unanswered on behalf of programs; the client holds back beyond.
 pub const SESSION_WINDOW: usize = 4096;
-/// So many of these whoever waits for a lock leaves to others: he who has it may need them to get on.
+/// The part of the session window that lock waits may not use: the lock's holder may need it to make progress.
 pub const SESSION_WINDOW_FREE: usize = SESSION_WINDOW / 4;
 /// The most that may be unanswered besides, so that bytes others wait for can be committed whatever programs wait for. With
 /// closes and cancels, for which nobody waits, a session never has twice its window; the master refuses that.
@@ -84,14 +84,14 @@ pub const ENDED_SESSIONS_MAX: usize = 4_096;
 /// pieces it may have.
 pub const RESERVED_BUCKETS_MAX: u32 = 16;
 pub const RESERVED_RANGES_MAX: usize = 8;
-/// The most changes that programs were told of before the masters; beyond, programs wait.
+/// The most pending asynchronous metadata operations. Further operations block.
 pub const BEHIND_MAX: usize = 3072;
 /// The most commands and bytes in one Raft entry. While one is applied, questions wait: 25 ms for the most changes of names.
 pub const BATCH_COMMANDS_MAX: usize = 512;
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The most entries in one directory page.
 pub const DIR_PAGE_MAX: u32 = 1024;
-/// Who opens a file may be told of all whose numbers are in the same block of so many.
+/// Layout prefetch: an open may return the layouts of all files whose inode numbers are in the same block of this size.
 pub const INODES_BESIDE: u64 = 64;
 /// The most slices in one layout answer and in one commit.
 pub const LAYOUT_SLICES_MAX: u32 = 4096;
@@ -105,7 +105,7 @@ pub const GET_CHUNKS_MAX: usize = 1024;
 /// no limit of their own.
 pub const REAP_ROWS_MAX: usize = 4096;
 
-/// The most faults that one command mends: each may have a chunk's extents counted.
+/// The most faults that one command repairs. Each may require counting a chunk's extents.
 pub const MEND_FAULTS_MAX: usize = 64;
 
 /// How old a proof of an order may be at most, and how far ahead, and how many that were used a leader remembers.
@@ -119,7 +119,7 @@ pub const CLOCK_WARNING_MS: u64 = 60_000;
 pub const SESSION_TTL_MS: u64 = 20_000;
 /// How long a session may take to give a lease back without committing anything of the inode meanwhile; then it is cut off.
 pub const RECALL_MS: u64 = 10_000;
-/// How long before a session may be given up its client stops to believe that it has it.
+/// Safety margin: a client treats its session as lost this long before the leader may expire it.
 pub const LEASE_MARGIN_MS: u64 = 2_000;
 /// The most leases of one client; it gives back those it used least.
 pub const LEASES_PER_CLIENT: usize = 262_144;
@@ -138,8 +138,8 @@ pub const SEAL_WAIT_MS: u64 = 2_000;
 pub const CONNECT_MS: u64 = 2_000;
 /// How long a client operation may wait for the cluster before it fails (setting; 0 waits for ever).
 pub const OPERATION_MS: u64 = 60_000;
-/// How long the masters must say that every chunk daemon is full before whoever writes is told. Within that time they hear of
-/// each daemon again, and learn of space that a file has just given up, or a chunk that was sealed because of it.
+/// How long the masters must report every chunk daemon as full before a writer gets the error. Within that time each
+/// daemon reports again, including space freed by a file or by a chunk that was sealed for that reason.
 pub const FULL_MS: u64 = 4_000;
 /// How much longer a request of the kernel may take whose parts have each stayed within that.
 pub const OPERATION_SLACK_MS: u64 = 2_000;
@@ -148,7 +148,7 @@ pub const WRITE_BEHIND_MS: u64 = 1_000;
 /// How long an access token is good.
 pub const TOKEN_TTL_MS: u64 = 3_600_000;
 
-/// A daemon that takes so many bytes more will not be full before whoever writes there hears of it.
+/// A daemon with this much free space cannot fill up before its writers learn of it.
 pub const ROOMY_BYTES: u64 = 1 << 30;
 
 /// The client's memory for bytes that are not committed yet, and for bytes read.
@@ -192,15 +192,15 @@ pub const COPY_WAIT_MS: u64 = 60_000;
 pub const SLOWEST_COPY: u64 = 1 << 20;
 /// Bytes that each daemon copies in a second at most to make up for lost replicas (setting; 0: no limit).
 pub const REPAIR_BANDWIDTH: u64 = 200 << 20;
-/// How long whoever takes or makes a backup may stand still.
+/// How long the sender or receiver of a backup may stall.
 pub const BACKUP_PROGRESS_MS: u64 = 30_000;
 /// Bytes of chunks that are compacted which each daemon copies in a second at most (setting; 0: no limit).
 pub const COMPACTION_BANDWIDTH: u64 = 64 << 20;
 /// And while clients are served there, and for some time after, as long as a tenth of the space is free.
 pub const COMPACTION_BESIDE: u64 = 8 << 20;
 pub const SERVED_LATELY_MS: u64 = 10_000;
-/// For how long nothing of a half-dead chunk may have been removed before it is compacted (setting), and after how many times
-/// as long it is compacted all the same.
+/// How long a sparse chunk must see no removals before it is compacted (a setting), and the multiple of that time after
+/// which it is compacted regardless.
 pub const COMPACT_AFTER_MS: u64 = 10_000;
 pub const COMPACT_PATIENCE: u32 = 6;
 /// Compactions at once; the most chunks and pieces of them that one makes a chunk of; extents moved with one command.
@@ -219,8 +219,8 @@ pub const DEFRAGMENT_MEAN: u64 = 32 << 10;
 pub const DEFRAGMENT_BELOW: u64 = 256 << 10;
 /// After how many times the time that others must be left alone for a file is defragmented though it is being written.
 pub const DEFRAGMENT_PATIENCE: u32 = 60;
-/// Files whose replicas were set that are looked at together; of how many chunks it is remembered meanwhile who wants what they are
-/// to have; and chunks that are told with one command how many replicas they are to have.
+/// Pending replication changes: the files examined in one batch; the chunks for which the file that determines their
+/// replication factor is cached meanwhile; and the chunks whose factor one command sets.
 pub const REVIEW_FILES: usize = 1024;
 pub const REVIEW_CHUNKS: usize = 65_536;
 pub const WISHES_PER_COMMAND: usize = 512;

@@ -1,4 +1,4 @@
-//! What a commit does.
+//! Prepared commits: helpers for the messages that confirm or drop one.
 
 use crate::v1::{Commit, CommitSlice, Confirmed};
 

@@ -1,7 +1,8 @@
-//! Access tokens: what a client shows a chunk daemon to prove that the master let it read or append.
+//! Access tokens and request signatures, both derived from the cluster key.
 //!
-//! A token is 26 bytes and a MAC: `version u8, rights u8, session u64, chunk u64, expiry_ms u64` (little endian), then
-//! the first 16 bytes of HMAC-SHA-256 under the cluster key (RFC 2104). Whoever merely reaches a daemon's port has no key.
+//! A client presents a token to a chunk daemon to prove that the master allowed it to read or append. A token is 26
+//! bytes and a MAC: `version u8, rights u8, session u64, chunk u64, expiry_ms u64` (little endian), then the first 16
+//! bytes of HMAC-SHA-256 under the cluster key (RFC 2104). Network access to a daemon's port is not enough to make one.
 
 use crate::ids::{ChunkId, SessionId};
 use hmac::{Hmac, KeyInit, Mac};
@@ -83,8 +84,8 @@ impl ClusterKey {
         mac.len() == MAC && self.keyed(purpose, message).verify_truncated_left(mac).is_ok()
     }
 
-    /// The proof that whoever orders something has the key, at this time (milliseconds since 1970). `what` names the order, `number`
-    /// what it is about, `challenge` the term of the leader that is to obey, once.
+    /// A request signature: proves that the sender had the key at this time (milliseconds since 1970). `what` names the
+    /// request, `number` its subject, and `challenge` the term of the leader that may accept it, once.
     #[must_use]
     pub fn proof(&self, what: &str, number: u64, now_ms: u64, challenge: u64) -> [u8; MAC] {
         self.mac(what, &order_message(number, now_ms, challenge))
@@ -96,7 +97,7 @@ impl ClusterKey {
         self.verify(what, &order_message(number, now_ms, challenge), proof)
     }
 
-    /// A secret for one purpose; whoever has it learns nothing of this key.
+    /// Derives a secret for one purpose. The secret reveals nothing about this key.
     #[must_use]
     pub fn secret(&self, purpose: &str) -> [u8; 32] {
         self.keyed(purpose, &[]).finalize().into_bytes().into()

@@ -1,4 +1,4 @@
-//! Sizes as people write them: `64MiB`, `1.5GiB`, `10GB`, `8`.
+//! Human-readable byte sizes: `64MiB`, `1.5GiB`, `10GB`, `8`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,7 +23,7 @@ const UNITS: [(&str, u64); 14] = [
     ("tb", 1_000_000_000_000),
 ];
 
-/// A size in bytes that was no size.
+/// Text that could not be parsed as a size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a size (write 8, 64KiB, 64MiB, 1.5GiB or 10GB)")]
 pub struct SizeError(pub String);

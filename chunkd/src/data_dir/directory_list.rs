@@ -1,8 +1,8 @@
-//! Detects a disk that is not mounted when a daemon has several data directories.
+//! Unmounted disk detection for a daemon with several data directories.
 //!
-//! The file `DIRECTORIES` in each of them lists the paths that the daemon has used. An empty directory at a listed path is a mount point
-//! without its disk, or a new disk. The daemon cannot tell which, so it leaves the directory out of use until the operator creates
-//! the file `NEW-DISK` in it.
+//! The file `DIRECTORIES` in each of them lists the paths that the daemon has used. An empty directory at a listed path
+//! is a mount point without its disk, or a new disk. The daemon cannot tell which, so it leaves the directory out of
+//! use until the operator creates the file `NEW-DISK` in it.
 
 use crate::store::dirs::DataDir;
 use crate::store::durable;

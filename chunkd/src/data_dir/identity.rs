@@ -1,4 +1,5 @@
-//! Whose data directories these are: IDENTITY, and the lock against a second daemon.
+//! Data directory identity: the file `IDENTITY`, which binds a directory to one daemon and cluster, and the lock
+//! against a second daemon.
 
 use super::directory_list::DirectoryList;
 use super::history::History;
@@ -39,7 +40,7 @@ struct Identity {
     role: String,
 }
 
-/// Data directories that belong to this daemon and to no other process.
+/// The data directories that this daemon has verified and locked.
 pub struct Claim {
     pub node: u64,
     pub dirs: Vec<Arc<DataDir>>,
@@ -49,14 +50,14 @@ pub struct Claim {
     pub locks: Vec<Box<dyn Any + Send + Sync>>,
 }
 
-/// What one directory turned out to be.
+/// The result of inspecting one directory.
 enum Seen {
     Ours(u64),
     New,
     Failed(String),
 }
 
-/// Data directories by whether their disks answer: to wait for those that do not would keep the others from being used.
+/// Data directories by whether their disks respond. Waiting for a hung disk would keep the others out of use.
 #[derive(Default, Debug, PartialEq, Eq)]
 pub struct DiskProbe {
     pub good: Vec<PathBuf>,

@@ -1,11 +1,11 @@
-//! The highest Raft term that an order or a welcome carried. Kept on disk: after a restart, too, a leader that was replaced gives no
-//! destructive orders here.
+//! Leader fencing: persists the highest Raft term seen in a command or welcome, so that the daemon rejects destructive
+//! commands from a deposed leader even after a restart.
 //!
-//! `TERM` of each data directory has two slots of a sector each. A new term is written over the older of them, so the file never grows:
-//! a daemon whose disk is full follows a new leader too, and can carry out the deletes that make room.
+//! The file `TERM` in each data directory has two slots of one sector each. A new term overwrites the older slot, so
+//! the file never grows. A daemon with a full disk can thus follow a new leader and run the deletes that free space.
 //!
-//! A daemon whose disks cannot be written at all follows the leader as well: it says how it is, and what it has can be read and
-//! copied. But it carries out no order that changes anything: after a restart it could obey an earlier leader.
+//! A daemon that cannot write any disk follows the leader too: it sends heartbeats, and serves reads and copies. It
+//! rejects every command that changes data, because after a restart it could obey an earlier leader.
 //!
 //! ```text
 //!   0        8              16     20            512                    1024

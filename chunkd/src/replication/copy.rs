@@ -1,7 +1,7 @@
-//! Makes a replica of a sealed chunk from those of other daemons, on the master's order.
+//! Re-replication: copies a sealed chunk from other daemons at the leader's command.
 //!
-//! Records come from one source until it fails or stands still, then from the next one, from where the copy is: two
-//! replicas that are damaged in different places make a whole one together. What this daemon has itself comes last.
+//! The copy reads records from one source until that fails or stalls, then continues at the same offset from the next.
+//! Two replicas that are corrupt in different places thus yield a good one. The local replica is the last source.
 
 use crate::lock;
 use crate::store::Store;
@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 /// How often it is looked whether a copy that is being made already is done.
 const JOIN: Duration = Duration::from_millis(200);
 
-/// Makes copies for a daemon.
+/// Runs the copies and rewrites of a daemon.
 pub struct Copier {
     pub(crate) env: Env,
     pub(crate) store: Store,
@@ -34,7 +34,7 @@ pub struct Copier {
     pub(crate) gathering: Throttle,
 }
 
-/// Whose fault it is that no more records come.
+/// Which side caused the flow of records to stop.
 pub(crate) enum Failed {
     /// The source's: another one is asked.
     There(FsError),
@@ -42,7 +42,7 @@ pub(crate) enum Failed {
     Here(FsError),
 }
 
-/// A replica as it will be.
+/// The description of the finished replica.
 pub(crate) struct TargetReplica {
     pub chunk: ChunkId,
     pub epoch: Epoch,
@@ -50,14 +50,14 @@ pub(crate) struct TargetReplica {
     pub length: u64,
 }
 
-/// How a replica's making begins.
+/// The outcome of starting a copy.
 pub(crate) enum CopyStart {
     /// It is here already.
     Here(CommandOutcome),
     StagedHandle(StagedHandle),
 }
 
-/// A replica that is being made: by one task, on the disk's threads.
+/// A staged replica that one task writes through the disk's blocking threads.
 #[derive(Clone)]
 pub(crate) struct StagedHandle(Arc<Mutex<StagedReplica>>);
 
@@ -67,7 +67,7 @@ impl StagedHandle {
     }
 }
 
-/// Lets so many bytes pass in a second, for all copies together.
+/// A bandwidth limit shared by all copies.
 #[derive(Default)]
 pub(crate) struct Throttle(Mutex<Option<Instant>>);
 

@@ -1,4 +1,4 @@
-//! Forwarding of appends to the other replicas: long-lived streams, one for each address, shared by all chunks.
+//! Append forwarding to the other replicas, over one long-lived stream per address that all chunks share.
 //!
 //! ```text
 //!            forward            connected
@@ -7,7 +7,7 @@
 //!      └───────────────────┴───────────────────┴── nothing to do for FORWARD_IDLE_MS
 //! ```
 //!
-//! Every forwarded request is answered within a bound: by the other daemon, or because its stream was given up.
+//! Every forwarded request completes in bounded time: the other daemon responds, or the stream is abandoned.
 
 use crate::lock;
 use dfs_env::Env;
@@ -33,7 +33,7 @@ struct Call {
     answer: oneshot::Sender<Answer>,
 }
 
-/// The streams to all other daemons. Cheap to clone.
+/// The forwarding streams to all other daemons. Cheap to clone.
 #[derive(Clone)]
 pub struct Forwarder {
     env: Env,
@@ -79,7 +79,7 @@ struct Link {
     calls: mpsc::Receiver<Call>,
 }
 
-/// A stream that works.
+/// Both directions of an established stream.
 struct Streams {
     requests: mpsc::Sender<v1::AppendRequest>,
     answers: Streaming<v1::AppendReply>,
@@ -186,7 +186,7 @@ impl Link {
     }
 }
 
-/// Requests without an answer, by the number that this stream gave them.
+/// Requests that await a response, by their id on this stream.
 #[derive(Default)]
 struct PendingForwards {
     last_id: u64,

@@ -1,8 +1,8 @@
-//! Makes a chunk of pieces of others, on the master's order: compaction.
+//! Chunk rewrite for compaction: builds a new chunk from pieces of others at the leader's command.
 //!
-//! Each daemon gathers for itself, from what it has, else from others, and verifies all of it; the digests that they answer must be
-//! alike before the master uses what was made. Until then nobody knows the new chunk: the master hears of it when it is
-//! there, and has it deleted if it does not want it any more.
+//! Each daemon rewrites independently. It reads local replicas where it can and other daemons otherwise, and verifies
+//! all data. The leader uses the new chunk only if all daemons return the same digest. Until then nothing refers to it:
+//! the daemon reports it when it is complete, and the leader deletes it if it is no longer needed.
 
 use super::copy::{Copier, CopyStart, Failed, StagedHandle, TargetReplica, unavailable};
 use crate::store::commands::CommandOutcome;
@@ -56,7 +56,8 @@ fn run(parts: &[Part]) -> (usize, usize) {
     (count, length)
 }
 
-/// Records of the new chunk, as its bytes come: those that follow each other in a file become one, up to its greatest length.
+/// Assembles the records of the new chunk. Data that is contiguous in a file is merged into one record, up to the
+/// maximum length.
 struct Records {
     /// Where in the chunk the last one begins.
     offset: u64,
@@ -155,7 +156,8 @@ impl Reader {
     }
 }
 
-/// Other daemons that pieces are taken from, each for a chunk: open streams, as many as an order names at most, and those that failed.
+/// The remote sources of a rewrite, per chunk: open streams, at most as many as a command names, and the sources that
+/// failed.
 #[derive(Default)]
 struct Readers {
     open: BTreeMap<(u64, String), Reader>,

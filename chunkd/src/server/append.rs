@@ -1,9 +1,9 @@
-//! Appends: each record is written here and forwarded to the other replicas at the same time; the answer goes out when
-//! all have it.
+//! Append RPC: writes each record locally and forwards it to the other replicas in parallel, then responds when all
+//! have it.
 //!
-//! One task takes a stream's requests in order and hands each to the chunk's queue and to the other replicas' streams;
-//! it waits for neither. A task for each request gathers the answers. So many records are on their way at once, and
-//! the answer to record n does not hold up record n + 1.
+//! Appends are pipelined. One task reads a stream's requests in order and passes each to the chunk's queue and the
+//! forwarding streams without waiting. A task per request collects the results, so the response to record n does not
+//! delay record n + 1.
 
 use super::{Context, RequestValidator};
 use crate::store::append::NewRecord;
@@ -21,10 +21,10 @@ use tonic::{Status, Streaming};
 
 type Replies = mpsc::Sender<Result<v1::AppendReply, Status>>;
 
-/// What a replica holds, or who failed and how.
+/// A replica's progress, or which replica failed and why.
 type ReplicaResult = Result<Reached, Failed>;
 
-/// What all replicas that have answered hold, and what the fullest of their daemons takes besides.
+/// The progress common to all replicas that have responded, and the free space of the fullest of their daemons.
 #[derive(Clone, Copy)]
 struct Reached {
     held: WriteProgress,

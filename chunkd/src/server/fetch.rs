@@ -1,4 +1,4 @@
-//! Records of a sealed chunk for another daemon that makes a replica of it.
+//! Fetch RPC: streams the records of a sealed chunk to a daemon that re-replicates it.
 
 use super::{Context, RequestValidator};
 use dfs_env::LogRateLimit;

@@ -1,4 +1,4 @@
-//! What clients and other daemons ask: thin, decode, check, act, reply.
+//! The chunk gRPC service for clients and other daemons: decode, validate, call the store, reply.
 
 mod append;
 mod fetch;
@@ -111,7 +111,7 @@ impl v1::chunk_server::Chunk for ChunkService {
     }
 }
 
-/// Checks what every request carries; remembers the tokens that were good.
+/// Checks the protocol version and access token of each request, and caches valid tokens.
 struct RequestValidator {
     context: Arc<Context>,
     right: Rights,

@@ -1,4 +1,4 @@
-//! Reads: many at once, answered as they come.
+//! Read RPC: runs a stream's reads concurrently and responds in order of completion.
 
 use super::read_backpressure::{Answer, StreamBudget};
 use super::{Context, RequestValidator};

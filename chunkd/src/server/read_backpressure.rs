@@ -1,9 +1,9 @@
-//! How many bytes of answers to reads may wait for a client that takes them slowly.
+//! Read backpressure: bounds the memory of responses that wait for a slow client.
 //!
-//! Of the memory for answers a stream may have an eighth of what is left, so that there is something for whoever
-//! comes next however many take nothing (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
-//! packet switches", 1998). And it may always have as much as the longest answer takes: so it waits for its own
-//! client only, never for others. What gRPC and HTTP/2 have taken does not count: up to three answers a stream.
+//! A stream may use an eighth of the remaining response memory, so a new stream gets some however many others are
+//! stalled (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998). A stream
+//! may always hold one response of maximum size, so it waits only for its own client. Responses already handed to gRPC
+//! and HTTP/2, up to three per stream, are not counted.
 
 use dfs_proto::limits::{CHECKSUM_UNIT, READ_MAX, READ_MEMORY};
 use dfs_proto::v1;
@@ -19,7 +19,7 @@ use tonic::Status;
 const SURPLUS: usize = 2 * CHECKSUM_UNIT;
 const LONGEST: usize = READ_MAX + SURPLUS;
 
-/// What one stream has of the memory for answers.
+/// One stream's share of the response memory.
 pub(crate) struct StreamBudget {
     /// Bytes of all streams, and of this one.
     all: Arc<AtomicUsize>,
@@ -54,7 +54,7 @@ impl StreamBudget {
     }
 }
 
-/// Room for an answer, until this is dropped.
+/// Memory reserved for one response until this is dropped.
 pub(crate) struct ReplyPermit {
     share: Arc<StreamBudget>,
     bytes: usize,

@@ -1,4 +1,4 @@
-//! Appends: each record is judged, what passes is written with as few calls as can be.
+//! Append path: validates each record and writes the accepted ones in as few system calls as possible.
 
 use super::chunk::{Chunk, Phase, State};
 use super::dirs::DataDir;

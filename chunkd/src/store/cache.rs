@@ -1,4 +1,4 @@
-//! What is kept at hand of sealed chunks, within bounds: open files and indexes.
+//! Bounded LRU caches for sealed chunks: open files and record indexes.
 
 use super::format::Entry;
 use crate::lock;
@@ -10,7 +10,7 @@ use lru::LruCache;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
 
-/// A chunk's file: the chunk, and which of those that have stood in its place.
+/// Identifies a chunk file: the chunk, and a generation that changes when the file is replaced.
 pub type FileId = (ChunkId, u64);
 
 /// Open files and indexes, the least recently used go first.

@@ -1,4 +1,4 @@
-//! One chunk: its state in memory and every operation on its file.
+//! Chunk replica: its in-memory state and the operations on its file.
 //!
 //! ```text
 //!            append, fence                     seal
@@ -10,12 +10,12 @@
 //!                                                                any ── a copy is installed ──► Sealed
 //! ```
 //!
-//! Operations that change a chunk come one after the other from its queue (`queue.rs`), so what they read from the
-//! state stays true while they do I/O without holding its lock. Reads and syncs run beside them.
+//! The chunk's queue (`queue.rs`) serializes mutations, so the state that they read stays valid while they do I/O
+//! without its lock. Reads and syncs run concurrently with them.
 //!
-//! Crash order: a record is acknowledged as durable only after an fdatasync of the file *and* of the directory that
-//! holds its name. A seal that cuts writes its epoch into the file header and syncs, cuts and syncs; every seal then
-//! writes Seal record, footer and header and syncs once more.
+//! Crash ordering: a record is acknowledged as durable only after an fdatasync of the file *and* of its directory. A
+//! seal that truncates first writes its epoch to the file header and syncs, then truncates and syncs. Every seal then
+//! writes the Seal record, footer and header and syncs again.
 
 use super::StoreContext;
 use super::dirs::DataDir;
@@ -36,7 +36,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
-/// Where a chunk is in its life.
+/// The lifecycle state of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     Absent,
@@ -45,7 +45,7 @@ pub enum Phase {
     Sealed,
 }
 
-/// One chunk.
+/// The local replica of one chunk.
 pub struct Chunk {
     pub id: ChunkId,
     pub(super) shared: Arc<StoreContext>,

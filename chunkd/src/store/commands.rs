@@ -1,4 +1,4 @@
-//! What the master orders for one chunk: fence, seal, delete.
+//! The leader's commands for one chunk: fence, seal and delete.
 
 use super::chunk::{Chunk, Phase, State};
 use super::durable::{self, failed};
@@ -14,7 +14,7 @@ use dfs_proto::{ByteLen, ByteOffset, Epoch, FsResult, InodeNo};
 use std::io::IoSlice;
 use std::sync::Arc;
 
-/// What a fence or a seal left.
+/// The state of a replica after a fence or seal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandOutcome {
     pub epoch: Epoch,

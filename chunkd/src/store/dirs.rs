@@ -1,4 +1,4 @@
-//! Data directories: where chunk files stand, how much room is left, and which directory has failed.
+//! Data directories: chunk file placement, free space accounting and failed disks.
 
 use super::disk_watchdog::{DiskWatchdog, HUNG};
 use crate::lock;
@@ -41,7 +41,7 @@ struct SpaceEstimate {
     failed: Option<String>,
 }
 
-/// All data directories of a daemon and how much they may take.
+/// All data directories of a daemon, with their capacity and reserve.
 pub struct Dirs {
     env: Env,
     pub all: Vec<Arc<DataDir>>,

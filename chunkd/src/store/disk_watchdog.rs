@@ -1,7 +1,7 @@
-//! Whether a disk gets anything done: the calls that are under way there, and since when none of them has ended.
+//! Hung disk detection: tracks the calls in flight on a disk and the time since one last completed.
 //!
-//! A disk may take its time. One that hangs must hold up nobody but those who need it, and they have other replicas: so only few
-//! threads wait for one disk, and whoever waits for them is told when it gets nothing done.
+//! A slow disk is tolerated. A hung disk must delay only the requests that need it, and those can use other replicas.
+//! So only a few threads may block on one disk, and requests that wait for them fail when the disk makes no progress.
 
 use crate::lock;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ const CALLS_AT_ONCE: usize = 64;
 /// one that has not answered for 30 s, and tries again.
 pub const HUNG: Duration = Duration::from_secs(60);
 
-/// The calls of one kind to one disk.
+/// Tracks the progress of one kind of call on one disk.
 pub struct DiskWatchdog {
     slots: Arc<Semaphore>,
     calls: Mutex<Calls>,
@@ -29,7 +29,7 @@ struct Calls {
     since: Option<Instant>,
 }
 
-/// A call that has not ended.
+/// A disk call in flight.
 pub struct Call<'a>(&'a DiskWatchdog);
 
 impl Default for DiskWatchdog {

@@ -1,7 +1,8 @@
-//! Chunks with a file in more than one directory.
+//! Duplicate replicas: chunks that have a file in more than one data directory.
 //!
-//! A disk that was away comes back with replicas that were made anew on another one meanwhile. The better file is used: a sealed
-//! one, of the newer epoch, else the longer one. The others stay until that one is sealed and every byte of it has been verified.
+//! A disk can return with replicas that were re-replicated to another disk in its absence. The store uses the better
+//! file: a sealed one, then the one with the newer epoch, then the longer one. It keeps the others until that file is
+//! sealed and fully verified.
 
 use super::Store;
 use super::chunk::{Chunk, Phase, State};

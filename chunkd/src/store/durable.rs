@@ -1,12 +1,11 @@
-//! Everything that makes bytes and names survive a crash: the only place with fdatasync, directory syncs, renames and
-//! removals.
+//! Durability primitives: the only module that calls fdatasync, syncs directories, renames or removes.
 //!
-//! * Bytes: [`GroupSync`] lets all who wait for one chunk file share one fdatasync; those who come while it runs share the
-//!   next one. The file's name is synced once, after the first fdatasync.
-//! * Names: `chunks/00` to `chunks/ff` are made and synced before a data directory gets its IDENTITY, so that later only
-//!   the directory that holds a new file needs a sync.
-//! * An fdatasync that failed is never repeated: the kernel may have dropped the bytes and called them clean. The chunk
-//!   takes no appends and reports no sync from then on, until a restart reads what is really there.
+//! * Data: [`GroupSync`] lets all waiters on one chunk file share one fdatasync. Waiters that arrive while it runs
+//!   share the next. The file's directory entry is synced once, after the first fdatasync.
+//! * Names: `chunks/00` to `chunks/ff` are created and synced before a data directory gets its IDENTITY. A new file
+//!   then needs only a sync of its own directory.
+//! * A failed fdatasync is never retried, because the kernel may have dropped the data and marked the pages clean. The
+//!   chunk accepts no appends and reports no sync until a restart reads what is really on disk.
 
 use dfs_env::disk::{Disk, DiskFile, OpenMode};
 use dfs_proto::error::ErrorCode;
@@ -19,7 +18,7 @@ use tokio::sync::oneshot;
 /// What the system keeps files in memory by, at least.
 const PAGE: u64 = 4096;
 
-/// How far a chunk's bytes have come.
+/// How much of a chunk is written, and how much is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct WriteProgress {
     /// Payload bytes written.
@@ -28,7 +27,7 @@ pub struct WriteProgress {
     pub synced: u64,
 }
 
-/// Who waits for an fdatasync of one chunk file.
+/// Group commit for one chunk file: the waiters for its fdatasync.
 ///
 /// ```text
 ///   idle ── ask ──► running ── done, nobody waits ──► idle

@@ -1,4 +1,4 @@
-//! All chunks of a daemon: appended to, read, fenced, sealed and deleted by number.
+//! The chunk store: appends to, reads, fences, seals and deletes a daemon's chunks by id.
 
 pub mod append;
 pub mod cache;
@@ -46,7 +46,7 @@ const SCANS: u8 = 8;
 /// How often it is looked whether a chunk has been found.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What all chunks of a daemon have in common.
+/// The state that all chunks of a store share.
 pub struct StoreContext {
     pub(crate) env: Env,
     /// The cluster's id as file headers carry it.

@@ -1,7 +1,7 @@
-//! The order of a chunk's changes: a queue whose runner exists only while there is work.
+//! Per-chunk work queue: serializes a chunk's mutations, with a runner that exists only while there is work.
 //!
-//! Whoever adds the first job starts the runner; it takes what has gathered (so waiting appends share one write), and
-//! ends when the queue is empty. Syncs run beside it: the fdatasync of record n does not hold up the write of n + 1.
+//! The first job starts the runner. It takes queued jobs in batches, so waiting appends share one write, and exits when
+//! the queue is empty. Syncs run concurrently: the fdatasync of record n does not delay the write of record n + 1.
 
 use super::StoreContext;
 use super::append::NewRecord;
@@ -21,16 +21,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
-/// Where the answer to an append goes.
+/// Receives the result of an append.
 pub type ProgressSender = oneshot::Sender<FsResult<WriteProgress>>;
 
-/// A change of a chunk.
+/// A mutation of a chunk.
 pub enum Job {
     Append { record: NewRecord, sync: bool, done: ProgressSender },
     Order { order: ChunkCommand, done: oneshot::Sender<FsResult<CommandOutcome>> },
 }
 
-/// What the master orders for one chunk.
+/// A command of the leader for one chunk.
 pub enum ChunkCommand {
     Fence(Epoch),
     Seal {
@@ -56,7 +56,8 @@ impl ChunkCommand {
     }
 }
 
-/// The jobs that wait. Bounded by those who add: they hold memory permits (`server/append.rs`) or are orders.
+/// The queued jobs. Their producers bound them: each holds a memory permit (`server/append.rs`) or is a command of the
+/// leader.
 #[derive(Default)]
 pub struct Jobs {
     waiting: VecDeque<Job>,
@@ -71,7 +72,7 @@ enum Work {
     Order(ChunkCommand, oneshot::Sender<FsResult<CommandOutcome>>),
 }
 
-/// A runner that panicked leaves a chunk that can be used on: those who wait are told by their dropped senders.
+/// Keeps the chunk usable if its runner panics. Waiters see their senders dropped.
 struct RunnerGuard<'a>(&'a Mutex<Jobs>);
 
 impl Drop for RunnerGuard<'_> {

@@ -1,16 +1,19 @@
-//! What a start makes of a chunk file: a sealed one is believed by its footer, any other is read from end to end.
+//! Crash recovery of chunk files at startup. A sealed file is trusted by its footer; any other is scanned from start to
+//! end.
 //!
-//! The scan stops at the first byte that is no valid record in its place.
+//! The scan stops at the first byte that does not begin a valid record for that position. What follows decides the
+//! outcome:
 //!
-//! * Nothing valid after it: zeroes that an append wrote ahead, or a torn tail, written but never synced when the power
-//!   went. It is cut.
-//! * Valid records after it: nothing is cut. The records before it count, the file takes no more appends. When a later
-//!   record was written after bytes beyond the gap had been synced, the gap is *damage* (a flipped bit, a lost block),
-//!   and is reported; otherwise blocks of an unsynced tail merely reached the disk out of order. A seal at or below the
-//!   gap cuts the rest and heals the file.
-//! * A Seal record: the footer was torn or damaged and is written again.
+//! * No valid record: the rest is zeroes that an append wrote ahead, or a torn tail that was not synced before a power
+//!   loss. It is truncated.
+//! * Valid records: nothing is truncated. The records before the gap count, and the file accepts no more appends. If a
+//!   later record was written after data beyond the gap had been synced, the gap is *damage* (a flipped bit, a lost
+//!   block) and is reported. Otherwise the blocks of an unsynced tail merely reached the disk out of order. A seal at
+//!   or below the gap truncates the rest and repairs the file.
+//! * A Seal record: the footer was torn or damaged, and is rewritten.
 //!
-//! Assumed of the medium: 64 aligned bytes are written whole or not at all; a synced byte stays or its checksum tells.
+//! Assumptions about the medium: 64 aligned bytes are written atomically, and a synced byte either persists or fails
+//! its checksum.
 
 use super::durable;
 use super::format::{
@@ -54,7 +57,7 @@ pub struct Found {
     pub remark: Option<String>,
 }
 
-/// What a file turned out to be.
+/// The result of opening a chunk file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Opened {
     Chunk(Found),
@@ -351,7 +354,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// What stands after the place where a scan stopped.
+/// What follows the position where a scan stopped.
 #[derive(Default)]
 struct Beyond {
     found: bool,

@@ -1,6 +1,7 @@
-//! Finds damage before somebody reads it: every sealed chunk is read from the disk and verified, slowly and for ever.
+//! Background scrubber: continuously reads and verifies every sealed chunk at a limited rate, to find corruption before
+//! a client does.
 //!
-//! What is found is noted as damage that a read finds is: the next report names it, and the master has it made anew.
+//! It records corruption as a read does. The next report names the replica, and the leader re-replicates it.
 
 use super::Store;
 use super::chunk::{Chunk, Phase};

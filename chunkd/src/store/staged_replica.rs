@@ -1,12 +1,12 @@
-//! A replica of a sealed chunk that is made from others': written beside its place, put there when it is complete.
+//! Staged replicas: a copy of a sealed chunk is written to a temporary file and renamed into place when it is complete.
 //!
 //! ```text
 //!   Store::draft ──► CHUNK.copy: header ── add ──► records ── finish ──► sealed, synced ── install ──► CHUNK.chunk
 //!                         └── dropped, or the machine stops: removed, now or at the next start
 //! ```
 //!
-//! What stood in its place stays whole until the rename, so a copy that fails loses nothing: a damaged replica may hold
-//! the only good copy of some record.
+//! An existing replica stays intact until the rename, so a failed copy loses nothing. That matters because a corrupt
+//! replica may hold the only good copy of some record.
 
 use super::StoreContext;
 use super::chunk::{Chunk, Phase, State};
@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// What a copy's file is called until it is complete.
 pub const STAGED_SUFFIX: &str = "copy";
 
-/// A replica that is being made.
+/// A replica that is being written and is not installed yet.
 pub struct StagedReplica {
     shared: Arc<StoreContext>,
     dir: Arc<DataDir>,

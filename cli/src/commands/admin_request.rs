@@ -1,4 +1,4 @@
-//! Orders to the leading master, which wants to see that whoever gives them has the cluster key.
+//! Signed admin requests: finds the leader and signs each request with the cluster key.
 
 use super::Context;
 use super::status::ask;
@@ -26,7 +26,7 @@ pub struct KeyFile {
     cluster_key_file: PathBuf,
 }
 
-/// Who gives orders.
+/// Signs one admin request with the cluster key.
 pub struct RequestSigner {
     key: ClusterKey,
     now_ms: u64,

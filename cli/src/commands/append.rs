@@ -1,4 +1,4 @@
-//! `dfs append`
+//! `dfs append`: appends a local file or standard input to a file in the cluster.
 
 use super::Context;
 use crate::Result;

@@ -1,4 +1,4 @@
-//! `dfs backup …`
+//! `dfs backup`: lists and releases the holds that keep the chunks of backups.
 
 use super::Context;
 use super::admin_request::KeyFile;

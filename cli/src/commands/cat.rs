@@ -1,4 +1,4 @@
-//! `dfs cat`
+//! `dfs cat`: writes files to standard output.
 
 use super::{Context, Each};
 use crate::Result;

@@ -1,4 +1,4 @@
-//! `dfs client …`
+//! `dfs client`: evicts a client session.
 
 use super::Context;
 use super::admin_request::KeyFile;

@@ -1,4 +1,4 @@
-//! `dfs cluster …`
+//! `dfs cluster`: raises the cluster's feature level.
 
 use super::Context;
 use super::admin_request::KeyFile;

@@ -1,4 +1,4 @@
-//! `dfs df`
+//! `dfs df`: shows used and free space.
 
 use super::Context;
 use crate::Result;

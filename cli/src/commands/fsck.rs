@@ -1,4 +1,4 @@
-//! `dfs fsck`
+//! `dfs fsck`: runs the online consistency check and, optionally, the repair.
 
 use super::Context;
 use super::admin_request::KeyFile;

@@ -1,4 +1,4 @@
-//! `dfs gc`
+//! `dfs gc`: reports reclaimable space and starts the compaction of sparse chunks.
 
 use super::Context;
 use super::admin_request::KeyFile;

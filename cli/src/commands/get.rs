@@ -1,4 +1,4 @@
-//! `dfs get`
+//! `dfs get`: downloads files and trees.
 
 use super::{Context, Each};
 use crate::Result;

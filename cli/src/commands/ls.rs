@@ -1,4 +1,4 @@
-//! `dfs ls`
+//! `dfs ls`: lists directories.
 
 use super::{Context, Each};
 use crate::Result;

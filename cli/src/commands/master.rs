@@ -1,4 +1,4 @@
-//! `dfs master …`
+//! `dfs master`: lists and changes the membership of the Raft group.
 
 use super::Context;
 use super::admin_request::KeyFile;

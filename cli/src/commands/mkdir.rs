@@ -1,4 +1,4 @@
-//! `dfs mkdir`
+//! `dfs mkdir`: creates directories.
 
 use super::{Context, Each};
 use crate::Result;

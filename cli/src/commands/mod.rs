@@ -1,4 +1,4 @@
-//! The commands, one a file.
+//! The command line of `dfs`, and the dispatch to one module for each subcommand.
 
 mod admin_request;
 mod append;
@@ -112,7 +112,7 @@ enum Command {
     Sync(sync::Args),
 }
 
-/// What every command is given.
+/// The global options and output settings that every command receives.
 pub struct Context {
     pub env: Env,
     pub output: Output,
@@ -171,7 +171,7 @@ pub async fn run(cli: Cli) -> Result {
     }
 }
 
-/// Goes through several arguments: each error is reported at once and the others go on.
+/// Processes several arguments: reports each error at once and continues with the next argument.
 struct Each {
     failed: bool,
 }

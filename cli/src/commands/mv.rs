@@ -1,4 +1,4 @@
-//! `dfs mv`
+//! `dfs mv`: renames and moves files and directories.
 
 use super::{Context, Each};
 use crate::Result;

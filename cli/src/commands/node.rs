@@ -1,4 +1,4 @@
-//! `dfs node …`
+//! `dfs node`: lists, drains and removes chunk daemons.
 
 use super::Context;
 use super::admin_request::KeyFile;

@@ -1,4 +1,4 @@
-//! `dfs put`
+//! `dfs put`: uploads files and trees.
 
 use super::{Context, Each};
 use crate::Result;

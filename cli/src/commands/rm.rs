@@ -1,4 +1,4 @@
-//! `dfs rm`
+//! `dfs rm`: removes files and trees.
 
 use super::{Context, Each};
 use crate::Result;

@@ -1,4 +1,4 @@
-//! `dfs set`
+//! `dfs set`: sets the storage policy of files and directories: replication factor, minimum replicas and chunk size.
 
 use super::{Context, Each};
 use crate::Result;

@@ -1,4 +1,4 @@
-//! `dfs stat`
+//! `dfs stat`: shows a file's attributes and, optionally, its slices and chunks.
 
 use super::{Context, Each};
 use crate::Result;

@@ -1,4 +1,4 @@
-//! `dfs status`
+//! `dfs status`: queries the leader for the cluster's state and formats it.
 
 use super::{Context, backup, cluster};
 use crate::Result;
@@ -69,7 +69,7 @@ fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Option<
     skew_warning("this machine", nearest_ms.checked_signed_diff(leader_ms).filter(|_| leader_ms != 0)?)
 }
 
-/// Why nobody told how the cluster is.
+/// Why no master returned the cluster's status.
 struct StatusUnavailable {
     /// A master lives, so there may be a leader soon.
     electing: bool,

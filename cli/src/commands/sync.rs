@@ -1,5 +1,7 @@
-//! `dfs sync`: the kernel sends no SYNCFS to FUSE, so sync(1) does not reach dfs-mount. An fsync of the mount's root does, and
-//! there it stands for everything: it returns when all that was written through the mount is durable.
+//! `dfs sync`: flushes whole mounts.
+//!
+//! The kernel sends no SYNCFS to FUSE, so sync(1) does not reach dfs-mount. An fsync of the mount's root does, and
+//! dfs-mount returns from it when everything written through the mount is durable.
 
 use super::{Context, Each};
 use crate::Result;

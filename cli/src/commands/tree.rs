@@ -1,4 +1,4 @@
-//! `dfs tree`
+//! `dfs tree`: shows a directory tree.
 
 use super::Context;
 use super::ls::nested;

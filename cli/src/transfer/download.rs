@@ -1,4 +1,4 @@
-//! From the cluster into local files and pipes. A local file appears under its name when it is whole.
+//! Downloads to local files and pipes. A local file gets its final name only when it is complete.
 
 use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
 use crate::Result;
@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 const READ: OpenFlags =
     OpenFlags { read: true, write: false, append: false, truncate: false, exec: false, sync: false };
 
-/// What a download needs.
+/// The context of a download.
 pub struct Download {
     pub remote: Remote,
     pub env: Env,
@@ -34,7 +34,7 @@ pub struct Download {
     pub progress: Progress,
 }
 
-/// One entry of a tree, on its way.
+/// One entry of a tree that is being downloaded.
 struct Job {
     attr: Attr,
     path: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Moving bytes between local files or pipes and the cluster, several pieces at a time.
+//! Parallel transfers between the cluster and local files or pipes.
 
 pub mod download;
 pub mod ranges;
@@ -23,7 +23,7 @@ const FILES_AT_ONCE: usize = 16;
 /// How many files may wait for their turn.
 const FILES_WAITING: usize = 256;
 
-/// How files are moved.
+/// The options of a transfer.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Whole trees.
@@ -34,7 +34,7 @@ pub struct Options {
     pub keep_existing: bool,
 }
 
-/// What is going on: a bar for the user, counts for the summary, and whether to go on.
+/// The progress of a transfer: the progress bar, the counts for the summary, and whether to continue.
 pub struct Progress {
     pub bar: ProgressBar,
     pub stop: Stop,
@@ -106,7 +106,7 @@ impl Progress {
     }
 }
 
-/// Tells when the user interrupts, so that nothing half done stays behind.
+/// Signals an interrupt by the user, so that a transfer can remove its partial files.
 #[derive(Clone)]
 pub struct Stop(watch::Receiver<bool>);
 

@@ -1,4 +1,4 @@
-//! Which parts of a file have data, and how they are cut into pieces.
+//! Sparse file support: finds the data ranges of a file and splits them into pieces for transfer.
 
 use std::fs::File;
 use std::io;

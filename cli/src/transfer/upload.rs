@@ -1,5 +1,5 @@
-//! From local files and pipes into the cluster. A file appears under its name when it is whole: it is written under a
-//! temporary name, flushed, and renamed.
+//! Uploads from local files and pipes. A file is written under a temporary name, flushed and renamed, so it appears
+//! only when it is complete.
 
 use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
 use crate::Result;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
-/// What an upload needs.
+/// The context of an upload.
 pub struct Upload {
     pub remote: Remote,
     pub env: Env,
@@ -28,7 +28,7 @@ pub struct Upload {
     pub progress: Progress,
 }
 
-/// One file of a tree, on its way.
+/// One file of a tree that is being uploaded.
 struct Job {
     local: PathBuf,
     place: Place,

@@ -1,4 +1,4 @@
-//! Between the kernel's words and ours.
+//! Type conversions between the FUSE library and dfs.
 
 use dfs_client::OpenFlags;
 use dfs_proto::v1::{Attr, Kind, Timestamp, lock};

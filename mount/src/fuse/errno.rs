@@ -1,4 +1,4 @@
-//! The one table from the error codes of dfs to the errno that a program sees.
+//! Errno mapping: the only table from dfs error codes to the errno that a program sees.
 
 use dfs_proto::v1::ErrorCode;
 use fuser::Errno;

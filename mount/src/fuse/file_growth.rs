@@ -1,9 +1,11 @@
-//! When the kernel may hear that a file has grown, so that whoever follows it reads no zeroes.
+//! Size coherence for growing files: orders size updates so that a reader that follows a file never reads spurious
+//! zeroes.
 //!
-//! * Its last page has zeroes behind the end that the file had when it was read: that page is dropped before the kernel hears of another end.
-//! * The thread that was told a new end clears the rest of the page with that end, whenever it gets to it, and waits for a read of the
-//!   page to do so (`fuse_change_attributes` in fs/fuse/inode.c). It would clear what was appended since: an append waits for such *hearers*,
-//!   and drops the page after them.
+//! * The cached last page holds zeroes beyond the size that the file had when the page was read. dfs-mount invalidates
+//!   that page before it reports a new size.
+//! * A thread that receives a new size zeroes the rest of the page at that size whenever it next runs, and first waits
+//!   for any read of that page (`fuse_change_attributes` in fs/fuse/inode.c). It would erase data appended in the
+//!   meantime. So an append waits for these *size recipients* and then invalidates the page.
 
 use super::state::MountState;
 use crate::kernel_cache::inflight_io::PAGE;
@@ -27,7 +29,8 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Hearers that are remembered.
 const HEARERS_MAX: usize = 64;
 
-/// A file to which a program adds something, as long as this lives: see [`super::requests::InflightIo::outgrows`].
+/// Marks a file as being extended by a program while this lives; see
+/// [`crate::kernel_cache::inflight_io::InflightIo::outgrows`].
 pub struct GrowthGuard {
     fs: Arc<MountState>,
     ino: InodeNo,
@@ -46,7 +49,8 @@ impl Drop for GrowthGuard {
     }
 }
 
-/// A file whose lease was waited for because of an answer. It is to live until that is given: from then on others may have the lease.
+/// Holds the lease that a reply waited for. It must live until the reply is sent; after that other clients may take the
+/// lease.
 pub struct SettledSize {
     fs: Arc<MountState>,
     ino: InodeNo,
@@ -65,7 +69,7 @@ struct SizeRecipient {
     told: Instant,
 }
 
-/// Threads that were told a new end of an open file, and may not be done with it.
+/// Threads that received a new size of an open file and may not have applied it yet.
 #[derive(Default)]
 pub struct SizeRecipients {
     /// The latest first.
@@ -140,7 +144,7 @@ impl MountState {
         }
     }
 
-    /// Whether the kernel would hear of a new end of a file too early, see [`super::requests::InflightIo::has_no_end`].
+    /// Whether the kernel would hear of a new end of a file too early, see [`crate::kernel_cache::inflight_io::InflightIo::has_no_end`].
     pub fn ends_too_early(&self, attr: &Attr) -> bool {
         let (ino, end) = (InodeNo(attr.ino), attr.size);
         // What the kernel does not know it has no pages of. The requests have one lock for all files: they are asked last.

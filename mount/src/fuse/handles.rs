@@ -1,10 +1,10 @@
-//! What the kernel has open: numbers for it, things for us.
+//! Handle table: maps the kernel's file handle numbers to open files and directories.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Open things by the number that the kernel got. Bounded by the kernel's own limits on open files.
+/// Open objects by handle number. Bounded by the kernel's limits on open files.
 pub struct Handles<T> {
     next: AtomicU64,
     open: RwLock<HashMap<u64, Arc<T>>>,

@@ -1,13 +1,13 @@
-//! Lets a killed process leave a request that is still waiting for the cluster, and everybody whose time is up.
+//! Request interrupts and timeouts: releases a thread whose request is still waiting for the cluster.
 //!
-//! The FUSE library answers FUSE_INTERRUPT with ENOSYS, after which the kernel holds a thread in a sent request even
-//! against SIGKILL. So whoever waits long is looked up in `/proc`: when SIGKILL is pending for the thread that asked (for
-//! a blocking lock: any signal that would interrupt it), the request is answered EINTR. The operation itself goes on to
-//! its own end; its result finds the reply already used.
+//! The FUSE library answers FUSE_INTERRUPT with ENOSYS. After that, the kernel keeps a thread in a sent request even
+//! against SIGKILL. So a watcher looks up the threads of slow requests in `/proc`. If SIGKILL is pending (for a
+//! blocking lock: any signal that would interrupt it), it replies EINTR. The operation runs on to its end and finds the
+//! reply already used.
 //!
-//! An operation asks several times for something, and each time may take as long as it is allowed to. So that the whole
-//! stays within about one time-out, a request that is older than that is answered ETIMEDOUT in the same way; except a
-//! wait for a lock, which the client ends by itself once no master has answered for so long.
+//! One operation may make several calls to the cluster, each with its own timeout. To keep the total near one timeout,
+//! the watcher replies ETIMEDOUT to older requests in the same way. Lock waits are exempt: the client ends them itself
+//! when no master has responded for that long.
 
 use crate::procfs;
 use fuser::Errno;
@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// Whoever looks later than this was kept from running.
 const LATE: Duration = Duration::from_secs(1);
 
-/// What ends the wait of a request.
+/// What may interrupt a waiting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InterruptPolicy {
     /// SIGKILL.
@@ -37,7 +37,7 @@ pub enum InterruptPolicy {
     Endless,
 }
 
-/// A reply of the FUSE library that can say no.
+/// A reply of the FUSE library that can carry an error.
 pub trait ErrorReply: Send + 'static {
     fn refuse(self, errno: Errno);
 }
@@ -98,7 +98,7 @@ impl<R: ErrorReply> ReplySlot<R> {
     }
 }
 
-/// A request whose asker may be sent home.
+/// A request that can be interrupted.
 pub trait Interrupt: Send + Sync {
     /// Answers EINTR unless there was an answer before.
     fn interrupt(&self);
@@ -268,7 +268,7 @@ impl PendingRequests {
     }
 }
 
-/// A request that waits; dropped when it no longer does.
+/// Keeps a request registered as pending until this is dropped.
 pub struct PendingGuard {
     registry: Arc<PendingRequests>,
     unique: u64,

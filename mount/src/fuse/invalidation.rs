@@ -1,14 +1,16 @@
-//! The kernel's caches live and die with the client's leases: what happens here before a lease is given back.
+//! Kernel cache invalidation: the kernel's caches are valid only under the client's leases, so this runs before a lease
+//! is returned.
 //!
-//! * names: one epoch for all of them, which takes no lock. (Dropping single names takes the lock of their directory, which
-//!   the kernel holds during our own creates: two clients would wait for each other.)
-//! * attributes: at once. An inode that is on its way to the kernel for the first time is not known there yet; it is told
-//!   again until it is, or is forgotten.
-//!   A file's names are forgotten with its attributes: looking them up brings the owner, by whom the kernel decides who may
-//!   change or remove it.
-//! * pages: the kernel waits for reads of them under way, and for writes of a part of a page that it did not have before. Both
-//!   may wait for the very client that waits for us: such pages, which nobody can read until the answer, are left out. A write
-//!   drops its page after its answer; a read that was left out begins again, under a lease of its own, and so brings nothing old.
+//! * Names: one epoch increment invalidates all of them and takes no lock. Invalidating a single name takes its
+//!   directory's lock, which the kernel holds during this mount's own creates, so two clients could deadlock.
+//! * Attributes: invalidated at once. If the inode's first reply is still in flight, the kernel does not know the inode
+//!   yet; the notification is repeated until the kernel knows or has forgotten it. A file's names are invalidated with
+//!   its attributes, because a lookup refreshes the owner, which the kernel uses to decide who may change or remove the
+//!   file.
+//! * Pages: the kernel waits for reads in flight, and for partial writes to pages that it had not cached. Both may be
+//!   waiting for the client that is waiting for this lease. Such pages, which no program can read before the reply, are
+//!   skipped. A write invalidates its page after its reply. A skipped read restarts under a new lease, so it returns no
+//!   stale data.
 
 use super::state::MountState;
 use crate::kernel_cache::inflight_io::{ALL, PAGE, without};
@@ -33,7 +35,7 @@ const NO_PROCESSOR: Duration = Duration::from_secs(5);
 /// How long a kernel without epochs believes a name.
 pub const NAME_TTL: Duration = Duration::from_secs(1);
 
-/// Drops what the kernel has cached, as the client asks for it.
+/// Invalidates the kernel's caches at the client's request.
 pub struct Invalidator(pub Weak<MountState>);
 
 impl dfs_client::KernelNotifier for Invalidator {

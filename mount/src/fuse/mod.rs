@@ -1,5 +1,7 @@
-//! The FUSE adapter: decodes a request, calls the client, replies. It decides nothing about files; what belongs to FUSE
-//! alone (the kernel's pages, its numbers, its patience) is decided in the modules around.
+//! The FUSE adapter: decodes a request, calls the client and replies.
+//!
+//! File system semantics belong to the client. The submodules handle only what is specific to FUSE: kernel cache
+//! coherence, handle numbers and interrupts.
 
 mod convert;
 pub mod errno;

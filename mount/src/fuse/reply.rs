@@ -1,5 +1,7 @@
-//! Carries a request through: at once on the thread that read it when the caches can answer, else on the runtime; and
-//! the answer exactly once, whoever gives it.
+//! Request dispatch and replies.
+//!
+//! A request that the caches can answer is served on the thread that read it. Any other continues on the runtime. Each
+//! request gets exactly one reply, from its operation or from an interrupt.
 
 use super::convert::file_attr;
 use super::errno::{errno, is_fault};
@@ -15,7 +17,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Who asks.
+/// The process that made a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     pub uid: u32,
@@ -74,7 +76,7 @@ pub fn at_once<R, T>(reply: R, know: impl FnOnce() -> Option<T>, tell: impl FnOn
     reply
 }
 
-/// The right to answer a request, shared with whoever may interrupt it.
+/// The right to reply to a request, shared with the interrupt watcher.
 pub struct Responder<R: ErrorReply> {
     slot: Arc<ReplySlot<R>>,
     /// The one that asked.

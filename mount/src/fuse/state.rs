@@ -1,4 +1,4 @@
-//! What every request may need, and what the requests have in common.
+//! Mount state: what all request handlers share, and the helpers that they have in common.
 
 use super::convert::{lock_end, lock_type};
 use super::file_growth::SizeRecipients;
@@ -51,7 +51,7 @@ const WANTED: [InitFlags; 16] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
-/// What every request may need.
+/// The state of one mount, shared by all request handlers.
 pub struct MountState {
     pub client: Client,
     pub inodes: InodeTable,

@@ -1,9 +1,9 @@
-//! What the kernel may have cached of directories' entries (FOPEN_CACHE_DIR).
+//! Directory cache tracking: which directory entries the kernel may have cached (FOPEN_CACHE_DIR).
 //!
-//! The kernel keeps entries after it has got them, and nothing says when it does: a reader that is slow to take an answer in adds
-//! entries that are older than what others were told meanwhile. But by its next request for the same handle it has taken them
-//! in. So a directory's entries are kept over an open only if everything that is in that cache, and everything that may still
-//! come into it, is of one *edition*: the same lease, and no change by this client in between.
+//! The kernel caches entries at an unknown time after it receives them, so a slow reader can add entries that are older
+//! than those that other readers have seen since. Its next request on the same handle proves that it has stored them. A
+//! directory's cache therefore survives an open only if all that it holds, and all that may still enter it, belongs to
+//! one *edition*: the same lease, and no change by this client in between.
 //!
 //! ```text
 //!              opened in this edition,                 first read: the kernel             an answer of another edition,
@@ -11,9 +11,10 @@
 //!                    Mode::Fill                                                   Mode::Keep
 //! ```
 //!
-//! A handle that was open before a change may show what was there when it was opened, as POSIX has it, until it is rewound. A
-//! rewound one is shown the cache if the directory's times are the same and this kernel has changed nothing. So what goes into the
-//! cache is answered under a lease that is held at that moment (`fuse/dirs.rs`), and its recall has the cache dropped.
+//! As POSIX allows, a handle opened before a change may show the old entries until it is rewound. The kernel serves a
+//! rewound handle from the cache if the directory's times are unchanged and it has made no change itself. So entries
+//! enter the cache only under a lease held at that moment (`fuse/ops/dirs.rs`), and the recall of that lease
+//! invalidates the cache.
 
 use dfs_client::Edition;
 use dfs_proto::InodeNo;
@@ -36,7 +37,7 @@ pub enum DirCacheMode {
     Keep,
 }
 
-/// A handle's part.
+/// The cache state of one directory handle.
 #[derive(Debug, Default)]
 pub struct DirReader {
     mode: DirCacheMode,
@@ -60,7 +61,7 @@ struct CachedListing {
     unsettled: usize,
 }
 
-/// All directories.
+/// The cache state of all directories.
 #[derive(Default)]
 pub struct DirCache {
     dirs: Mutex<HashMap<InodeNo, CachedListing>>,

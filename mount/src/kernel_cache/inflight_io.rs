@@ -1,7 +1,7 @@
-//! Reads and writes that the kernel waits for, and which pages it holds locked meanwhile.
+//! In-flight I/O: the reads and writes that the kernel is waiting for, and the pages that it keeps locked meanwhile.
 //!
-//! The kernel has a program's bytes in its pages before it asks for the write, and takes a read's when it is answered. Whoever drops pages,
-//! or tells where a file ends, goes by what is under way here.
+//! The kernel copies a program's data into its pages before it sends the write, and fills the pages of a read when the
+//! reply arrives. Page invalidation and size updates must therefore consult this table.
 
 use dfs_proto::InodeNo;
 use std::collections::{HashMap, VecDeque};
@@ -21,7 +21,7 @@ const DROPPED: usize = 64;
 /// Whoever has waited for so long may wait on for as long as the cluster is silent.
 const STUCK: Duration = Duration::from_secs(1);
 
-/// A request that is not answered yet.
+/// A request that has no reply yet.
 struct InflightRequest {
     id: u64,
     began: Instant,
@@ -65,7 +65,7 @@ impl InflightRequest {
     }
 }
 
-/// Reads and writes that wait for something.
+/// The reads and writes in flight.
 #[derive(Default)]
 pub struct InflightIo {
     known: Mutex<InflightTable>,

@@ -1,5 +1,7 @@
-//! The inodes that the kernel knows: how often it looked them up, which one is its root, and what it may have cached of
-//! them. Pages are kept over an open only if they were all read under the lease that still lasts.
+//! Inode table: the inodes that the kernel references, their lookup counts, the mount's root, and what the kernel may
+//! have cached for each.
+//!
+//! Cached pages survive an open only if all of them were read under the lease that the client still holds.
 
 use dfs_client::leases::Term;
 use dfs_proto::cred::PRIVILEGED;
@@ -18,7 +20,7 @@ const SHARDS: usize = 16;
 /// A thread that was told something has got a processor by then, and the kernel's cache has what it was told.
 const TAKEN_IN: Duration = Duration::from_millis(250);
 
-/// What the kernel knows.
+/// The inodes that the kernel references.
 pub struct InodeTable {
     root: InodeNo,
     began: Instant,
@@ -63,8 +65,8 @@ impl InodeEntry {
     }
 }
 
-/// Threads that were told an inode's attributes. Each brings its answer into the kernel's cache by itself, when it gets a
-/// processor: that it has done so is certain only once it asks for something else.
+/// Threads that received an inode's attributes. Each one stores its reply in the kernel's cache whenever it next runs.
+/// Only its next request proves that it has done so.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum AttrRecipients {
     #[default]
@@ -84,7 +86,7 @@ impl AttrRecipients {
     }
 }
 
-/// What the kernel still believes of an inode without asking.
+/// The cached name and attributes of an inode that the kernel still uses without revalidation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unexpired {
     /// Until when a name, in seconds since the mount; None: not for a second any more.

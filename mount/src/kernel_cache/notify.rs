@@ -1,5 +1,7 @@
-//! News for the kernel: what it is to drop of its caches. Written to the device as it is, for the FUSE library has no
-//! word for epochs and does not tell an inode that the kernel does not know from one that it does (fs/fuse/dev.c).
+//! FUSE notifications: the messages that make the kernel invalidate its caches.
+//!
+//! They are written directly to the device (see fs/fuse/dev.c). The FUSE library does not support epochs, and does not
+//! report whether the kernel knew the inode.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -11,14 +13,14 @@ const INC_EPOCH: i32 = 8;
 /// `struct fuse_out_header`: length, code, and 0 for the request that it answers none of.
 const HEADER: usize = 16;
 
-/// The device of one mount.
+/// Sends notifications through the FUSE device of one mount.
 pub struct KernelNotifier {
     device: File,
     /// Names are forgotten by epochs: the kernel knows them (Linux 6.16 and later), and may use them.
     pub epochs: bool,
 }
 
-/// What the kernel answered.
+/// The kernel's response to a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotifyOutcome {
     Done,

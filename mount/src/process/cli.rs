@@ -1,4 +1,4 @@
-//! The command line, also as mount(8) and umount(8) call their helpers.
+//! Command-line parsing, including the forms in which mount(8) and umount(8) call their helpers.
 
 use super::failure::Failure;
 use super::mountpoint::UnmountMode;
@@ -92,7 +92,7 @@ struct Cli {
     _fs_type: Option<String>,
 }
 
-/// What to do.
+/// The action that the command line requests.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
     Mount(Box<MountRequest>),
@@ -109,7 +109,7 @@ pub enum Action {
     Show(String),
 }
 
-/// A mount that somebody wants.
+/// The parameters of a requested mount.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MountRequest {
     pub place: PathBuf,

@@ -1,4 +1,4 @@
-//! Going to the background: the command returns when the mount is usable, or with the one line that says why it is not.
+//! Daemonizing: the parent process exits when the mount is usable, or with a one-line error if the mount fails.
 
 use super::failure::Failure;
 use std::fs::File;
@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::path::PathBuf;
 
-/// Tells whoever started dfs-mount how it went; once.
+/// Reports the result of the startup, once, to the process that started dfs-mount.
 pub enum StartupNotifier {
     /// A shell that waits in the foreground, or systemd.
     Foreground,
@@ -119,7 +119,7 @@ pub fn open_standard_streams() -> io::Result<()> {
     }
 }
 
-/// Writes the process id to a file, which is removed when this is dropped.
+/// A pid file, removed when this is dropped.
 pub struct PidFile(PathBuf);
 
 impl PidFile {

@@ -1,8 +1,8 @@
-//! Why dfs-mount ends: one line for the user and an exit status.
+//! Fatal errors of dfs-mount: a one-line message and an exit status.
 
 use std::fmt;
 
-/// One line and an exit status: 2 for input that makes no sense, 1 for an operation that failed.
+/// A one-line message and an exit status: 2 for invalid input, 1 for a failed operation.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Failure {
     pub status: u8,

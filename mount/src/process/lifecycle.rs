@@ -1,4 +1,4 @@
-//! The life of a mount: connect, mount, serve, flush, unmount.
+//! Mount lifecycle: connect, mount, serve, flush, unmount.
 
 use super::cli::MountRequest;
 use super::daemonize::{PidFile, StartupNotifier};
@@ -64,7 +64,7 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
 }
 
 /// Serves a mount until it is unmounted or a signal asks for its end. Answers the exit status.
-pub fn serve(action: &MountRequest, place: PathBuf, config: ClientConfig, starter: StartupNotifier) -> u8 {
+pub fn serve(request: &MountRequest, place: PathBuf, config: ClientConfig, starter: StartupNotifier) -> u8 {
     let runtime = match dfs_env::runtime::build("dfs") {
         Ok(runtime) => runtime,
         Err(error) => return fail(starter, &Failure::operation(error)),
@@ -86,8 +86,8 @@ pub fn serve(action: &MountRequest, place: PathBuf, config: ClientConfig, starte
         Ok(ending) => ending,
         Err(error) => return fail(starter, &Failure::operation(format!("no signal handler: {error}"))),
     };
-    let (status, patience) = match served.start(action) {
-        Ok(running) => served.run(running, action, starter, &mut ending),
+    let (status, patience) = match served.start(request) {
+        Ok(running) => served.run(running, request, starter, &mut ending),
         Err(failure) => (fail(starter, &failure), Duration::MAX),
     };
     let flushed = served.runtime.block_on(served.leave(patience, &mut ending));
@@ -104,7 +104,7 @@ pub fn serve(action: &MountRequest, place: PathBuf, config: ClientConfig, starte
     }
 }
 
-/// What asks for the end of a mount. The second time it is in a hurry.
+/// The sources of requests to end the mount. A second request forces a quick shutdown.
 struct ShutdownRequests {
     terminate: Signal,
     interrupt: Signal,
@@ -143,7 +143,7 @@ struct Served {
     limit: Option<Duration>,
 }
 
-/// A mount that is there.
+/// An established mount.
 struct ActiveMount {
     session: Session<Dfs>,
     registry: Arc<PendingRequests>,
@@ -153,9 +153,9 @@ struct ActiveMount {
 }
 
 impl Served {
-    fn start(&self, action: &MountRequest) -> Result<ActiveMount, Failure> {
-        let root = self.root(&action.options)?;
-        let pid_file = match &action.pid_file {
+    fn start(&self, request: &MountRequest) -> Result<ActiveMount, Failure> {
+        let root = self.root(&request.options)?;
+        let pid_file = match &request.pid_file {
             Some(path) => Some(
                 PidFile::create(path.clone())
                     .map_err(|error| Failure::operation(format!("pid file {}: {error}", path.display())))?,
@@ -165,7 +165,7 @@ impl Served {
         let registry = Arc::new(PendingRequests::new(self.limit));
         let fs = Dfs::new(self.client.clone(), root, Arc::clone(&registry), self.runtime.handle().clone());
         let shared = fs.shared();
-        let config = kernel_config(&action.options, &self.client.cluster_id(), is_root());
+        let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
         let session = Session::new(fs, &self.place, &config).map_err(|error| {
             let hint = match error.kind() {
                 io::ErrorKind::NotFound => "; is the kernel module loaded (modprobe fuse)?",
@@ -175,7 +175,7 @@ impl Served {
             Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
         })?;
         // A new epoch makes every name invalid, good ones, too, and overlayfs never looks up again what was invalid once.
-        let kernel = KernelNotifier::new(&session, !action.options.overlay)
+        let kernel = KernelNotifier::new(&session, !request.options.overlay)
             .map_err(|error| Failure::operation(format!("no descriptor for the device: {error}")))?;
         shared.mounted(kernel);
         let watching = registry.watch().map_err(|error| Failure::operation(format!("no thread: {error}")))?;
@@ -206,7 +206,7 @@ impl Served {
     fn run(
         &self,
         running: ActiveMount,
-        action: &MountRequest,
+        request: &MountRequest,
         starter: StartupNotifier,
         ending: &mut ShutdownRequests,
     ) -> (u8, Duration) {
@@ -223,7 +223,7 @@ impl Served {
         let mut unmounted = false;
         let ended = self.runtime.block_on(async {
             tracing::info!(place = %self.place.display(), cluster = %self.client.cluster_id(), "mounted");
-            if let Err(error) = starter.ready(action.log_file.as_ref()) {
+            if let Err(error) = starter.ready(request.log_file.as_ref()) {
                 tracing::warn!(%error, "whoever started this could not be told that the mount is usable");
             }
             tokio::select! {

@@ -1,4 +1,4 @@
-//! The place of a mount: whether it may be used, what is mounted there, and taking that away.
+//! Mount point handling: validation, lookup in the mount table, and unmounting.
 
 use super::failure::Failure;
 use std::ffi::CString;

@@ -1,10 +1,10 @@
-//! The options of `-o`, as fstab and mount(8) hand them over.
+//! Mount options: the parser for `-o`, as fstab and mount(8) pass it.
 
 use dfs_proto::units::parse_bytes;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What `-o` said.
+/// The parsed mount options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     pub read_only: bool,

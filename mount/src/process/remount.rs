@@ -1,4 +1,5 @@
-//! `mount -o remount`: changes what the kernel decides about a mount. How dfs-mount works stays as it was mounted.
+//! Remounting (`mount -o remount`): changes the flags that the kernel enforces. The options of the dfs-mount process
+//! keep their values.
 
 use super::failure::Failure;
 use super::mountpoint;

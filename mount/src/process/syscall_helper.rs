@@ -1,5 +1,7 @@
-//! A process beside dfs-mount for the calls that may wait for dfs-mount: a thread of its own would hang in the kernel with the
-//! device open, and the mount could not even be ended with SIGKILL.
+//! Helper process for system calls that may block on this mount.
+//!
+//! If a thread of dfs-mount made such a call, it could hang in the kernel with the FUSE device open. Not even SIGKILL
+//! could then end the mount.
 
 use super::mountpoint::{self, UnmountMode};
 use clap::ValueEnum;
@@ -14,7 +16,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// The exit status for what has no errno.
 const OTHER: u8 = 255;
 
-/// What it does; its exit status is an errno.
+/// The call that a helper process makes. Its exit status is an errno.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum HelperTask {
     /// Has the kernel hand over what programs have changed in shared mappings.
@@ -27,7 +29,7 @@ pub enum HelperTask {
     Clear,
 }
 
-/// A process that does not outlive the wish for it.
+/// A helper process that is killed when this is dropped.
 struct HelperProcess(Child);
 
 impl Drop for HelperProcess {

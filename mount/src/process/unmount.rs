@@ -1,5 +1,7 @@
-//! `dfs-mount --unmount` and `umount.fuse.dfs`: returns when everything written is durable and the process has ended, so
-//! that `umount /mnt/dfs; poweroff` loses nothing.
+//! Unmounting (`dfs-mount --unmount` and `umount.fuse.dfs`).
+//!
+//! The command returns when all written data is durable and the mount's process has exited, so `umount /mnt/dfs;
+//! poweroff` loses nothing.
 
 use super::daemonize::wait_for_end;
 use super::failure::Failure;

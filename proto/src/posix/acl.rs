@@ -162,7 +162,7 @@ impl Acl {
         mode & !0o777 | self.mode()
     }
 
-    /// posix_acl_permission() of the kernel: who is not the owner is judged by the first entry that names him.
+    /// The kernel's posix_acl_permission(): for a caller other than the owner, the first matching entry decides.
     #[must_use]
     pub fn check(&self, cred: &Cred, attr: &Attr, want: u32) -> Verdict {
         let mask = self.perm(Tag::Mask).unwrap_or(7);

@@ -1,5 +1,7 @@
-//! What changes of names do to attributes. The state machine applies it, and a client that holds the leases tells programs of it
-//! before the masters have heard: both by these rules, so that both say the same.
+//! Attribute update rules: how namespace operations change inode attributes.
+//!
+//! The state machine applies these rules. A client that holds the leases applies them too, when it acknowledges an
+//! asynchronous metadata operation before the masters have seen it. Sharing the rules keeps both results identical.
 
 use super::credentials::{GROUP_EXEC, PRIVILEGED, SET_GID};
 use crate::limits::XATTR_NAME_MAX;
@@ -27,7 +29,7 @@ impl crate::v1::SetAttr {
 }
 
 impl Attr {
-    /// Whether whoever runs it gets rights that others gave it: somebody else's bytes end that.
+    /// Whether running the file grants privileges. A write by another user removes them.
     #[must_use]
     pub fn is_privileged(&self) -> bool {
         self.mode & PRIVILEGED != 0 || self.has_capability

@@ -1,4 +1,4 @@
-//! Who asks, and the bits of a mode that depend on it.
+//! Caller credentials, root squashing, and the mode bits whose handling depends on the caller.
 
 use crate::v1::Cred;
 
@@ -12,13 +12,13 @@ impl Cred {
     /// The number that users and groups without rights have.
     pub const NOBODY: u32 = 65_534;
 
-    /// Somebody without rights of his own.
+    /// The credentials of an unprivileged user.
     #[must_use]
     pub fn nobody() -> Self {
         Self { uid: Self::NOBODY, gid: Self::NOBODY, groups: Vec::new() }
     }
 
-    /// Whom the masters take somebody for where root is nobody (`root_squash`): neither he nor a group of his has number 0.
+    /// These credentials after root squashing (`root_squash`): no user or group id is 0.
     #[must_use]
     pub fn squashed(mut self) -> Self {
         for id in [&mut self.uid, &mut self.gid].into_iter().chain(&mut self.groups) {

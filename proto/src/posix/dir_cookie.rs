@@ -1,4 +1,4 @@
-//! Cookies: in which order a directory's entries are listed, and from where a listing goes on.
+//! Directory cookies: they define the order of a directory's entries and the position at which a listing resumes.
 
 use siphasher::sip::SipHasher13;
 

@@ -1,4 +1,4 @@
-//! Time stamps as files carry them: nanoseconds, before 1970 and after 2038.
+//! File timestamps, with nanosecond resolution and a range before 1970 and after 2038; and the clock skew warning.
 
 use crate::v1::Timestamp;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! A bit that flips in a chunk file on a real disk is never returned as data, and a sealed chunk's is found by a scrub.
+//! Tests of bit flips on a real disk: corrupt data is never returned, and a scrub finds it in a sealed chunk.
 
 use super::{entries, payload, record};
 use crate::store::format::FILE_HEADER;

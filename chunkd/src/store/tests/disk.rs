@@ -1,6 +1,7 @@
-//! A disk in memory for tests: it counts syncs, fails on demand, and loses on a power cut what was not synced, each
-//! sector of each write by itself, so also in another order than written. After a sync that failed it does as Linux does: what was to
-//! be written counts as written, and is read until it is forgotten.
+//! An in-memory disk for tests. It counts syncs and fails on demand.
+//!
+//! A power cut loses unsynced data, each sector of each write independently, so writes may persist out of order. After
+//! a failed sync it behaves like Linux: the dirty data counts as written, and reads return it until it is evicted.
 
 use crate::lock;
 use dfs_env::disk::{Disk, DiskFile, OpenMode, Space};

@@ -1,4 +1,4 @@
-//! A disk that hangs: those who need it are told, and nobody else waits for it.
+//! Tests with a hung disk: requests that need it fail, and no other request waits for it.
 
 use super::disk::TestDisk;
 use super::{ID, build, code, open, payload, record};

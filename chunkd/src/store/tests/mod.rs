@@ -1,4 +1,4 @@
-//! Chunk files through their whole life, on a disk that loses power, flips bits and fails.
+//! Tests of the chunk file lifecycle on a disk that loses power, flips bits and fails.
 
 mod bit_flips;
 pub(crate) mod disk;

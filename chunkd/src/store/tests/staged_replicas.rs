@@ -1,4 +1,5 @@
-//! Copies: as good as their source, never half there, and what they replace stays until they are whole.
+//! Tests of staged replicas: a copy equals its source, is installed atomically, and leaves the old replica intact until
+//! then.
 
 use super::disk::TestDisk;
 use super::{ID, build, bytes_of, code, entries, open, path, read, store_of};

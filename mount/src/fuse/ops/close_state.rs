@@ -1,12 +1,13 @@
-//! What an open file leaves to say when it is closed: errors of writes, and locks.
+//! Per-handle state that a close needs: deferred write-back errors and lock owners.
 
 use dfs_proto::{FsError, FsResult};
 use fuser::LockOwner;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// An error that a close of the inode was answered, by whomever. A child that closes what it has inherited looks at no answer, nor does
-/// dup2(2), and whoever wrote is still there: the next close and the next fsync through an open file tell of it again. Later closes do not:
-/// programs that a shell runs one after the other share its output file, and most of them fail if closing it does.
+/// A write-back error that any close of the inode has returned. A child that closes an inherited descriptor ignores the
+/// result, and so does dup2(2), while the writer still has the file open. So the next close and the next fsync through
+/// an open file report the error again. Later closes do not: programs that a shell runs in sequence share its output
+/// file, and most of them fail if closing it fails.
 #[derive(Default)]
 pub struct CloseError(Mutex<DeferredError>);
 
@@ -51,8 +52,9 @@ impl CloseError {
     }
 }
 
-/// Owners that have asked for locks through an open file. Those of a process end with any close by it, which names its owner; those of the
-/// open file itself (flock, F_OFD_SETLK) end with its last close, at which the kernel does not name it unless it was flock.
+/// The lock owners that have requested locks through an open file. A process's locks end with any close by that
+/// process, which names the owner. Locks of the open file itself (flock, F_OFD_SETLK) end with its last close, where
+/// the kernel names the owner only for flock.
 #[derive(Default)]
 pub struct LockOwners(Mutex<Vec<u64>>);
 

@@ -1,7 +1,8 @@
-//! Direct writes that fail, so that the kernel does not cut off what others have written.
+//! Direct I/O write errors: keeps the kernel from truncating data that other clients have written.
 //!
-//! When a direct write fails that goes beyond the size which the kernel knows, the kernel cuts the file to that size
-//! (`fuse_direct_IO` in fs/fuse/file.c). Somebody else may have made it longer, and the request looks like ftruncate(2).
+//! When a direct write beyond the kernel's cached size fails, the kernel truncates the file to that size
+//! (`fuse_direct_IO` in fs/fuse/file.c). Another client may have extended the file, and the request looks like
+//! ftruncate(2).
 //!
 //! ```text
 //!   O_DIRECT   direct write ──► it fails: the error is kept, 0 bytes were written
@@ -11,12 +12,14 @@
 //!              a size, after aio and io_uring ──► EINTR; nothing is cut
 //! ```
 //!
-//! Files open to append (FOPEN_DIRECT_IO) have no second write: their program would be told of 0 bytes. There the next size may be
-//! the program's own wish, to take back what it could not write whole. `/proc` tells, if it waits in ftruncate(2). Where that cannot be
-//! known, or io_uring asks, it hears EINTR, and may ask again; the kernel does not listen. From the write to what follows it the kernel
-//! holds the inode's lock: no other write of a program gets in between.
+//! Files opened for append (FOPEN_DIRECT_IO) get no second write: the program would see a write of 0 bytes. For them,
+//! the next size change may be the program's own truncation to undo a partial write. `/proc` shows whether the thread
+//! is in ftruncate(2). If that is unknown, or the request comes from io_uring, the reply is EINTR: a program can retry,
+//! and the kernel ignores the error. The kernel holds the inode lock from the write to the request that follows it, so
+//! no other write of a program comes between them.
 //!
-//! A write from a bad address fails before it comes here. Its size is known by the system call that its program is in.
+//! A write from a bad address fails before it reaches dfs-mount. Its truncation is recognized by the system call that
+//! the thread is in.
 
 use super::files::{File, WriteTo};
 use super::locks::in_call;
@@ -38,7 +41,7 @@ const WRITES: &[libc::c_long] = &[
     libc::SYS_io_submit,
 ];
 
-/// Where the last write through an open file began, and its error, if it was a direct one that failed.
+/// The offset and error of the last write through an open file, if that was a failed direct write.
 #[derive(Default)]
 pub struct FailedDirectWrite(Mutex<Option<(u64, Errno)>>);
 

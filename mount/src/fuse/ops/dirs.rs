@@ -1,11 +1,11 @@
-//! Directory handles: pages of entries, fetched as they are read.
+//! Directory reads (READDIR and READDIRPLUS): a directory handle fetches pages of entries on demand.
 //!
-//! An entry's cookie is the same for every reader and stays while entries come and go, so a position is just the cookie
-//! of the last entry read: `.` has 1, `..` has 2, the master's are above.
+//! An entry's cookie is the same for every reader and is stable while other entries come and go. A position is
+//! therefore the cookie of the last entry read: `.` has 1, `..` has 2, and the master's cookies are higher.
 //!
-//! A kernel that opens a directory asks for attributes with the first entries, whether it has them or not; those that come make
-//! it drop the ACLs that it has. If it has most of what it asks for, the first answer is the two dots and nothing else: then it
-//! goes on without asking for attributes.
+//! After opening a directory, the kernel requests attributes with the first entries even if it has them cached, and
+//! drops its cached ACLs for those that it receives. If it already has most of them, the first reply holds only `.` and
+//! `..`. The kernel then continues without requesting attributes.
 
 use crate::fuse::convert::{file_attr, file_type};
 use crate::fuse::interrupt::ErrorReply;
@@ -42,7 +42,7 @@ pub struct Dir {
     reader: std::sync::Mutex<DirReader>,
 }
 
-/// A piece of the directory as the master answered it.
+/// One page of entries as the master returned it.
 #[derive(Default)]
 struct Page {
     entries: Vec<DirEntry>,

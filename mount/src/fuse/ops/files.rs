@@ -1,4 +1,4 @@
-//! Open files: open, create, read, write, flush, release, and what else takes a handle.
+//! File operations: open, create, read, write, flush, release, and the other requests that take a file handle.
 
 use super::close_state::{CloseError, LockOwners};
 use super::direct_io::{FailedDirectWrite, WriteReply};
@@ -41,7 +41,7 @@ pub struct File {
     closed_with: CloseError,
 }
 
-/// A request that is registered as not answered yet, until this is dropped, whatever ends it.
+/// Keeps a request registered as in flight until this is dropped, however the request ends.
 struct InflightGuard {
     fs: Arc<MountState>,
     ino: InodeNo,
@@ -54,7 +54,7 @@ impl Drop for InflightGuard {
     }
 }
 
-/// What a program wrote, and where the kernel thinks that it goes.
+/// The data of a write, and the position that the kernel assumes for it.
 #[derive(Clone, Copy)]
 pub struct WriteTo {
     pub handle: FileHandle,

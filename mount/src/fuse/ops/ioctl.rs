@@ -1,4 +1,4 @@
-//! The few ioctls that make sense here: chattr's flags, and who serves a mount.
+//! Ioctls: the inode flags of chattr(1), and the pid of the process that serves a mount.
 
 use crate::fuse::reply::{Caller, Responder};
 use crate::fuse::state::MountState;
@@ -22,7 +22,7 @@ const APPENDED: (u32, u32) = (FLAG_APPEND, 0x10);
 /// `_IOR('d', 0x70, u32)`: the process id of the dfs-mount that serves the file.
 pub const SERVER_PID: u32 = 0x8004_6470;
 
-/// An ioctl that is understood.
+/// A supported ioctl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
     ServerPid,

@@ -1,5 +1,7 @@
-//! Advisory locks. The FUSE library does not say whether a lock is flock's or fcntl's, so both share one space, as on NFS. Where it
-//! counts, as an flock becomes another one, the thread that asks is looked up in `/proc`.
+//! Advisory locks (flock and fcntl).
+//!
+//! The FUSE library does not report which kind a lock is, so both share one lock space, as on NFS. Where the kind
+//! matters, in the conversion of an flock, the handler looks up the calling thread in `/proc`.
 
 use crate::fuse::convert::{kernel_lock_end, lock_number};
 use crate::fuse::reply::Responder;

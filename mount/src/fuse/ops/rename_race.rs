@@ -1,13 +1,14 @@
-//! Files that another mount renames while a program here renames them, too.
+//! Rename race detection: handles a file that this mount and another one rename to the same name concurrently.
 //!
 //! ```text
 //!   program     rename("new/7", "taken/7")          another mount has just done the same
-//!   kernel      new/7: inode 5, as it knows         taken/7: inode 5, as it hears from here
-//!               two names of one file: there is nothing to do, and POSIX has it answer 0
+//!   kernel      new/7: inode 5, from its cache      taken/7: inode 5, from a fresh lookup
+//!               two names of one file: there is nothing to do, and POSIX requires success
 //! ```
 //!
-//! Both programs would believe that the file is theirs. So a rename(2) that finds a file with a single name, which the kernel knows
-//! by another one, hears ESTALE. Then the kernel looks both names up anew, and its program hears that the old one is gone.
+//! Both programs would conclude that they own the file. So a lookup for rename(2) returns ESTALE if it finds a file
+//! with a single link that the kernel has cached under another name. The kernel then looks up both names again, and the
+//! program learns that the old one is gone.
 
 use super::locks::in_call;
 use crate::fuse::state::MountState;
@@ -27,7 +28,8 @@ const RENAMES: &[libc::c_long] = &[
 /// How many threads are remembered: one that is forgotten between its two looks hears of the second ESTALE.
 const MOST: usize = 1024;
 
-/// Threads whose rename(2) looks its names up again. It does so once: of a second ESTALE its program would hear.
+/// Threads whose rename(2) is repeating its lookups. The kernel retries only once: a second ESTALE would reach the
+/// program.
 #[derive(Default)]
 pub struct RenameRetries(Mutex<VecDeque<u32>>);
 

@@ -1,4 +1,5 @@
-//! Attributes that are set, and whose doing that is: the kernel says the same for different system calls, and `/proc` tells them apart.
+//! SETATTR handling. The kernel sends the same request for different system calls, so the handler uses `/proc` to
+//! distinguish them.
 
 use super::files::File;
 use super::locks::in_call;
