@@ -36,7 +36,7 @@ pub struct Config {
     /// Bytes a second that are verified in search of damage; 0: none.
     #[serde(default = "default_scrub")]
     pub scrub_bandwidth: ByteSize,
-    /// How long a disk may get nothing done before those who wait for it are told, in milliseconds.
+    /// How long a disk may make no progress before the requests that wait for it fail, in milliseconds.
     #[serde(default = "default_patience_ms")]
     pub patience_ms: u64,
 }

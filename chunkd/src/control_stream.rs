@@ -111,7 +111,7 @@ impl ControlStream {
                     told.clear();
                 }
                 End::Failed(error) => {
-                    // The same cause is told once, not each second.
+                    // Log each cause once, not every second.
                     let text = error.during(&address).to_string();
                     if text != told {
                         tracing::warn!("no master yet: {text}");

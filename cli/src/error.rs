@@ -15,7 +15,7 @@ pub enum CliError {
     Failed(String),
     /// Some of several operations failed and have been reported already. Exit status 1.
     Reported,
-    /// Whoever read our output has gone. Exit status as if SIGPIPE had ended us.
+    /// The reader of the output has gone. The exit status is that of SIGPIPE.
     Pipe,
     /// The user interrupted. Exit status as if SIGINT had ended us.
     Interrupted,

@@ -33,7 +33,7 @@ pub fn load(env: &Env, masters: Option<&str>, timeout_s: Option<u64>) -> Result<
         )),
         error => CliError::Usage(error.to_string()),
     })?;
-    // What protects the machine's clients protects a user who has a file of his own, too.
+    // The machine's TLS authority also protects a user who has a personal settings file.
     let silent = config.authority_file.is_none() && std::env::var_os(AUTHORITY_VARIABLE).is_none();
     if silent && file.is_some() && Path::new(DEFAULT_PATH).exists() {
         // The machine's file may name no masters: these are known.

@@ -68,7 +68,7 @@ pub fn parse_has_selinux(filesystems: &str) -> bool {
     filesystems.lines().any(|line| line.split_ascii_whitespace().last() == Some("selinuxfs"))
 }
 
-/// Whether this kernel runs SELinux; when that cannot be told, it may.
+/// Whether this kernel runs SELinux; true if that is unknown.
 #[must_use]
 pub fn has_selinux() -> bool {
     std::fs::read_to_string("/proc/filesystems").map_or(true, |text| parse_has_selinux(&text))
@@ -104,8 +104,8 @@ pub fn parse_groups(status: &str) -> Vec<u32> {
 pub enum ImplicitClose {
     /// It ends, with this status.
     Exits(u64),
-    /// execve(2) makes it another program. Until its files are closed the kernel holds a lock that reading `/proc/TID/stat` waits
-    /// for: whoever is to answer the closing must not look there.
+    /// The thread is in execve(2). Until its files are closed, the kernel holds a lock that blocks reads of
+    /// `/proc/TID/stat`, so the handler of the close must not read that file.
     Execs,
 }
 
@@ -144,7 +144,7 @@ fn read(file: &File) -> io::Result<String> {
     let (mut text, mut length) = (vec![0; ROOM], 0);
     loop {
         length += file.read_at(&mut text[length..], length as u64)?;
-        // It gives all that there is room for.
+        // A read fills the buffer if it can, so a short read is the end.
         if length < text.len() {
             return Ok(String::from_utf8_lossy(&text[..length]).into_owned());
         }
@@ -206,7 +206,7 @@ pub fn dying(thread: u32) -> bool {
     }
 }
 
-/// What a thread closes its files for, if not because it was told to; `None` also when it is gone.
+/// Why a thread is closing its files implicitly. `None` for an explicit close, or if the thread is gone.
 #[must_use]
 pub fn leaving(thread: u32) -> Option<ImplicitClose> {
     parse_leaving(&status(thread)?, || read(&File::open(format!("/proc/{thread}/stat")).ok()?).ok())

@@ -132,7 +132,7 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
             .collect();
         return Err(StartError::Failed(format!("no data directory can be used: {}", causes.join("; "))));
     }
-    // If none can be used that is the one line of whoever asked for the start.
+    // If no directory is usable, the startup error reports the causes instead.
     for dir in &dirs {
         if let Some(cause) = dir.failure() {
             tracing::error!(dir = %dir.path.display(), cause, "this data directory is out of use");

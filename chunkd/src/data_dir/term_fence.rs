@@ -55,7 +55,8 @@ struct TermFile {
 }
 
 impl TermFence {
-    /// Reads what the data directories know; a new one gets its file now, while there may be room for it. Blocks.
+    /// Reads the term from the data directories. A new directory gets its file now, while it may have free space.
+    /// Blocks.
     #[must_use]
     pub fn open(env: Env, dirs: &[Arc<DataDir>]) -> Self {
         let mut highest = 0;
@@ -149,7 +150,7 @@ impl TermFile {
         env.blocking(write).await.unwrap_or_else(|error| Err(error.into()))
     }
 
-    /// The term that the file holds. One that is missing, or was written as a line of text by earlier versions, is made anew.
+    /// The term in the file. Recreates a file that is missing or has the older text format.
     fn open(&self, disk: &dyn Disk) -> io::Result<u64> {
         let term = self.read(disk)?;
         self.kept.store(term, Ordering::Relaxed);

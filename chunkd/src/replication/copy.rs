@@ -54,7 +54,7 @@ pub(crate) struct TargetReplica {
 pub(crate) enum CopyStart {
     /// It is here already.
     Here(CommandOutcome),
-    StagedHandle(StagedHandle),
+    Staged(StagedHandle),
 }
 
 /// A staged replica that one task writes through the disk's blocking threads.
@@ -108,13 +108,13 @@ impl Copier {
         };
         let draft = match self.begin(&what, order.anew).await? {
             CopyStart::Here(settled) => return Ok(settled),
-            CopyStart::Making(draft) => draft,
+            CopyStart::Staged(draft) => draft,
         };
         self.gather(&draft, &order).await?;
         self.install(what.chunk, draft).await
     }
 
-    /// Begins to make a replica, unless a good one is here; `anew`: the one that is here is not good.
+    /// Starts a replica unless a good one exists locally. `anew` marks the local one as corrupt.
     pub(crate) async fn begin(&self, what: &TargetReplica, mut anew: bool) -> FsResult<CopyStart> {
         loop {
             if !anew && let Some(settled) = self.is_here(what).await? {
@@ -126,7 +126,7 @@ impl Copier {
                     anew = false;
                     tokio::time::sleep(JOIN).await;
                 }
-                draft => return Ok(CopyStart::Making(StagedHandle(Arc::new(Mutex::new(draft?))))),
+                draft => return Ok(CopyStart::Staged(StagedHandle(Arc::new(Mutex::new(draft?))))),
             }
         }
     }

@@ -106,7 +106,7 @@ impl Link {
             tracing::warn!(%error, "forwarding to another replica failed");
             self.fail_waiting(&error);
         }
-        // No new calls; those that slipped in are told.
+        // Accept no new calls, and fail those that are already queued.
         self.calls.close();
         let error = self.error("the stream ended");
         while let Some(call) = self.calls.recv().await {
@@ -114,7 +114,7 @@ impl Link {
         }
     }
 
-    /// Tells everybody who waits now; whoever comes later tries anew.
+    /// Fails all waiting calls. A later call dials again.
     fn fail_waiting(&mut self, error: &FsError) {
         while let Ok(call) = self.calls.try_recv() {
             drop(call.answer.send(Err(error.clone())));

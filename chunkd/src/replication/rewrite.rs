@@ -203,12 +203,12 @@ impl Copier {
         };
         let settled = match self.begin(&what, false).await? {
             CopyStart::Here(settled) => settled,
-            CopyStart::Making(draft) => {
+            CopyStart::Staged(draft) => {
                 self.take_pieces(&draft, order).await?;
                 self.install(what.chunk, draft).await?
             }
         };
-        // Whoever ordered it may not wait for it any more.
+        // Report the chunk: the leader may have stopped waiting for the response.
         self.store.note(what.chunk);
         tracing::debug!(chunk = %what.chunk, length = settled.length, "gathered");
         Ok(settled)

@@ -25,7 +25,7 @@ pub(super) async fn serve(context: Arc<Context>, request: v1::FetchRequest, repl
             tracing::info!(chunk = request.chunk, %error, unsaid, "records for a copy were not to be had");
         }
         let reply = v1::FetchReply { failure: Some(error.into()), records: Vec::new() };
-        // Nobody is left to be told.
+        // The send fails only if the peer has gone.
         drop(replies.send(Ok(reply)).await);
     }
 }

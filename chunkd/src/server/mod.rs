@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How many chunks' tokens a stream remembers, and for how long it believes one without looking again.
+/// How many chunks' tokens a stream caches, and for how long before it verifies one again.
 const TOKENS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 const TOKEN_CHECK_MS: u64 = 5_000;
 

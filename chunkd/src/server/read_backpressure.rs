@@ -24,7 +24,7 @@ pub(crate) struct StreamBudget {
     /// Bytes of all streams, and of this one.
     all: Arc<AtomicUsize>,
     own: AtomicUsize,
-    /// Requests get room one after the other.
+    /// Requests reserve memory in order.
     turn: Mutex<()>,
     less: Notify,
 }
@@ -35,12 +35,13 @@ impl StreamBudget {
         Arc::new(Self { all: Arc::clone(all), own, turn, less })
     }
 
-    /// Waits until there is room for the answer to a read of `length` bytes.
+    /// Waits for memory for the response to a read of `length` bytes.
     pub(super) async fn room(self: &Arc<Self>, length: usize) -> ReplyPermit {
         let bytes = length.min(READ_MAX) + SURPLUS;
         let _turn = self.turn.lock().await;
         while !self.has_room(bytes) {
-            // It has answers waiting, or there would be room. What others gave back it finds when one of them is taken.
+            // This stream has queued responses, or the reservation would have succeeded. It checks again when one is
+            // taken.
             self.less.notified().await;
         }
         self.own.fetch_add(bytes, Ordering::Relaxed);
@@ -71,7 +72,7 @@ impl Drop for ReplyPermit {
 pub(crate) type Answer = (v1::ReadReply, ReplyPermit);
 pub(crate) type Answers = Map<ReceiverStream<Answer>, fn(Answer) -> Result<v1::ReadReply, Status>>;
 
-/// The answers as gRPC takes them, which gives their room back.
+/// The response stream for gRPC. Taking a response releases its memory.
 pub(super) fn answers(queue: mpsc::Receiver<Answer>) -> Answers {
     let take: fn(Answer) -> Result<v1::ReadReply, Status> = |(reply, _room)| Ok(reply);
     ReceiverStream::new(queue).map(take)

@@ -1,6 +1,6 @@
 //! Append path: validates each record and writes the accepted ones in as few system calls as possible.
 
-use super::chunk::{Chunk, Phase, State};
+use super::chunk::{Chunk, ChunkState, Phase};
 use super::dirs::DataDir;
 use super::durable::{self, failed};
 use super::format::{Entry, FILE_HEADER, FileHeader, RECORD_HEADER_MAX, Record, RecordKind, digest};
@@ -75,7 +75,7 @@ impl Chunk {
     }
 
     /// Decides on a record: the length after it when it may be written or is here already.
-    fn judge(&self, state: &mut State, record: &NewRecord) -> FsResult<u64> {
+    fn judge(&self, state: &mut ChunkState, record: &NewRecord) -> FsResult<u64> {
         let (offset, length) = (record.offset.get(), record.payload.len() as u64);
         let end = offset
             .checked_add(length)
@@ -132,7 +132,7 @@ impl Chunk {
     }
 
     /// Room for a record, and a place for the file when it is the first one.
-    fn make_room(&self, state: &mut State, record: &NewRecord, length: u64) -> FsResult<()> {
+    fn make_room(&self, state: &mut ChunkState, record: &NewRecord, length: u64) -> FsResult<()> {
         let bytes = length + (RECORD_HEADER_MAX + FILE_HEADER) as u64;
         if state.phase == Phase::Absent {
             return self.create(state, record.epoch, record.capacity, Some(bytes));
@@ -148,7 +148,7 @@ impl Chunk {
     }
 
     /// An answered record that is sent again must be the one that is here.
-    fn is_a_retry(&self, state: &State, record: &NewRecord) -> FsResult<()> {
+    fn is_a_retry(&self, state: &ChunkState, record: &NewRecord) -> FsResult<()> {
         let at = record.offset.get();
         let conflict =
             || self.error(ErrorCode::ErrorConflict, format_args!("other bytes are at offset {at}"));
@@ -162,7 +162,7 @@ impl Chunk {
         if same { Ok(()) } else { Err(conflict()) }
     }
 
-    fn plan(&self, state: &mut State, record: &NewRecord) -> Planned {
+    fn plan(&self, state: &mut ChunkState, record: &NewRecord) -> Planned {
         let length = u32::try_from(record.payload.len()).expect("judged to be at most RECORD_MAX");
         let header = Record {
             kind: RecordKind::Data,
@@ -275,9 +275,9 @@ impl Chunk {
         }
     }
 
-    /// The zeroes to write behind `bytes` at `at`: none while some are left, where few bytes are to come, and where the
-    /// disk has little room.
-    fn zeroes_after(&self, state: &State, dir: &DataDir, at: u64, bytes: u64) -> &'static [u8] {
+    /// The zeroes to write after `bytes` at `at`. None while earlier ones remain, if little data is expected, or if the
+    /// disk is low on space.
+    fn zeroes_after(&self, state: &ChunkState, dir: &DataDir, at: u64, bytes: u64) -> &'static [u8] {
         let room = state.capacity.get().saturating_sub(state.length + bytes);
         if bytes > SMALL || at + bytes <= state.file_bytes || room < SMALL {
             return &[];
@@ -289,10 +289,10 @@ impl Chunk {
         }
     }
 
-    /// Makes the file with its header in the directory with the most room. A fence needs none: the reserve is for that.
+    /// Creates the file and its header in the directory with the most free space. A fence may use the reserve.
     pub(super) fn create(
         &self,
-        state: &mut State,
+        state: &mut ChunkState,
         epoch: Epoch,
         capacity: ByteLen,
         room_bytes: Option<u64>,

@@ -1,6 +1,6 @@
 //! The leader's commands for one chunk: fence, seal and delete.
 
-use super::chunk::{Chunk, Phase, State};
+use super::chunk::{Chunk, ChunkState, Phase};
 use super::durable::{self, failed};
 use super::format::{
     CHUNK_HEADER_AT, Entry, FILE_HEADER, FileHeader, Record, RecordKind, chunk_length, digest, encode_footer,
@@ -61,8 +61,8 @@ impl Chunk {
         Ok(self.settled())
     }
 
-    /// A chunk that is not here may be in a directory whose files are not known. Whoever heard that there is nothing of it would give up
-    /// bytes that are.
+    /// A missing chunk may be in a directory that has not been scanned. Reporting it as absent would make the leader
+    /// discard data that exists.
     fn refuse_if_elsewhere(&self) -> FsResult<()> {
         let Some(dir) = self.shared.dirs.all.iter().find(|dir| dir.is_unread()) else { return Ok(()) };
         // Who hears that it takes too long asks again at once: not for as long as a disk hangs.
@@ -77,7 +77,7 @@ impl Chunk {
     }
 
     /// A record without a payload.
-    fn mark(&self, state: &State, kind: RecordKind, epoch: Epoch) -> Record {
+    fn mark(&self, state: &ChunkState, kind: RecordKind, epoch: Epoch) -> Record {
         Record {
             kind,
             chunk: self.id,
@@ -138,7 +138,7 @@ impl Chunk {
 
     /// Cuts whole records beyond `length`, durably. The epoch goes into the file header before, because an Epoch record
     /// behind the cut is cut too.
-    fn cut(&self, state: &mut State, file: &dyn DiskFile, epoch: Epoch, length: u64) -> FsResult<()> {
+    fn cut(&self, state: &mut ChunkState, file: &dyn DiskFile, epoch: Epoch, length: u64) -> FsResult<()> {
         let mut index = lock(&self.index).clone();
         index.truncate(index.partition_point(|entry| entry.end() <= length));
         if chunk_length(&index) != length {
@@ -189,12 +189,12 @@ impl Chunk {
     }
 
     /// Writes the Seal record and the footer after everything that is there.
-    fn write_seal(&self, state: &State, file: &Arc<dyn DiskFile>, epoch: Epoch) -> FsResult<()> {
+    fn write_seal(&self, state: &ChunkState, file: &Arc<dyn DiskFile>, epoch: Epoch) -> FsResult<()> {
         let record = self.mark(state, RecordKind::Seal, epoch);
         let index = Arc::new(lock(&self.index).clone());
         let (at, sum) = (record.end_position(), state.digest);
-        // With the footer, though that is written again below: that a disk has no room for it is found out here, where
-        // the write can be undone.
+        // Include the footer, although it is written again below, so that a full disk fails here, where the write can
+        // be undone.
         let footer = encode_footer(self.id, epoch, at, &index, sum);
         self.write(&[IoSlice::new(&record.encode()), IoSlice::new(&footer)], state.position, false)?;
         let Some((dir, path)) = &state.place else {

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// How long a disk may get nothing done before those who wait for it are told (setting). Less than clients and daemons that
-/// forward wait for an answer, so that they hear whose disk it is.
+/// How long a disk may make no progress before the requests that wait for it fail (a setting). Shorter than the
+/// timeouts of clients and forwarding daemons, so that they learn which disk is at fault.
 pub const PATIENCE_MS: u64 = 1_500;
 
 /// One data directory.
@@ -29,7 +29,7 @@ pub struct DataDir {
     pub changes: DiskWatchdog,
     /// Bounds the fdatasyncs that run at once.
     pub syncs: Arc<Semaphore>,
-    /// Held while the file system is asked for its room.
+    /// Held while the file system is queried for free space.
     pub asking: Arc<Semaphore>,
 }
 
@@ -49,7 +49,7 @@ pub struct Dirs {
     capacity_bytes: Option<u64>,
     /// Bytes of each file system that are left to others.
     reserve_bytes: u64,
-    /// How long a disk may get nothing done before those who wait for it are told.
+    /// How long a disk may make no progress before the requests that wait for it fail.
     pub patience: Duration,
 }
 
@@ -117,8 +117,8 @@ impl DataDir {
         self.changes.still_for().max(self.reads.still_for())
     }
 
-    /// Takes the directory out of use for new chunks: its disk answered with an error. A full disk is none: whoever wrote is
-    /// refused, and goes on here once there is room again.
+    /// Excludes the directory from new chunks after a disk error. A full disk does not count: the write is refused, and
+    /// writes resume when there is free space.
     pub fn fail(&self, error: &FsError) {
         if matches!(error.code, ErrorCode::ErrorNoSpace | ErrorCode::ErrorQuota) {
             tracing::warn!(dir = %self.path.display(), %error, "the disk of this data directory is full");
@@ -167,7 +167,7 @@ impl Dirs {
         Self { patience, ..self }
     }
 
-    /// Asks a file system how much room it has. Blocks.
+    /// Queries a file system's free space. Blocks.
     pub fn ask_room(&self, dir: &DataDir) {
         match self.env.disk.space(&dir.path) {
             Ok(space) => {
@@ -200,7 +200,8 @@ impl Dirs {
         if known.is_empty() || unread.iter().any(moves) { Vec::new() } else { unread }
     }
 
-    /// The directory for a new chunk: the one in use with the most room, one whose disk stands still only if all do.
+    /// The directory for a new chunk: the usable one with the most free space. A stalled disk is chosen only if all are
+    /// stalled.
     ///
     /// # Errors
     /// ERROR_IO when every directory has failed.

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 /// How many threads may wait for one disk in calls of one kind. The runtime has 512 for all disks.
 const CALLS_AT_ONCE: usize = 64;
 
-/// A disk that got nothing done for so long counts as failed until it does: what it holds is made anew elsewhere. Linux resets
-/// one that has not answered for 30 s, and tries again.
+/// A disk without progress for this long counts as failed until it responds, and its chunks are re-replicated. Linux
+/// resets a disk after 30 s without a response, and retries.
 pub const HUNG: Duration = Duration::from_secs(60);
 
 /// Tracks the progress of one kind of call on one disk.

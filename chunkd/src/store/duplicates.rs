@@ -5,7 +5,7 @@
 //! sealed and fully verified.
 
 use super::Store;
-use super::chunk::{Chunk, Phase, State};
+use super::chunk::{Chunk, ChunkState, Phase};
 use super::commands::CommandOutcome;
 use super::dirs::DataDir;
 use super::queue::ChunkCommand;
@@ -70,7 +70,7 @@ impl Chunk {
 
     fn drop_these(&self, spares: &mut Vec<Arc<Self>>) -> FsResult<CommandOutcome> {
         let used = self.snapshot();
-        let path_of = |state: &State| state.place.as_ref().map(|(_, path)| path.clone());
+        let path_of = |state: &ChunkState| state.place.as_ref().map(|(_, path)| path.clone());
         // A copy may have been put over one of them.
         spares.retain(|spare| {
             let state = spare.snapshot();
@@ -80,7 +80,7 @@ impl Chunk {
             }
             is_other
         });
-        let is_same = |state: &State| (state.length, state.digest) == (used.length, used.digest);
+        let is_same = |state: &ChunkState| (state.length, state.digest) == (used.length, used.digest);
         if used.phase != Phase::Absent {
             let needless = |spare: &Arc<Self>| {
                 let state = spare.snapshot();
@@ -148,9 +148,9 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::super::recovery::{self, Opened};
-    use super::super::test_disk::TestDisk;
-    use super::super::tests::{ID, build, bytes_of, code, payload, read, record, store_of};
     use super::*;
+    use crate::store::tests::disk::TestDisk;
+    use crate::store::tests::{ID, build, bytes_of, code, payload, read, record, store_of};
 
     const LENGTHS: [usize; 2] = [100, 20_000];
 

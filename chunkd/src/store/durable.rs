@@ -59,7 +59,7 @@ impl GroupSync {
             Ok(held) => {
                 for (upto, done) in std::mem::take(&mut self.waiting) {
                     if upto <= held.synced {
-                        // Whoever asked may be gone; nothing is owed to him then.
+                        // The waiter may have been cancelled.
                         let _ = done.send(Ok(*held));
                     } else if upto > length {
                         let text = "a seal cut these bytes while their sync was awaited";
@@ -92,15 +92,15 @@ pub fn sync_file(disk: &dyn Disk, file: &dyn DiskFile, path: &Path, name_is_sync
     Ok(())
 }
 
-/// Lets a stream of long appends pass through the system's memory: what is not on the disk is written from now on, so that
-/// the fdatasync that comes waits for less; what is makes room for what comes next. Else each append takes new memory.
+/// Streams large appends through the page cache. Starts write-back of dirty data, which shortens the next fdatasync,
+/// and evicts clean data, so that appends reuse memory instead of allocating more.
 pub fn pass_by(file: &dyn DiskFile, path: &Path, written: &Range<u64>) {
     if written.is_empty() {
         return;
     }
     // Where one range ends inside a page, that page goes with the next one.
     let from_page = written.start / PAGE * PAGE;
-    // Advice only: an error of the disk is told by the fdatasync.
+    // Advisory only: the fdatasync reports any disk error.
     if let Err(error) = file.forget_cached(from_page..written.end) {
         tracing::debug!(path = %path.display(), %error, "the system keeps what was written");
     }

@@ -130,7 +130,8 @@ impl Store {
         }
     }
 
-    /// Asks the file systems how much room they have. One that does not say is not waited for, nor asked again before it has.
+    /// Refreshes the free space of the file systems. Does not wait for a stalled one, or query it again before it
+    /// responds.
     pub async fn refresh(&self) {
         let asked = self.0.dirs.all.iter().filter_map(|dir| {
             let alone = Arc::clone(&dir.asking).try_acquire_owned().ok()?;
@@ -153,7 +154,7 @@ impl Store {
         }
     }
 
-    /// How long a disk may get nothing done before those who wait for it are told.
+    /// How long a disk may make no progress before the requests that wait for it fail.
     #[must_use]
     pub fn patience(&self) -> Duration {
         self.0.dirs.patience
@@ -239,7 +240,7 @@ impl Store {
         })
     }
 
-    /// Waits for a chunk that is not known as long as it may still be found: one that is not here would be made anew.
+    /// Waits while a directory scan may still find an unknown chunk, because a missing one would be created again.
     async fn look_for(&self, id: ChunkId) -> FsResult<()> {
         let end = Instant::now() + self.patience();
         while self.known(id).is_none_or(|chunk| chunk.phase() == Phase::Absent)
@@ -371,7 +372,7 @@ impl Store {
         *lock(&self.0.served) = Some(Instant::now());
     }
 
-    /// Whether what can wait should take its time: clients were served lately, and there is room enough.
+    /// Whether background work should be throttled: clients were served recently, and there is enough free space.
     #[must_use]
     pub fn gives_way(&self) -> bool {
         let lately = Duration::from_millis(SERVED_LATELY_MS);

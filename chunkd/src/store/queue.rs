@@ -116,7 +116,7 @@ impl Chunk {
                     };
                     let result = self.change(dir, change).await;
                     if done.send(result.unwrap_or_else(|error| Err(error.into()))).is_err() {
-                        // Whoever gave the order was disconnected, or has been told that it takes too long.
+                        // The leader has disconnected, or its command has timed out.
                         self.shared.note(self.id);
                     }
                 }
@@ -200,7 +200,7 @@ impl Chunk {
                     }
                 }
                 Ok(_) if sync && self.held().synced < end => self.ask_sync(end, done),
-                // Whoever asked may have gone.
+                // The caller may have been cancelled.
                 Ok(length) => drop(done.send(Ok(WriteProgress { length, synced: self.held().synced }))),
                 Err(error) => drop(done.send(Err(error))),
             }

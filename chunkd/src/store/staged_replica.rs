@@ -9,7 +9,7 @@
 //! replica may hold the only good copy of some record.
 
 use super::StoreContext;
-use super::chunk::{Chunk, Phase, State};
+use super::chunk::{Chunk, ChunkState, Phase};
 use super::commands::CommandOutcome;
 use super::dirs::DataDir;
 use super::durable::{self, failed};
@@ -59,8 +59,8 @@ impl StoreContext {
         capacity: ByteLen,
         length: u64,
     ) -> FsResult<StagedReplica> {
-        // Where the chunk stands already a rename replaces it in one step. Until then both files are there: where they
-        // do not fit, another directory may have room.
+        // In the chunk's current directory, a rename replaces it atomically. Both files exist until then; if they do
+        // not fit, another directory may have space.
         let here = lock(&self.chunks).get(&id).and_then(|chunk| chunk.snapshot().place);
         let may = |dir: &DataDir| dir.failure().is_none() && self.dirs.admit(dir, length).is_ok();
         let dir = match here.filter(|(dir, _)| may(dir)) {
@@ -291,7 +291,7 @@ impl Chunk {
         {
             let mut now = lock(&self.state);
             *lock(&self.index) = Vec::new();
-            *now = State {
+            *now = ChunkState {
                 phase: Phase::Sealed,
                 place: Some((Arc::clone(&draft.dir), path.clone())),
                 file: None,
@@ -372,7 +372,7 @@ impl Chunk {
             match self.record(&*file, entry) {
                 Ok(record) => records.push(record),
                 Err(error) if records.is_empty() => return Err(error),
-                // Those before it are good; whoever wants this one hears why it is not to be had.
+                // The earlier records are good. A fetch that starts at this one gets the error.
                 Err(_) => break,
             }
         }

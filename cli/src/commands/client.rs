@@ -11,7 +11,7 @@ use std::time::Duration;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
-    /// Cut a client off: its opens, locks and leases are free when it cannot believe any longer that it holds them
+    /// Evict a client; its open files, locks and leases are released once its session has expired
     Evict {
         /// As `dfs status --clients` lists it
         #[arg(value_name = "SESSION")]

@@ -12,7 +12,7 @@ pub struct Args {
     /// Have the chunk daemons read every byte of their replicas, not only say that they are there
     #[arg(long)]
     deep: bool,
-    /// Mend what can be mended; what is left is told, files with lost bytes by their names, and is a failure
+    /// Repair what can be repaired; list the remaining problems and the files with lost data, and fail if there are any
     #[arg(long)]
     repair: bool,
     #[command(flatten)]

@@ -16,7 +16,7 @@ pub struct Args {
     key: KeyFile,
 }
 
-/// Has half-dead chunks compacted at once, or says how much space files need no more.
+/// Starts the compaction of sparse chunks, or reports the reclaimable space.
 pub async fn run(context: &Context, args: Args) -> Result {
     let dry_run = args.dry_run;
     let reply = args

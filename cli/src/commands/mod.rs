@@ -103,7 +103,7 @@ enum Command {
     Cluster(cluster::Command),
     /// Check the whole cluster while it works: metadata, and that every replica is there
     Fsck(fsck::Args),
-    /// Compact half-dead chunks at once, or say how much space files need no more
+    /// Compact sparse chunks now, or report the reclaimable space
     Gc(gc::Args),
     /// Manage the clients
     #[command(subcommand)]

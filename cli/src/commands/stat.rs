@@ -119,7 +119,7 @@ async fn layout(
     Ok((slices, chunks))
 }
 
-/// What of a slice lies at `offset` or after it: pieces may have become one since those before were told.
+/// The part of a slice at or after `offset`. Slices may have been merged since the previous page was fetched.
 fn beyond(slice: Slice, offset: u64) -> Slice {
     let skip = offset.saturating_sub(slice.file_offset).min(slice.length);
     Slice {

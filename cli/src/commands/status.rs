@@ -24,7 +24,7 @@ use tonic::Code;
 /// master is asked beside a silent one.
 const AGAIN: Duration = Duration::from_millis(250);
 
-/// The fewest questions that a share of hits is told for.
+/// The minimum number of sampled reads for which the cache hit rate is shown.
 const CACHE_SHOWN: u64 = 20;
 
 /// How long one master may take to answer unless `--timeout` says otherwise.
@@ -42,7 +42,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     if let Some(wanted) = args.ready {
-        // Who wants to know that is told how it is now.
+        // A readiness check reports the current state and does not retry.
         let status = ask_once(&context.config()?, &context.network()?, false).await;
         let status = status.map_err(|silence| CliError::Failed(silence.cause))?;
         let up = status.nodes.iter().filter(|node| node.state == "up").count();

@@ -66,7 +66,8 @@ impl Progress {
         self.files.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Reports an error of one file of many; the others go on. An interrupt ends them all, and is told once, at the end.
+    /// Reports the error of one file; the others continue. An interrupt stops all of them and is reported once, at the
+    /// end.
     pub fn note(&self, result: Result) {
         if let Err(error) = result
             && !matches!(error, CliError::Interrupted)

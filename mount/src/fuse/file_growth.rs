@@ -17,10 +17,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// How long whoever asks for the length of a file waits until the kernel may hear of it.
+/// How long a request for a file's size waits until the size may be reported to the kernel.
 const END_SETTLED: Duration = Duration::from_secs(1);
 
-/// How long after he was told a hearer is waited for.
+/// How long after its reply a size recipient is waited for.
 const HEARD: Duration = Duration::from_millis(500);
 /// A hearer who has had a processor for so long is done.
 const RAN: Duration = Duration::from_millis(1);
@@ -104,7 +104,7 @@ impl SizeRecipients {
         self.lock().iter().filter(|hearer| hearer.ino == ino).copied().collect()
     }
 
-    /// A thread asks for something: it is done with what it was told before.
+    /// A new request from a thread proves that it has applied its previous reply.
     pub fn asks(&self, thread: u32) {
         self.remove(|hearer| hearer.thread == thread);
     }
@@ -121,9 +121,10 @@ impl SizeRecipients {
 }
 
 impl MountState {
-    /// Before the kernel is told of a file that programs here have open. Whoever reads up to its end, or seeks there, goes by the last answer
-    /// that the kernel took in, be it another program's: under a lease it has none from before the last write elsewhere. Answers the
-    /// attributes to tell: newer ones may have an end that comes too early. None: that was not to be seen to.
+    /// Call before reporting a file that is open on this mount. A read or seek to the end uses the last size that the
+    /// kernel stored, even from another program's reply; under a lease, no stored size predates the last write
+    /// elsewhere. Returns the attributes to report, because newer ones may have a size that cannot be reported yet.
+    /// None: there was nothing to settle.
     pub async fn settle_end(self: &Arc<Self>, ino: InodeNo) -> Option<(FsResult<Attr>, SettledSize)> {
         if !self.client.is_open(ino) {
             return None;
@@ -151,19 +152,19 @@ impl MountState {
         self.inodes.size_told(ino).is_some_and(|told| told != end) && self.requests.has_no_end(ino, end)
     }
 
-    /// A thread is about to be told a name and its attributes, which the kernel may believe for so long.
+    /// Records that a thread is about to receive a name and attributes, which the kernel may cache for these times.
     pub fn tells_entry(&self, thread: u32, attr: &Attr, name_ttl: Duration, attr_ttl: Duration) {
         self.tells_end(thread, attr);
         self.inodes.told(attr, name_ttl, attr_ttl);
     }
 
-    /// A thread is about to be told attributes alone, which the kernel may believe for so long.
+    /// Records that a thread is about to receive attributes, which the kernel may cache for `ttl`.
     pub fn tells_attr(&self, thread: u32, attr: &Attr, ttl: Duration) {
         self.tells_end(thread, attr);
         self.inodes.attr_told(attr, ttl);
     }
 
-    /// A thread is about to be shown attributes that the kernel must not believe.
+    /// Records that a thread is about to receive attributes that the kernel must not cache.
     pub fn shows_attr(&self, thread: u32, attr: &Attr) {
         self.tells_end(thread, attr);
         self.inodes.attr_shown(attr);
@@ -172,7 +173,7 @@ impl MountState {
     /// Before the length is noted of the inode. Threads of other pid namespaces have no number here, and cannot be waited for.
     fn tells_end(&self, thread: u32, attr: &Attr) {
         let ino = InodeNo(attr.ino);
-        // Of several who are told the same, any may be the first to take it in.
+        // If several threads receive the same size, any of them may apply it first.
         let is_new = || self.inodes.size_told(ino) != Some(attr.size) || self.hearers.has(ino);
         let has_pages =
             || self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.client.is_open(ino);
@@ -182,9 +183,9 @@ impl MountState {
         }
     }
 
-    /// Waits until those who were told a new end of a file so far have cleared its page, for [`HEARD`] at most.
+    /// Waits until the current recipients of a new size have zeroed the last page, for at most [`HEARD`].
     pub async fn outwait_hearers(&self, ino: InodeNo) {
-        // Each with how long he had run when he was first seen running.
+        // Each with its CPU time when it was first seen running.
         let mut awaited: Vec<_> = self.hearers.of(ino).into_iter().map(|hearer| (hearer, None)).collect();
         loop {
             let done = self.hearers.done.notified();
@@ -204,7 +205,7 @@ impl MountState {
     }
 }
 
-/// Whether a hearer may not be done, by what he does now.
+/// Whether a recipient's current activity suggests that it may still zero the page.
 fn may_still_clear(hearer: &SizeRecipient, ran_before: &mut Option<Duration>) -> bool {
     match procfs::doing(hearer.thread) {
         ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 const AGE: Duration = Duration::from_millis(200);
 /// How often that is looked at.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Whoever looks later than this was kept from running.
+/// A check that is later than this means that the watcher was not scheduled.
 const LATE: Duration = Duration::from_secs(1);
 
 /// What may interrupt a waiting request.

@@ -32,13 +32,13 @@ const PAUSE: Duration = Duration::from_micros(200);
 pub const LISTING: Duration = Duration::from_millis(20);
 /// How long a thread that is to drop a page may take to begin.
 const NO_PROCESSOR: Duration = Duration::from_secs(5);
-/// How long a kernel without epochs believes a name.
+/// How long a kernel without epochs may cache a name.
 pub const NAME_TTL: Duration = Duration::from_secs(1);
 
 /// Invalidates the kernel's caches at the client's request.
 pub struct Invalidator(pub Weak<MountState>);
 
-impl dfs_client::KernelNotifier for Invalidator {
+impl dfs_client::Kernel for Invalidator {
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()> {
         let fs = self.0.upgrade();
         async move {
@@ -66,8 +66,7 @@ impl MountState {
         if known.is_dir {
             self.forget_names(kernel, ino).await;
         } else if kernel.epochs && self.inodes.is_named(ino) {
-            // Who may change or remove a file the kernel decides by the owner that it has, without asking again as long as it
-            // believes the name.
+            // While the name is cached, the kernel uses the cached owner to decide who may change or remove the file.
             self.inodes.names_dropped();
             self.told(kernel.forget_names().map(|()| NotifyOutcome::Done));
         }
@@ -92,7 +91,7 @@ impl MountState {
         }
     }
 
-    /// The kernel is to ask for an inode's attributes before it believes any: they have changed in a way that it does not know of.
+    /// Invalidates an inode's attributes after a change that the kernel does not know of.
     pub(super) fn forget_attr(&self, ino: InodeNo) {
         if let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) {
             self.inodes.attr_dropped(ino);
@@ -102,16 +101,19 @@ impl MountState {
 
     /// [`MountState::forget_attr`] of a file that may have lost set-user-id or set-group-id.
     pub(super) fn forget_privileges(&self, ino: InodeNo) {
-        // Whoever runs it next asks for the mode: his answer is not to be dropped because somebody gives the file another name.
+        // The next exec requests the mode. That reply must not be discarded because the file gets another link
+        // meanwhile.
         self.inodes.rights_changed(ino);
         self.forget_attr(ino);
     }
 
-    /// A thread has changed these inodes, and is about to hear so: then the kernel drops their attributes. But it would believe
-    /// an answer from before the change that another thread takes in after that. It takes in none that was asked for before this.
+    /// A thread has changed these inodes, and the kernel will invalidate their attributes on the reply. But it would
+    /// still cache an older reply that another thread stores afterwards. After this call it discards replies to all
+    /// earlier requests.
     pub fn changed_by(&self, thread: u32, inos: impl IntoIterator<Item = InodeNo>) {
         let has_pages = |ino| self.inodes.known(ino).is_some_and(|known| known.has_pages);
-        // Whoever reads a file to its end may just be asking where that is now, and goes by what the kernel took in.
+        // A program that reads to the end of the file may be requesting the size now, and uses what the kernel has
+        // stored.
         let is_open = |ino| has_pages(ino) && self.files.any(|file| file.open.ino == ino);
         for ino in inos {
             if self.inodes.changed(ino, thread) && !is_open(ino) {
@@ -183,8 +185,8 @@ impl MountState {
         }
     }
 
-    /// Drops the page at `offset` unless the kernel holds it for a request; answers whether it did. Only who wants to drop it finds that out:
-    /// then his thread sleeps in the kernel, which does no harm. It ends with the request.
+    /// Invalidates the page at `offset` unless the kernel has it locked for a request; returns whether it did. Only
+    /// trying reveals the lock: the thread then sleeps harmlessly in the kernel until that request ends.
     async fn drop_unless_held(self: &Arc<Self>, node: fuser::INodeNo, offset: u64) -> bool {
         let (fs, thread) = (Arc::clone(self), Arc::new(AtomicU32::new(0)));
         let own = Arc::clone(&thread);
@@ -193,7 +195,7 @@ impl MountState {
             fs.drop_now(node, offset, PAGE);
         });
         let began = Instant::now();
-        // Whoever neither sleeps nor is done waits for a processor.
+        // A thread that is neither asleep nor done is waiting for a CPU.
         while began.elapsed() < NO_PROCESSOR {
             if tokio::time::timeout(PAUSE, &mut dropping).await.is_ok() {
                 return true;

@@ -109,7 +109,7 @@ impl Filesystem for Dfs {
             let may_be_told = |attr: &Attr| !fs.ends_too_early(attr);
             match client.looked_up(parent, &child).filter(|(attr, _)| attr.as_ref().is_none_or(may_be_told)) {
                 Some(known) => answer.known(&fs, known),
-                // Overtaken by a change of our own: right now, but not to be believed any longer.
+                // A local change overtook the lookup: the result is valid for this request but must not be cached.
                 None => answer.entry(&fs, found, Duration::ZERO),
             }
             if let Some(ino) = ino {
@@ -381,7 +381,7 @@ impl Filesystem for Dfs {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        // Whoever looks at it next wants to know the time of access.
+        // The next stat must see the new access time.
         self.0.inodes.attr_dropped(self.inode(node));
         let Some(file) = self.0.files.get(handle) else {
             return reply.error(Errno::EBADF);

@@ -40,8 +40,8 @@ impl Caller {
         Cred { uid: self.uid, gid: self.gid, groups: self.rights().groups }
     }
 
-    /// The same for whoever only looks at something. If he may read everything, as programs for backups may, the kernel has let
-    /// him through, and the masters are asked in root's name; where root is nobody that would not help him.
+    /// The credentials for a read-only request. The kernel has already admitted a caller that may read everything, such
+    /// as a backup program, so the request goes to the masters as root. Under root squashing that would not help.
     pub fn reader(self, client: &Client) -> Cred {
         let rights = self.rights();
         if rights.reads_all && client.taken_for(&Cred::default()).is_root() {
@@ -130,8 +130,8 @@ impl Responder<ReplyEmpty> {
         self.give(result, |reply, ()| reply.ok());
     }
 
-    /// Answers. False: that was an error, and who asked was not there any more to hear it, or its files are closed because it ends or becomes another
-    /// program. Who was told that it takes too long has heard that it went wrong.
+    /// Replies. Returns false if the result was an error that no program saw: the caller was gone, or its files were
+    /// being closed by exit or exec. A caller that got a timeout counts as having seen the error.
     pub fn is_heard(&self, result: FsResult<()>) -> bool {
         let Err(error) = result else {
             self.empty(Ok(()));
@@ -144,7 +144,7 @@ impl Responder<ReplyEmpty> {
 }
 
 impl Responder<ReplyXattr> {
-    /// As getxattr(2) and listxattr(2): with room 0 how long it is, ERANGE when it does not fit.
+    /// As getxattr(2) and listxattr(2): the length if the buffer size is 0, and ERANGE if the value does not fit.
     pub fn value(&self, value: &[u8], room: u32) {
         let length = u32::try_from(value.len()).unwrap_or(u32::MAX);
         if room == 0 {
@@ -158,18 +158,17 @@ impl Responder<ReplyXattr> {
 }
 
 impl Responder<ReplyEntry> {
-    /// Tells of an inode that was linked: the kernel takes the answer in without a look at what it was told since, so it must
-    /// believe nothing of it.
+    /// Replies to a link. The kernel stores this reply without checking for newer ones, so it must not be cacheable.
     pub fn linked(&self, fs: &MountState, found: FsResult<Attr>) {
         self.told(fs, found, Duration::ZERO, |_| Duration::ZERO);
     }
 
-    /// Tells of an inode that was looked up or made; `ttl`: how long its name may be believed.
+    /// Replies with an inode that was looked up or created. `ttl` is the cache lifetime of its name.
     pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, ttl: Duration) {
         self.told(fs, found, ttl, |attr| fs.ttl(attr));
     }
 
-    /// Tells what a name is known to stand for, and how long that may be believed.
+    /// Replies with a cached lookup result and its cache lifetime.
     pub fn known(&self, fs: &MountState, (found, ttl): (Option<Attr>, Duration)) {
         match found {
             Some(attr) => self.entry(fs, Ok(attr), ttl),
@@ -177,7 +176,7 @@ impl Responder<ReplyEntry> {
         }
     }
 
-    /// An inode with attributes that are not to be believed.
+    /// Replies with an inode whose attributes must not be cached.
     pub fn stranger(&self, fs: &MountState, attr: &Attr) {
         self.told(fs, Ok(*attr), Duration::ZERO, |_| Duration::ZERO);
     }
@@ -208,7 +207,7 @@ impl Responder<ReplyEntry> {
         }
     }
 
-    /// Tells that there is nothing of that name, and how long that may be believed.
+    /// Replies with a negative entry and its cache lifetime.
     pub fn absent(&self, ttl: &Duration) {
         let nothing = FileAttr {
             ino: fuser::INodeNo(0),
@@ -237,7 +236,7 @@ impl Responder<ReplyAttr> {
         self.attr_for(fs, attr, fs.ttl(attr));
     }
 
-    /// Tells of attributes that were set: as with a link, the kernel must believe nothing of them.
+    /// Replies to a setattr. As with a link, the attributes must not be cacheable.
     pub fn attr_set(&self, fs: &MountState, attr: &Attr) {
         self.attr_for(fs, attr, Duration::ZERO);
     }
@@ -271,7 +270,7 @@ impl MountState {
         });
     }
 
-    /// How long the kernel may believe attributes that the client gave: as long as it does itself, if it still does.
+    /// How long the kernel may cache attributes: for as long as the client's cached copy remains valid.
     pub fn ttl(&self, attr: &Attr) -> Duration {
         if self.is_guess(attr) {
             return Duration::ZERO;

@@ -116,8 +116,8 @@ impl Dfs {
         });
     }
 
-    /// Changes names in a directory if nothing has to be waited for, not even for the groups of whoever wants it: root's do not
-    /// count. None: nothing was done.
+    /// Changes names in a directory if that needs no wait, not even for the caller's groups (root's are irrelevant).
+    /// None: nothing was done.
     pub fn change_at_once<T>(
         &self,
         request: &Request,
@@ -207,12 +207,12 @@ impl MountState {
         self.client.serve_kernel(Arc::new(Invalidator(Arc::downgrade(self))));
     }
 
-    /// How long the kernel may believe what a name stands for.
+    /// How long the kernel may cache a name.
     pub fn name_ttl(&self, parent: InodeNo, name: &[u8]) -> Duration {
         self.as_kernel_can(self.client.name_left(parent, name))
     }
 
-    /// A kernel that cannot be told to forget names believes them for a moment only.
+    /// Caps the lifetime of names on a kernel that cannot invalidate them by epoch.
     pub fn as_kernel_can(&self, ttl: Duration) -> Duration {
         if self.kernel.get().is_some_and(|kernel| kernel.epochs) { ttl } else { ttl.min(NAME_TTL) }
     }

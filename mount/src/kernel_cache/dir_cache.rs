@@ -55,7 +55,7 @@ struct CachedListing {
     filling: u64,
     /// What was there before `edition` is gone.
     good: bool,
-    /// Until when the kernel believes the names in it, in seconds since the mount.
+    /// When the kernel's cached names in it expire, in seconds since the mount.
     believed: u32,
     /// Handles that are unsettled.
     unsettled: usize,
@@ -95,7 +95,7 @@ impl DirCache {
             true => DirCacheMode::Fill,
             false if cached.unsettled == 0 => {
                 (cached.edition, cached.good) = (Some(edition), false);
-                // Never again for another time, also when the entry is made anew.
+                // The number is never reused, even if this entry is recreated.
                 cached.filling = self.fillings.fetch_add(1, Ordering::Relaxed) + 1;
                 DirCacheMode::Fill
             }
@@ -129,7 +129,7 @@ impl DirCache {
         }
     }
 
-    /// The kernel believes the names of the entries until then.
+    /// Records when the kernel's cached names of the entries expire.
     pub fn believes(&self, dir: InodeNo, until: u32) {
         if let Some(cached) = self.lock().get_mut(&dir) {
             cached.believed = until;

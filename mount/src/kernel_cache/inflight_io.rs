@@ -18,7 +18,7 @@ pub const ALL: Range<u64> = 0..u64::MAX / PAGE;
 const ENDED: usize = 64;
 /// Of how many files it is remembered that pages were dropped since a program wrote to them.
 const DROPPED: usize = 64;
-/// Whoever has waited for so long may wait on for as long as the cluster is silent.
+/// A request that has waited this long may keep waiting for as long as the cluster is unresponsive.
 const STUCK: Duration = Duration::from_secs(1);
 
 /// A request that has no reply yet.
@@ -216,8 +216,8 @@ impl InflightIo {
         self.ended.notify_waiters();
     }
 
-    /// A read has its bytes. True: they are `good`, and it is about to be answered; from here on whoever drops pages waits for
-    /// the answer. False: it is to begin again.
+    /// A read has its data. True: the data is `good` and the reply follows, so page invalidation now waits for that
+    /// reply. False: the read must restart.
     pub fn end_read_if(&self, ino: InodeNo, id: u64, good: impl FnOnce() -> bool) -> bool {
         let mut known = self.lock();
         let left_out = known.of(ino).find(|other| other.id == id).and_then(|read| read.left_out.as_mut());

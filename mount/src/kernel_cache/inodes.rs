@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 const FUSE_ROOT: u64 = 1;
 /// Locks that different inodes share.
 const SHARDS: usize = 16;
-/// A thread that was told something has got a processor by then, and the kernel's cache has what it was told.
+/// Within this time a thread that received a reply has been scheduled and has stored it in the kernel's cache.
 const TAKEN_IN: Duration = Duration::from_millis(250);
 
 /// The inodes that the kernel references.
 pub struct InodeTable {
     root: InodeNo,
     began: Instant,
-    /// Counts how often the kernel was told to forget all names.
+    /// Counts the invalidations of all names.
     epoch: AtomicU32,
     shards: Vec<Mutex<HashMap<InodeNo, InodeEntry>>>,
 }
@@ -33,7 +33,7 @@ pub struct InodeTable {
 struct InodeEntry {
     lookups: u64,
     is_dir: bool,
-    /// The kernel was told that it is run with the rights of its owner or group.
+    /// The kernel has seen it as set-user-id or set-group-id.
     gives_rights: bool,
     /// It was opened here: pages of it may be in the kernel.
     has_pages: bool,
@@ -41,14 +41,14 @@ struct InodeEntry {
     reads_pages: bool,
     /// In which lease they were read, all of them; none: some were read without.
     pages: Option<Term>,
-    /// Until when the kernel believes a name of it, in seconds since the mount, if the epoch is still this one.
+    /// When the kernel's cached name of it expires, in seconds since the mount, if the epoch is unchanged.
     name: u32,
     epoch: u32,
-    /// Until when it believes its attributes, at least.
+    /// The earliest expiry of its cached attributes.
     attr: u32,
-    /// The length that it was told last.
+    /// The size last reported to the kernel.
     size: u64,
-    /// Who was told these since they last changed here.
+    /// The threads that received the attributes since their last local change.
     hearers: AttrRecipients,
     /// When the last of them was, in milliseconds since the mount.
     heard: u64,
@@ -143,7 +143,7 @@ impl InodeTable {
         self.root
     }
 
-    /// The kernel is about to be told of an inode once more, by an answer to this thread; as [`InodeTable::attr_asked`].
+    /// Counts one more lookup of an inode, for a reply to this thread; as [`InodeTable::attr_asked`].
     pub fn looked_up(&self, ino: InodeNo, is_dir: bool, thread: u32) {
         let now = self.began.elapsed();
         let mut shard = self.shard(ino);
@@ -177,8 +177,8 @@ impl InodeTable {
         called != 0 && called != hash(dir, name)
     }
 
-    /// A thread is about to be told attributes. To be called before it is looked how long they may be believed: whoever changes
-    /// them after that look hears from [`InodeTable::changed`] that an answer is on its way.
+    /// Records that a thread is about to receive attributes. Call it before computing their cache lifetime, so that a
+    /// later change learns from [`InodeTable::changed`] that a reply is in flight.
     pub fn attr_asked(&self, ino: InodeNo, thread: u32) {
         let now = self.began.elapsed();
         if let Some(known) = self.shard(ino).get_mut(&ino) {
@@ -186,9 +186,9 @@ impl InodeTable {
         }
     }
 
-    /// Its mode or owner may have changed. The kernel checks permissions by an answer that it asks for now, but by the old ones if it
-    /// is told to drop that: so for a second or two it is not. Of a file that gave whoever runs it the rights of others it never is from
-    /// here on: nobody knows when it is run next.
+    /// Its mode or owner may have changed. The kernel checks permissions against the reply that it requests now, but
+    /// falls back to the old attributes if that reply is invalidated. So invalidation is suspended for a second or two.
+    /// For a set-user-id or set-group-id file it is suspended for good, because the next exec may come at any time.
     pub fn rights_changed(&self, ino: InodeNo) {
         let soon = self.until(Duration::from_secs(2));
         if let Some(known) = self.shard(ino).get_mut(&ino) {
@@ -196,8 +196,8 @@ impl InodeTable {
         }
     }
 
-    /// A thread has changed an inode, and is about to hear so. Answers whether the kernel may take in after that what another
-    /// thread was told before the change.
+    /// Records a thread's change of an inode before the reply. Returns whether the kernel may afterwards store an older
+    /// reply to another thread.
     pub fn changed(&self, ino: InodeNo, thread: u32) -> bool {
         let now = self.began.elapsed();
         let mut shard = self.shard(ino);
@@ -209,21 +209,21 @@ impl InodeTable {
         may_come && hearers != AttrRecipients::None && hearers != AttrRecipients::One(thread)
     }
 
-    /// The kernel is told of a name and of attributes that it may believe for so long.
+    /// Records a name and attributes that the kernel may cache for these times.
     pub fn told(&self, what: &Attr, name: Duration, attr: Duration) {
         let epoch = self.epoch.load(Ordering::SeqCst);
         let passed = self.began.elapsed();
         let (name, attr) = (seconds(passed + name), seconds(passed + attr));
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
             known.gives_rights |= gives_rights(what);
-            // Another name of it may be believed for longer.
+            // Another name of the inode may be cached for longer.
             let before = if known.epoch == epoch { known.name } else { 0 };
             (known.name, known.epoch, known.attr) = (name.max(before), epoch, attr);
             known.size = what.size;
         }
     }
 
-    /// The kernel is told of attributes alone that it may believe for so long.
+    /// Records attributes that the kernel may cache for this time.
     pub fn attr_told(&self, what: &Attr, attr: Duration) {
         let attr = self.until(attr);
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
@@ -232,13 +232,13 @@ impl InodeTable {
         }
     }
 
-    /// The length of an inode that the kernel was told last.
+    /// The size of an inode as last reported to the kernel.
     #[must_use]
     pub fn size_told(&self, ino: InodeNo) -> Option<u64> {
         self.shard(ino).get(&ino).map(|known| known.size)
     }
 
-    /// The kernel is told of attributes that it must not believe. It runs a file by them all the same.
+    /// Records attributes that the kernel must not cache. It still uses them to execute the file.
     pub fn attr_shown(&self, what: &Attr) {
         if gives_rights(what)
             && let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino))
@@ -252,7 +252,8 @@ impl InodeTable {
         seconds(self.began.elapsed() + time)
     }
 
-    /// What the kernel believes of an inode for a second at least; only a guess, for it may drop anything at any time.
+    /// What stays cached of an inode for at least a second. Only an estimate: the kernel may evict anything at any
+    /// time.
     #[must_use]
     pub fn believed(&self, ino: InodeNo) -> Unexpired {
         let epoch = self.epoch.load(Ordering::SeqCst);
@@ -263,7 +264,7 @@ impl InodeTable {
         })
     }
 
-    /// Whether the kernel may believe a name of an inode.
+    /// Whether the kernel may have a valid cached name of an inode.
     #[must_use]
     pub fn is_named(&self, ino: InodeNo) -> bool {
         let epoch = self.epoch.load(Ordering::SeqCst);
@@ -289,7 +290,7 @@ impl InodeTable {
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// The kernel forgets that it was told `lookups` times.
+    /// Subtracts `lookups` from the inode's lookup count (FORGET).
     pub fn forget(&self, ino: InodeNo, lookups: u64) {
         let mut shard = self.shard(ino);
         let Some(known) = shard.get_mut(&ino) else { return };

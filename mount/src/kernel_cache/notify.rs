@@ -44,7 +44,7 @@ impl KernelNotifier {
         Ok(kernel)
     }
 
-    /// Every name is looked up again before it is believed. Takes no lock and waits for nothing.
+    /// Invalidates all cached names. Takes no lock and does not block.
     ///
     /// # Errors
     /// The kernel is too old for it, or the mount is gone.
@@ -52,7 +52,7 @@ impl KernelNotifier {
         self.tell(INC_EPOCH, &[]).map(drop)
     }
 
-    /// Attributes and ACLs of an inode are asked again before they are believed. Waits for nothing.
+    /// Invalidates the attributes and ACLs of an inode. Does not block.
     ///
     /// # Errors
     /// The mount is gone.

@@ -63,7 +63,7 @@ struct Cli {
     /// With --unmount: also while files are open there
     #[arg(long, short = 'l')]
     lazy: bool,
-    /// With --unmount: at once, whoever waits for it gets an error, what is not written is lost
+    /// With --unmount: unmount at once; calls in progress fail, and unflushed data is lost
     #[arg(long)]
     force: bool,
     /// What dfs-mount has another process do for it.

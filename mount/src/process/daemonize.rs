@@ -103,8 +103,8 @@ impl StartupNotifier {
     }
 }
 
-/// Standard streams that were closed by whoever started us are opened on /dev/null: the FUSE library wants no
-/// descriptor of its own below 3.
+/// Opens /dev/null for standard streams that the parent left closed: the FUSE library needs its descriptors to be 3 or
+/// higher.
 ///
 /// # Errors
 /// When /dev/null cannot be opened.

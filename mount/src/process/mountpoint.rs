@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 /// The type that mounts of dfs show.
 pub const FS_TYPE: &str = "fuse.dfs";
-/// Within which time whoever serves a mount is expected to answer, before it is taken to live.
+/// How long to wait for a mount's process to respond before assuming that it is alive.
 const ANSWER: Duration = Duration::from_secs(5);
-/// How long a mount that is in the way may take to go: whoever unmounts it writes everything out before.
+/// How long an existing mount may take to go away: its unmount flushes all data first.
 const LEAVING: Duration = Duration::from_secs(5);
 /// How often it is looked whether it is gone.
 const LOOK: Duration = Duration::from_millis(10);
@@ -174,7 +174,7 @@ pub fn is_dead(place: &Path) -> bool {
     });
     let Ok(thread) = asking else { return false };
     let Ok(answer) = answer.recv_timeout(ANSWER) else { return false };
-    // Whoever goes to the background next has a single thread.
+    // Daemonizing, which follows, requires a single-threaded process.
     let _ended = thread.join();
     answer.is_err_and(|error| error.raw_os_error() == Some(libc::ENOTCONN))
 }

@@ -29,7 +29,7 @@ pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the kernel is told. Access times are not among it: dfs-mount keeps them or not.
+/// The mount flags for the kernel. They exclude access times, which dfs-mount maintains itself.
 fn flags(options: &Options) -> libc::c_ulong {
     let chosen = [
         (options.read_only, libc::MS_RDONLY),

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// How long the process may take to end once it is unmounted: what is left to do is bounded by its operation time-out.
 const END: Duration = Duration::from_secs(120);
-/// How long whoever wants it out of the tree at once waits for what is to be written; dfs-mount goes on with it.
+/// How long a lazy unmount waits for the flush. dfs-mount continues the flush afterwards.
 const LAZY_FLUSH: Duration = Duration::from_secs(10);
 /// How long a busy mount is retried, and how often. A single stat(2) or statfs(2) of another process makes it busy while the call lasts.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 /// Nothing of dfs is mounted there; it is busy; bytes could not be written (then it stays mounted, unless `how` says otherwise).
 pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
     let shown = named.display();
-    // Whoever wants to be rid of it asks it nothing: it may not answer.
+    // A forced unmount sends no request to the mount, which may not respond.
     let place =
         if how == UnmountMode::Abort { std::path::absolute(named) } else { mountpoint::resolve(named) };
     let place = place.map_err(|error| Failure::usage(format!("{shown}: {error}")))?;

@@ -36,7 +36,7 @@ pub struct Dir {
     ino: InodeNo,
     /// When it was last answered with what the kernel keeps: names, if attributes came with it, or entries.
     listed: std::sync::Mutex<Option<Instant>>,
-    /// Who opened it: reading is allowed or not as it was then, whoever reads.
+    /// The opener's credentials. They decide access for every reader of the handle.
     cred: Cred,
     page: Mutex<Page>,
     reader: std::sync::Mutex<DirReader>,
@@ -119,7 +119,7 @@ pub struct ListedEntry<'a> {
     cookie: u64,
     name: &'a OsStr,
     kind: FileType,
-    /// Attributes, generation, and how long they may be believed; in listings with attributes.
+    /// Attributes, generation and cache lifetime; only for READDIRPLUS.
     attr: Option<(FileAttr, u64, Duration)>,
 }
 
@@ -175,7 +175,7 @@ impl MountState {
         // Each may wait for what another mount has to store first.
         let _settled = join_all(open.into_iter().map(|ino| self.settle_end(ino))).await;
         let mut told = 0;
-        // Before it is looked how long names may be believed, and again when they are on their way.
+        // Called before the cache lifetime of the names is computed, and again when the reply is in flight.
         let listing = || {
             if L::PLUS || caches {
                 *dir.listed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
@@ -262,8 +262,8 @@ impl MountState {
         Ok(())
     }
 
-    /// Gets the attributes that did not come with the next entries: their reader may list them, but not search the directory.
-    /// The kernel takes no entry without, and lets nobody see what he may not.
+    /// Fetches the attributes missing from the next entries, as when the reader may list the directory but not search
+    /// it. The kernel requires attributes with each entry, and enforces access itself.
     async fn complete(&self, page: &mut Page) -> FsResult<()> {
         let next = page.next;
         if page.entries.iter().skip(next).take(REPLY_MAX).all(|entry| entry.attr.is_some()) {
@@ -301,7 +301,7 @@ impl MountState {
         Ok(dots)
     }
 
-    /// Until when the kernel believes most entries of a page that it could be told anything of; None: it does not.
+    /// Until when the kernel has cached most of the page's cacheable entries; None: it has not.
     fn seen_until(&self, dir: &Dir, entries: &[DirEntry]) -> Option<u32> {
         let (mut seen, mut samples, mut all_until) = (0, 0, u32::MAX);
         for entry in entries.iter().step_by((entries.len() / SAMPLES).max(1)) {
@@ -316,7 +316,7 @@ impl MountState {
         (seen * 4 >= samples * 3).then_some(all_until)
     }
 
-    /// Answers how many of the entries were told to this thread.
+    /// Returns how many of the entries were sent to this thread.
     fn fill<L: Listing>(
         &self,
         reply: &mut L,
@@ -343,7 +343,7 @@ impl MountState {
         }
         for entry in entries {
             let ino = InodeNo(entry.ino);
-            // Counted before it is looked how long it may be believed, and before the kernel can forget it.
+            // Count the lookup before computing the cache lifetime, and before the kernel can forget the inode.
             if L::PLUS {
                 self.inodes.looked_up(ino, entry.kind() == Kind::Dir, thread);
                 self.inodes.listed(ino, dir.ino, &entry.name);
@@ -385,8 +385,8 @@ impl MountState {
         Ok(ListedEntry { node, cookie: entry.cookie, name, kind: file_type(entry.kind)?, attr })
     }
 
-    /// The attributes to list an entry with, and how long the name and they may be believed: as long as the client does. What
-    /// it does not believe any more is shown and looked up again when it is used.
+    /// The attributes for an entry, and the cache lifetimes of its name and attributes, which equal the client's. An
+    /// entry that the client no longer caches is listed, and looked up again on use.
     fn entry_attr(&self, dir: &Dir, entry: &DirEntry, thread: u32) -> Option<(Attr, Duration)> {
         match self.client.cached_lookup(dir.ino, &entry.name) {
             Some(Ok((attr, left))) if attr.ino == entry.ino => {

@@ -147,7 +147,7 @@ impl MountState {
         if flags & libc::O_NOATIME != 0 {
             open.leave_atime();
         }
-        // Whoever only appends brings no page into the kernel.
+        // An append-only open adds no pages to the kernel's cache.
         let has_pages = !append || open.flags.read;
         let had_pages = self.inodes.known(open.ino).is_some_and(|known| known.has_pages);
         let keep = has_pages && self.inodes.opened(open.ino, self.client.lease_term(open.ino));
@@ -175,7 +175,7 @@ impl MountState {
         }
     }
 
-    /// Writes: into the buffer at once when there is room, else on the runtime.
+    /// Buffers a write at once if the buffer has space; otherwise continues on the runtime.
     pub fn write(self: &Arc<Self>, request: &Request, to: WriteTo, data: &[u8], reply: ReplyWrite) {
         let Ok(file) = self.file(to.handle) else {
             return reply.refuse(Errno::EBADF);
@@ -305,7 +305,7 @@ impl MountState {
     ) {
         let (ino, range) = (file.open.ino, offset..offset.saturating_add(size.into()));
         self.requests.begin_read(ino, id, range.clone());
-        // Whoever is killed is answered before it is read, and holds no pages any more.
+        // A killed thread gets its reply before the read completes, and then holds no pages.
         let waiting = InflightGuard { fs: Arc::clone(self), ino, id };
         tokio::select! {
             biased;
@@ -426,7 +426,7 @@ impl MountState {
         }
     }
 
-    /// Has everybody hear of it who has the file open for writing, if he asks.
+    /// Records the error on every handle that has the file open for writing, for its next close or fsync.
     fn has_closed_with(&self, ino: InodeNo, error: &FsError) {
         self.files.each(|file| {
             if file.open.ino == ino && file.open.flags.write {

@@ -77,7 +77,7 @@ impl MountState {
             Some(Err(error)) => Err(error),
         };
         answer.give(result, |reply, mut bytes| {
-            // The kernel's own calls have room for an int although the number says long (fs/fuse/ioctl.c).
+            // The kernel's own calls pass an int buffer although the ioctl number says long (fs/fuse/ioctl.c).
             bytes.truncate(room as usize);
             reply.ioctl(0, &bytes);
         });

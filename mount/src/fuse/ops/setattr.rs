@@ -110,7 +110,8 @@ impl MountState {
         self.client.getattr(ino).await
     }
 
-    /// Sets the size of a file for whoever may open it to write, but not cut it by its name: for the kernel's NFS server the owner may.
+    /// Truncates for a caller that may open the file for writing but not truncate it by name, as the kernel's NFS
+    /// server lets the owner.
     async fn resize_opened(&self, cred: &Cred, change: v1::SetAttr) -> FsResult<Attr> {
         let to_write = OpenFlags { write: true, ..OpenFlags::default() };
         let open = self.client.open(cred, InodeNo(change.ino), to_write).await?;
@@ -138,14 +139,14 @@ impl MountState {
     pub async fn removexattr(&self, caller: Caller, ino: InodeNo, name: &[u8]) -> FsResult<()> {
         let removed = self.client.removexattr(&caller.cred(), ino, name).await;
         self.xattr_changed(caller.thread, ino, name);
-        // So the kernel begins a write of somebody who may write because he has opened the file. The write ends the
-        // capability by itself.
+        // The kernel sends this before a write that only the open handle authorizes. The write itself removes the
+        // capability.
         let refused = removed.as_ref().is_err_and(|error| error.code == ErrorCode::ErrorAccess);
         if refused && name == CAPABILITY && self.is_open_for_writing(ino) { Ok(()) } else { removed }
     }
 
-    /// Whether somebody's bytes may end set-user-id or set-group-id. The kernel does not ask for the mode after them, and would run the
-    /// program with its owner's rights as long as it believes what it has.
+    /// Whether a write by this caller may clear set-user-id or set-group-id. The kernel does not refresh the mode
+    /// afterwards, and would run the program with its owner's rights while the old mode is cached.
     pub(in crate::fuse) fn may_end_privileges(&self, caller: Caller, ino: InodeNo) -> bool {
         let known = self.client.cached_attr(ino);
         self.client.taken_for(&caller.without_groups()).uid != 0
