@@ -80,7 +80,7 @@ impl Config {
             }
         }
         if self.masters.is_empty() {
-            return Err("`masters` names nobody".to_owned());
+            return Err("`masters` is empty: list at least one host:port".to_owned());
         }
         if self.data.is_empty() || self.data.iter().any(|path| path.as_os_str().is_empty()) {
             return Err("`data` names no directory".to_owned());
@@ -100,7 +100,7 @@ impl Config {
         }
         if self.advertise.is_none() && self.listens_everywhere() {
             return Err(format!(
-                "`listen` is {:?}, so `advertise` must say what others reach it by",
+                "`listen` is {:?}, so `advertise` must give the address at which others reach this daemon",
                 self.listen
             ));
         }
@@ -147,7 +147,7 @@ mod tests {
             (LEAST.replace("127.0.0.1", "0.0.0.0"), ["advertise", "0.0.0.0:7200"]),
             (LEAST.replace(":7200", ""), ["127.0.0.1", "host:port"]),
             (LEAST.replace("127.0.0.1", "fd00::1"), ["fd00::1:7200", "host:port"]),
-            (LEAST.replace("\"m:7100\"", ""), ["masters", "nobody"]),
+            (LEAST.replace("\"m:7100\"", ""), ["masters", "is empty"]),
             (LEAST.replace("\"/d\"", "\"/d\", \"/d\""), ["/d", "twice"]),
             (LEAST.replace("cluster_key_file", "# "), ["missing", "cluster_key_file"]),
             (with("patience_ms = 0"), ["patience_ms", "1799"]),

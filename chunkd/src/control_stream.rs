@@ -174,7 +174,10 @@ impl ControlStream {
             };
         }
         let Some(welcome) = first.welcome else {
-            return End::Failed(FsError::new(ErrorCode::ErrorIo, "the master's first frame is no welcome"));
+            return End::Failed(FsError::new(
+                ErrorCode::ErrorIo,
+                "the master's first frame is not a welcome",
+            ));
         };
         // Before the term: that of another history would make this daemon refuse its own leader.
         if let Err(error) =
@@ -190,7 +193,7 @@ impl ControlStream {
             return End::Failed(error);
         }
         if let Err(error) = self.terms.keep(welcome.term).await {
-            tracing::error!(%error, "orders of the master are refused until a disk takes its term; reads go on");
+            tracing::error!(%error, "cannot persist the leader's term; refusing its commands until a disk is writable, but serving reads");
         }
         tracing::info!(master = address, term = welcome.term, "attached to the master");
         let every_ms = if welcome.heartbeat_ms == 0 { HEARTBEAT_MS } else { welcome.heartbeat_ms };
@@ -299,7 +302,7 @@ impl ControlStream {
                 self.report_those(frames, |found| found.damaged || is_back).await?;
             }
         }
-        Err(FsError::new(ErrorCode::ErrorIo, "no more heartbeat numbers"))
+        Err(FsError::new(ErrorCode::ErrorIo, "heartbeat numbers are exhausted"))
     }
 
     async fn report_those(&self, frames: &Frames, which: impl Fn(&v1::ChunkFound) -> bool) -> FsResult<()> {
@@ -339,7 +342,10 @@ impl ControlStream {
                 }
                 Ok(Err(status)) => return FsError::new(ErrorCode::ErrorUnavailable, status.message()),
                 Err(_) if answers_beats => {
-                    return FsError::new(ErrorCode::ErrorTimedOut, format!("no sign of life for {bound:?}"));
+                    return FsError::new(
+                        ErrorCode::ErrorTimedOut,
+                        format!("no response from the master for {bound:?}"),
+                    );
                 }
                 Err(_) => continue,
             };
@@ -398,7 +404,7 @@ impl ControlStream {
             Err(error) => {
                 // The master does not know whether anything was ever sent to a chunk of which nothing was committed.
                 if !(discards && error.code == ErrorCode::ErrorNoChunk) {
-                    tracing::warn!(chunk, %error, "an order was not carried out");
+                    tracing::warn!(chunk, %error, "a command of the leader failed");
                 }
                 let length = self.store.held(ChunkId(chunk)).map_or(0, |held| held.length);
                 v1::OrderDone { id, failure: Some(error.into()), length, ..Default::default() }
@@ -426,7 +432,7 @@ impl ControlStream {
             None => {
                 return Err(FsError::new(
                     ErrorCode::ErrorNotSupported,
-                    "this daemon does not know the order",
+                    "this daemon does not support the command: upgrade dfs-chunkd",
                 ));
             }
         };
@@ -447,7 +453,7 @@ async fn send(frames: &Frames, frame: v1::NodeFrame) -> FsResult<()> {
     frames
         .send(frame)
         .await
-        .map_err(|_| FsError::new(ErrorCode::ErrorUnavailable, "the stream to the master is gone"))
+        .map_err(|_| FsError::new(ErrorCode::ErrorUnavailable, "the stream to the master is closed"))
 }
 
 fn report(chunks: &[v1::ChunkFound], last: bool) -> v1::NodeFrame {

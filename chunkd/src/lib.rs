@@ -89,7 +89,9 @@ impl Daemon {
         };
         if !hung.is_empty() && !has_identity {
             // The others would get the number of another daemon.
-            let text = "no disk answers that knows which daemon this is".to_owned();
+            let text =
+                "no responding disk holds this daemon's identity: check the disks of the data directories"
+                    .to_owned();
             return Err(StartError::Failed(text));
         }
         let (claiming, id) = (env.clone(), cluster.clone());
@@ -98,8 +100,8 @@ impl Daemon {
             .await
             .map_err(|error| StartError::Failed(error.to_string()))??;
         for path in hung {
-            tracing::error!(dir = %path.display(), "the disk of this data directory does not answer; the others are served without it");
-            let dir = DataDir::new(path, Some("its disk did not answer at the start".to_owned()));
+            tracing::error!(dir = %path.display(), "the disk of this data directory does not respond; continuing without it");
+            let dir = DataDir::new(path, Some("its disk did not respond at startup".to_owned()));
             dir.set_unread(true);
             claim.dirs.push(dir);
         }
@@ -172,7 +174,7 @@ impl Daemon {
             tokio::spawn(control.run(stopping)),
             tokio::spawn(scrub),
         ];
-        tracing::info!(node = claim.node, address, cluster, "the chunk daemon serves");
+        tracing::info!(node = claim.node, address, cluster, "chunk daemon started");
         Ok(Self { address, node: claim.node, store, barred, stop, tasks, _locks: claim.locks })
     }
 
@@ -231,7 +233,9 @@ fn hostname() -> String {
     // SAFETY: the buffer is writable and one byte longer than told, so the name ends with a zero byte.
     let result = unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) };
     if result != 0 {
-        tracing::warn!("this machine has no name; \"localhost\" stands for its failure domain");
+        tracing::warn!(
+            "cannot read the hostname; using \"localhost\" as the failure domain: set `host` in the settings"
+        );
         return "localhost".to_owned();
     }
     let length = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());

@@ -22,7 +22,7 @@ const STARTING_MORE_USEC: u32 = 60_000_000;
     about,
     after_help = "Every setting is described in /etc/dfs/chunkd.toml.example. \
     RUST_LOG sets what is logged (default: info).\n\n\
-    Exit status: 0 when it was told to stop, 1 when it could not go on, 2 for a wrong command line or \
+    Exit status: 0 after a requested stop, 1 after a fatal error, 2 for a wrong command line or \
     configuration and for a data directory that belongs to another cluster or node."
 )]
 struct Options {
@@ -70,7 +70,7 @@ fn run(path: &Path, erase: Option<u64>) -> Result<(), StartError> {
     let env = Env::real();
     let usage = |cause: String| StartError::Usage(format!("{}: {cause}", path.display()));
     let text = env.disk.read(path).map_err(|error| usage(error.to_string()))?;
-    let text = String::from_utf8(text).map_err(|_| usage("this is not text".to_owned()))?;
+    let text = String::from_utf8(text).map_err(|_| usage("the file is not valid UTF-8".to_owned()))?;
     let config = Config::parse(&text).map_err(usage)?;
     if let Some(node) = erase {
         let deleted = dfs_chunkd::erase(&*env.disk, &config.data, node)?;
@@ -78,7 +78,7 @@ fn run(path: &Path, erase: Option<u64>) -> Result<(), StartError> {
         return Ok(());
     }
     let runtime = dfs_env::runtime::build("dfs-chunkd")
-        .map_err(|error| StartError::Failed(format!("no runtime: {error}")))?;
+        .map_err(|error| StartError::Failed(format!("cannot start the runtime: {error}")))?;
     let result = runtime.block_on(serve(env, config));
     // What must be on the disks is there. A thread that still reads, or waits for a disk that hangs, is not waited for.
     runtime.shutdown_background();
@@ -97,7 +97,7 @@ async fn serve(env: Env, config: Config) -> Result<(), StartError> {
             // With millions of chunks a start takes longer than systemd waits: it would end the daemon again and again.
             _ = goes_on.tick() => tell_systemd(&[
                 NotifyState::ExtendTimeoutUsec(STARTING_MORE_USEC),
-                NotifyState::Status("looking at the chunk files"),
+                NotifyState::Status("scanning the chunk files"),
             ]),
             _ = terminate.recv() => return Ok(()),
             _ = interrupt.recv() => return Ok(()),
@@ -117,6 +117,6 @@ async fn serve(env: Env, config: Config) -> Result<(), StartError> {
 /// Without systemd this does nothing.
 fn tell_systemd(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "systemd was not told");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }

@@ -36,7 +36,7 @@ const TRAILER_MAGIC: [u8; 8] = *b"dfssealx";
 pub enum FormatError {
     #[error("it ends too early")]
     Short,
-    #[error("it does not begin as it should")]
+    #[error("its magic number is wrong")]
     Magic,
     #[error("its checksum does not match")]
     Checksum,

@@ -105,6 +105,6 @@ fn start_logging(request: &MountRequest, filter: EnvFilter) -> Result<(), Failur
         None => log.with_writer(std::io::sink).init(),
     }
     // A panic ends one request, not the mount; it must be seen.
-    std::panic::set_hook(Box::new(|panic| tracing::error!("a fault in dfs-mount: {panic}")));
+    std::panic::set_hook(Box::new(|panic| tracing::error!("dfs-mount panicked: {panic}")));
     Ok(())
 }

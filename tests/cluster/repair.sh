@@ -33,7 +33,7 @@ head -c 300M /dev/urandom >"$MNT/big"
 (cd "$MNT" && find . -type f -exec sha256sum {} +) >"$WORK/sums"
 dfs sync "$MNT"
 clean --deep
-grep -E 'replicas looked at' "$WORK/fsck"
+grep -E 'replicas checked' "$WORK/fsck"
 echo "some other cluster's key" >"$WORK/other.key"
 refused 1 'the proof is wrong' dfs fsck --cluster-key-file "$WORK/other.key"
 
@@ -143,7 +143,7 @@ clean
 step "any two of five daemons may die at once"
 crash chunkd-1 chunkd-5
 # Before they count as dead and others have made up for them.
-refused 1 'on chunk daemons that are away' bash -c 'dfs fsck "$@" | grep -v "looked at"; exit "${PIPESTATUS[0]}"' _ "${KEY[@]}"
+refused 1 'on unavailable chunk daemons' bash -c 'dfs fsck "$@" | grep -v "replicas checked"; exit "${PIPESTATUS[0]}"' _ "${KEY[@]}"
 umount "$MNT"
 up_with_dead() { timeout 60 dfs-mount --pid-file "$HOME_DIR/run/mount.pid" --log-file "$HOME_DIR/log/mount.log" "$MNT"; }
 up_with_dead || fail "not mounted"

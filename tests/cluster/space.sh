@@ -121,4 +121,4 @@ wait_for 60 is "sum(n['state'] == 'up' for n in s['nodes'])" 4 || fail "not all 
 whole='s["under_replicated"] == 0 and s["repair"]["waiting"] + s["repair"]["copying"] == 0'
 wait_for 60 is "$whole" || fail "not whole: $(dfs status)"
 clean --deep
-grep 'replicas looked at' "$WORK/fsck"
+grep 'replicas checked' "$WORK/fsck"

@@ -85,7 +85,7 @@ impl TermFence {
     pub fn observe(&self, term: u64) -> FsResult<()> {
         let mut highest = lock(&self.highest);
         if term < *highest && !defect::has(Defect::TermUnchecked) {
-            let text = format!("term {term} is over, term {highest} was seen");
+            let text = format!("term {term} is stale: term {highest} was seen");
             return Err(FsError::new(ErrorCode::ErrorNotLeader, text));
         }
         *highest = term.max(*highest);
@@ -109,13 +109,15 @@ impl TermFence {
             let writes = lacking.into_iter().map(|file| file.raise(self.env.clone(), term));
             let written = tokio::time::timeout(PATIENCE, futures::future::join_all(writes)).await;
             if !is_kept() {
-                let late = || FsError::new(ErrorCode::ErrorTimedOut, format!("no disk took term {term} yet"));
+                let late = || {
+                    FsError::new(ErrorCode::ErrorTimedOut, format!("no disk has persisted term {term} yet"))
+                };
                 let failed = written.ok().and_then(|written| written.into_iter().find_map(Result::err));
                 return Err(failed.unwrap_or_else(late));
             }
         }
         if !is_kept() {
-            let text = format!("term {term} cannot be kept: every data directory has failed");
+            let text = format!("term {term} cannot be persisted: every data directory has failed");
             return Err(FsError::new(ErrorCode::ErrorIo, text));
         }
         // A higher one may have been seen meanwhile.
@@ -167,7 +169,7 @@ impl TermFile {
             Some(term) => return Ok(term),
             None if bytes.is_empty() => 0,
             None => line(&bytes).unwrap_or_else(|| {
-                tracing::error!(path = %self.path.display(), "this file holds no term and is not believed");
+                tracing::error!(path = %self.path.display(), "this file holds no valid term; ignored");
                 0
             }),
         };

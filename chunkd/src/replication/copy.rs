@@ -168,7 +168,7 @@ impl Copier {
                 Err(Failed::Here(error)) => return Err(error),
                 Err(Failed::There(error)) if cause.is_none() => cause = Some(error),
                 Err(Failed::There(error)) => {
-                    tracing::debug!(%chunk, %error, "nothing more for the copy is here");
+                    tracing::debug!(%chunk, %error, "the local replica has no further records for the copy");
                 }
             }
             if let Some(cause) = cause.filter(|_| draft.length() == before) {
@@ -208,7 +208,10 @@ impl Copier {
     async fn fetch(&self, draft: &StagedHandle, order: &v1::CopyOrder, source: &str) -> Result<(), Failed> {
         let bound = Duration::from_millis(FETCH_PROGRESS_MS);
         let late = |_| {
-            Failed::There(FsError::new(ErrorCode::ErrorTimedOut, format!("nothing came within {bound:?}")))
+            Failed::There(FsError::new(
+                ErrorCode::ErrorTimedOut,
+                format!("no data received within {bound:?}"),
+            ))
         };
         let opening = self.open(draft.length(), order, source);
         let mut replies = tokio::time::timeout(bound, opening).await.map_err(late)?.map_err(Failed::There)?;
@@ -216,7 +219,7 @@ impl Copier {
             let reply = tokio::time::timeout(bound, replies.message()).await.map_err(late)?;
             let reply = reply.map_err(|status| Failed::There(unavailable(&status)))?;
             let Some(reply) = reply else {
-                let ended = FsError::new(ErrorCode::ErrorUnavailable, "it ended the stream");
+                let ended = FsError::new(ErrorCode::ErrorUnavailable, "the peer ended the stream");
                 return Err(Failed::There(ended));
             };
             if let Some(failure) = reply.failure {

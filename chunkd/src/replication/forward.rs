@@ -170,7 +170,7 @@ impl Link {
                         progress = Instant::now();
                         waiting.answered(answer);
                     }
-                    Ok(None) => break self.error("it ended the stream"),
+                    Ok(None) => break self.error("the peer ended the stream"),
                     Err(status) => break self.error(status.message()),
                 },
                 () = tokio::time::sleep_until(deadline) => {
@@ -210,7 +210,7 @@ impl PendingForwards {
 
     fn answered(&mut self, answer: v1::AppendReply) {
         let Some(waiting) = self.by_id.remove(&answer.id) else {
-            tracing::warn!(id = answer.id, "an answer to nothing that was asked");
+            tracing::warn!(id = answer.id, "a response matches no request");
             return;
         };
         // Nobody waits when the daemon stops.

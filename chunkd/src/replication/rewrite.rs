@@ -112,17 +112,17 @@ fn check(order: &v1::GatherOrder) -> FsResult<()> {
     let bad =
         |text: &str| Err(FsError::new(ErrorCode::ErrorInvalid, format!("chunk {}: {text}", order.chunk)));
     if order.sources.len() > GATHER_SOURCES_MAX || order.pieces.len() > GATHER_PIECES_MAX {
-        return bad("more sources or pieces than one order may name");
+        return bad("too many sources or pieces in one rewrite command");
     }
     let named = |piece: &v1::GatherPiece| (piece.source as usize) < order.sources.len();
     let whole =
         |piece: &v1::GatherPiece| piece.length > 0 && piece.offset.checked_add(piece.length).is_some();
     if !order.pieces.iter().all(|piece| named(piece) && whole(piece)) {
-        return bad("a piece of nothing");
+        return bad("a piece is empty");
     }
     let sum = order.pieces.iter().try_fold(0_u64, |sum, piece| sum.checked_add(piece.length));
     if order.length == 0 || sum != Some(order.length) {
-        return bad("its pieces do not add up");
+        return bad("the pieces do not add up to its length");
     }
     Ok(())
 }
@@ -146,7 +146,7 @@ impl Reader {
             token: self.token.clone(),
             files: false,
         };
-        let ended = || FsError::new(ErrorCode::ErrorUnavailable, "it ended the stream");
+        let ended = || FsError::new(ErrorCode::ErrorUnavailable, "the peer ended the stream");
         self.requests.send(request).await.map_err(|_| ended())?;
         let reply = self.replies.message().await.map_err(|status| unavailable(&status))?.ok_or_else(ended)?;
         if let Some(failure) = reply.failure {
@@ -190,7 +190,8 @@ impl Copier {
     pub async fn gather_pieces(&self, order: v1::GatherOrder) -> FsResult<CommandOutcome> {
         check(&order)?;
         let wait = Duration::from_millis(if order.wait_ms > 0 { order.wait_ms } else { FETCH_TOKEN_MS });
-        let late = |_| FsError::new(ErrorCode::ErrorTimedOut, format!("not gathered within {wait:?}"));
+        let late =
+            |_| FsError::new(ErrorCode::ErrorTimedOut, format!("the rewrite did not finish within {wait:?}"));
         tokio::time::timeout(wait, self.gather_all(&order)).await.map_err(late)?
     }
 
@@ -281,7 +282,7 @@ impl Copier {
             match taken {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => {
-                    tracing::info!(%chunk, source = address, %error, "a source of a piece failed");
+                    tracing::info!(%chunk, source = address, %error, "a source of a rewrite failed");
                     readers.open.remove(&key);
                     readers.failed.insert(key);
                     cause = Some(error.during(address));
@@ -321,7 +322,7 @@ impl Copier {
             };
             reader.read(offset, length).await
         };
-        let late = |_| FsError::new(ErrorCode::ErrorTimedOut, format!("nothing came within {bound:?}"));
+        let late = |_| FsError::new(ErrorCode::ErrorTimedOut, format!("no data received within {bound:?}"));
         tokio::time::timeout(bound, taking).await.map_err(late)?
     }
 }

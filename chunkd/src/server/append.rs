@@ -110,7 +110,9 @@ async fn take(
         let mut all = FuturesUnordered::new();
         let local = context.append_here(chunk, here);
         let remote = answers.into_iter().map(async |(address, answer)| {
-            let given_up = |_| Err(FsError::new(ErrorCode::ErrorUnavailable, format!("{address}: given up")));
+            let given_up = |_| {
+                Err(FsError::new(ErrorCode::ErrorUnavailable, format!("{address}: forwarding was abandoned")))
+            };
             match answer.await.unwrap_or_else(given_up) {
                 Ok(v1::AppendReply { failure: Some(failure), failed_node: node, .. }) => {
                     Err(Failed { error: failure.into(), node, address })

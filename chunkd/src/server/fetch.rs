@@ -22,7 +22,7 @@ pub(super) async fn serve(context: Arc<Context>, request: v1::FetchRequest, repl
     if let Err(error) = result {
         static FAILED: LogRateLimit = LogRateLimit::new();
         if let Some(unsaid) = FAILED.now() {
-            tracing::info!(chunk = request.chunk, %error, unsaid, "records for a copy were not to be had");
+            tracing::info!(chunk = request.chunk, %error, unsaid, "cannot read the records that a copy requested");
         }
         let reply = v1::FetchReply { failure: Some(error.into()), records: Vec::new() };
         // The send fails only if the peer has gone.

@@ -93,7 +93,7 @@ impl Chunk {
             } else {
                 ErrorCode::ErrorConflict
             };
-            let text = format_args!("epoch {} is here, not {}", state.epoch, record.epoch);
+            let text = format_args!("the replica has epoch {}, not {}", state.epoch, record.epoch);
             return Err(self.error(code, text));
         }
         match state.phase {
@@ -138,7 +138,7 @@ impl Chunk {
             return self.create(state, record.epoch, record.capacity, Some(bytes));
         }
         let Some((dir, _)) = &state.place else {
-            return Err(self.error(ErrorCode::ErrorIo, "it has no place"));
+            return Err(self.error(ErrorCode::ErrorIo, "it has no file in any data directory"));
         };
         // Zeroes that stand there already are accounted for.
         match (state.position + bytes).saturating_sub(state.file_bytes) {
@@ -310,7 +310,7 @@ impl Chunk {
             let made = durable::open_for_appends(disk, &path, true).and_then(|file| {
                 file.write_all_at(&header.encode(), 0).map(|()| file).inspect_err(|_| {
                     if let Err(error) = disk.remove(&path) {
-                        tracing::warn!(path = %path.display(), %error, "a file that could not be begun stays");
+                        tracing::warn!(path = %path.display(), %error, "cannot remove a chunk file whose header could not be written");
                     }
                 })
             });
@@ -331,8 +331,7 @@ impl Chunk {
                     return Err(failed("creating", &path, error));
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
-                    let text =
-                        format_args!("{} is in its place and was not usable at the start", path.display());
+                    let text = format_args!("{} already exists and was unusable at startup", path.display());
                     return Err(self.error(ErrorCode::ErrorIo, text));
                 }
                 // This directory is out of use from here on, so the loop ends with the last directory.

@@ -368,7 +368,7 @@ impl Chunk {
         }
         if end > state.length {
             if matches!(state.phase, Phase::Damaged { .. }) {
-                return Err(self.corrupt(state.length, "a start found no valid record there"));
+                return Err(self.corrupt(state.length, "startup recovery found no valid record there"));
             }
             let text = format_args!("bytes {offset} to {end} are beyond the length {}", state.length);
             return Err(self.error(ErrorCode::ErrorRange, text));
@@ -394,7 +394,7 @@ impl Chunk {
             Ok(_) => "it is for another length".to_owned(),
             Err(error) => error.to_string(),
         };
-        tracing::error!(chunk = %self.id, cause, "the footer is damaged; the index is made from the records");
+        tracing::error!(chunk = %self.id, cause, "the footer is damaged; rebuilding the index from the records");
         recovery::rebuild_index(file, self.id, length).map_err(io)?.ok_or_else(|| {
             self.error(ErrorCode::ErrorCorrupt, format_args!("footer and records are damaged: {cause}"))
         })

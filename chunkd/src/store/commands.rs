@@ -33,7 +33,7 @@ impl Chunk {
     pub fn fence(&self, epoch: Epoch) -> FsResult<CommandOutcome> {
         let mut state = self.snapshot();
         if epoch < state.epoch {
-            let text = format_args!("epoch {} is here, not {epoch}", state.epoch);
+            let text = format_args!("the replica has epoch {}, not {epoch}", state.epoch);
             return Err(self.error(ErrorCode::ErrorStaleEpoch, text));
         }
         if state.phase == Phase::Sealed {
@@ -67,7 +67,7 @@ impl Chunk {
         let Some(dir) = self.shared.dirs.all.iter().find(|dir| dir.is_unread()) else { return Ok(()) };
         // Who hears that it takes too long asks again at once: not for as long as a disk hangs.
         let code = if dir.failure().is_some() { ErrorCode::ErrorIo } else { ErrorCode::ErrorTimedOut };
-        Err(self.error(code, format_args!("the files in {} are not known", dir.path.display())))
+        Err(self.error(code, format_args!("the files in {} have not been scanned", dir.path.display())))
     }
 
     pub(super) fn settled(&self) -> CommandOutcome {
@@ -120,7 +120,7 @@ impl Chunk {
             Phase::Open | Phase::Damaged { .. } => {}
         }
         if epoch < state.epoch {
-            let text = format_args!("epoch {} is here, not {epoch}", state.epoch);
+            let text = format_args!("the replica has epoch {}, not {epoch}", state.epoch);
             return Err(self.error(ErrorCode::ErrorStaleEpoch, text));
         }
         if length > state.length {
@@ -152,7 +152,7 @@ impl Chunk {
         }
         let position = index.last().map_or(FILE_HEADER as u64, Entry::end_position);
         let Some((dir, path)) = state.place.clone() else {
-            return Err(self.error(ErrorCode::ErrorIo, "it has no place"));
+            return Err(self.error(ErrorCode::ErrorIo, "it has no file in any data directory"));
         };
         let sealed = false;
         let _call = dir.changes.begin();
@@ -198,7 +198,7 @@ impl Chunk {
         let footer = encode_footer(self.id, epoch, at, &index, sum);
         self.write(&[IoSlice::new(&record.encode()), IoSlice::new(&footer)], state.position, false)?;
         let Some((dir, path)) = &state.place else {
-            return Err(self.error(ErrorCode::ErrorIo, "it has no place"));
+            return Err(self.error(ErrorCode::ErrorIo, "it has no file in any data directory"));
         };
         let header = FileHeader {
             chunk: self.id,

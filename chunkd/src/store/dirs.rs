@@ -93,7 +93,7 @@ impl DataDir {
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let failed = lock(&self.room).failed.clone();
-        failed.or_else(|| self.hangs().then(|| format!("its disk has done nothing for {HUNG:?}")))
+        failed.or_else(|| self.hangs().then(|| format!("its disk has made no progress for {HUNG:?}")))
     }
 
     /// What is in it is not all known yet.
@@ -181,7 +181,8 @@ impl Dirs {
     /// Of each directory why it is out of use, if it is.
     #[must_use]
     pub fn failures(&self) -> Vec<Option<String>> {
-        let unread = |dir: &DataDir| dir.is_unread().then(|| "its files are not known yet".to_owned());
+        let unread =
+            |dir: &DataDir| dir.is_unread().then(|| "its files have not been scanned yet".to_owned());
         self.all.iter().map(|dir| dir.failure().or_else(|| unread(dir))).collect()
     }
 

@@ -98,7 +98,7 @@ impl Chunk {
                 let Some(good) = good.filter(|_| error.code == ErrorCode::ErrorCorrupt) else {
                     return Err(error);
                 };
-                tracing::warn!(chunk = %self.id, %error, "another file of this chunk takes its place");
+                tracing::warn!(chunk = %self.id, %error, "switching to a duplicate file of this chunk");
                 // No sync of one file may tell of the other.
                 let _alone = lock(&self.syncing);
                 std::mem::swap(&mut *lock(&self.state), &mut *lock(&good.state));
@@ -134,7 +134,7 @@ impl Store {
                 let bytes = match self.order(chunk, ChunkCommand::DropSpares).await {
                     Ok(settled) => settled.length,
                     Err(error) => {
-                        tracing::warn!(%error, "another file of this chunk stays");
+                        tracing::warn!(%error, "cannot remove a duplicate file of this chunk");
                         0
                     }
                 };

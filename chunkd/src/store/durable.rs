@@ -102,7 +102,7 @@ pub fn pass_by(file: &dyn DiskFile, path: &Path, written: &Range<u64>) {
     let from_page = written.start / PAGE * PAGE;
     // Advisory only: the fdatasync reports any disk error.
     if let Err(error) = file.forget_cached(from_page..written.end) {
-        tracing::debug!(path = %path.display(), %error, "the system keeps what was written");
+        tracing::debug!(path = %path.display(), %error, "cannot evict written data from the page cache");
     }
 }
 

@@ -105,7 +105,10 @@ impl Store {
         store.read_dirs().await;
         let spares = lock(&store.0.spares).len();
         if spares > 0 {
-            tracing::warn!(chunks = spares, "these are in two directories; what is not needed is removed");
+            tracing::warn!(
+                chunks = spares,
+                "these chunks are in two data directories; redundant files will be removed"
+            );
         }
         store.refresh().await;
         store
@@ -122,7 +125,7 @@ impl Store {
                 continue;
             }
             for dir in late {
-                tracing::error!(dir = %dir.path.display(), "the disk of this data directory stands still; the others are served without it");
+                tracing::error!(dir = %dir.path.display(), "the disk of this data directory has stalled; continuing without it");
             }
             self.0.serves.store(true, Ordering::Relaxed);
             tokio::spawn(reading);
@@ -147,10 +150,10 @@ impl Store {
         match tokio::time::timeout(self.patience(), answers).await {
             Ok(answers) => {
                 for error in answers.into_iter().filter_map(Result::err) {
-                    tracing::error!(%error, "the space of a data directory is not known anew");
+                    tracing::error!(%error, "cannot refresh the free space of a data directory");
                 }
             }
-            Err(_) => tracing::warn!("a disk does not say how much room it has"),
+            Err(_) => tracing::warn!("a disk did not report its free space in time"),
         }
     }
 
@@ -405,7 +408,7 @@ impl Store {
                 let syncing = Arc::clone(&chunk);
                 let result = self.0.env.blocking(move || Ok(syncing.sync())).await;
                 if let Err(error) = result.map_err(FsError::from).and_then(std::convert::identity) {
-                    tracing::warn!(chunk = %chunk.id, %error, "not synced at the stop");
+                    tracing::warn!(chunk = %chunk.id, %error, "sync at shutdown failed");
                 }
             }
         }
@@ -413,7 +416,7 @@ impl Store {
 }
 
 fn unanswered(id: ChunkId) -> FsError {
-    FsError::new(ErrorCode::ErrorIo, format!("chunk {id}: the operation was given up"))
+    FsError::new(ErrorCode::ErrorIo, format!("chunk {id}: the operation was abandoned"))
 }
 
 impl StoreContext {
@@ -440,7 +443,7 @@ impl StoreContext {
             dir.fail(&FsError::from(error).during("reading the directory"));
         }
         if self.serves.load(Ordering::Relaxed) {
-            tracing::info!(dir = %dir.path.display(), "what is in this data directory is known now");
+            tracing::info!(dir = %dir.path.display(), "finished scanning this data directory");
         }
     }
 
@@ -455,12 +458,12 @@ impl StoreContext {
                 let call = dir.reads.begin();
                 if path.extension().is_some_and(|extension| extension == STAGED_SUFFIX) {
                     if let Err(error) = durable::forget(&*self.env.disk, &path) {
-                        tracing::warn!(path = %path.display(), %error, "a copy that was given up stays");
+                        tracing::warn!(path = %path.display(), %error, "cannot remove an abandoned copy");
                     }
                     continue;
                 }
                 let Some(id) = chunk_of(&path).filter(|id| dir.chunk_path(*id) == path) else {
-                    tracing::warn!(path = %path.display(), "this is no chunk file; left alone");
+                    tracing::warn!(path = %path.display(), "not a chunk file; ignored");
                     continue;
                 };
                 let goes_on = || dir.reads.goes_on();
@@ -472,7 +475,7 @@ impl StoreContext {
                         tracing::info!(chunk = %id, "a chunk file that was never completed has been removed");
                     }
                     Ok(Opened::Foreign(why)) => {
-                        tracing::error!(path = %path.display(), why, "this chunk file is not used; left alone");
+                        tracing::error!(path = %path.display(), why, "this chunk file is unusable; ignored");
                     }
                     Err(error) => {
                         tracing::error!(path = %path.display(), %error, "this chunk file cannot be read");

@@ -158,7 +158,7 @@ pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> io::Result<Result<(u64, u3
     file.read_exact_at(&mut bytes, CHUNK_HEADER_AT)?;
     match FileHeader::decode(&bytes) {
         Ok(header) if header.chunk == chunk && header.sealed => {}
-        Ok(_) => return Ok(Err("its header is another one".to_owned())),
+        Ok(_) => return Ok(Err("its header does not match".to_owned())),
         Err(error) => return Ok(Err(format!("its header: {error}"))),
     }
     let mut scan = Scan::new(file, chunk, file_len);

@@ -180,7 +180,7 @@ impl StagedReplica {
             return Err(self.error(ErrorCode::ErrorCorrupt, text));
         }
         if !units_match(&record.payload, &record.checksums) {
-            let text = format_args!("the record at offset {} was damaged on its way", record.offset);
+            let text = format_args!("the record at offset {} was corrupted in transit", record.offset);
             return Err(self.error(ErrorCode::ErrorCorrupt, text));
         }
         let header = Record {
@@ -254,7 +254,7 @@ impl Drop for StagedReplica {
     fn drop(&mut self) {
         if !self.installed {
             if let Err(error) = durable::forget(&*self.shared.env.disk, &self.path) {
-                tracing::warn!(path = %self.path.display(), %error, "a copy that was given up stays until the next start");
+                tracing::warn!(path = %self.path.display(), %error, "cannot remove an abandoned copy; the next start removes it");
             }
             self.dir.account(0, self.file_bytes);
         }
@@ -270,7 +270,10 @@ impl Chunk {
     pub(super) fn install(&self, mut draft: StagedReplica) -> FsResult<CommandOutcome> {
         let old = self.snapshot();
         if old.epoch > draft.header.epoch {
-            let text = format_args!("epoch {} is here, the copy has {}", old.epoch, draft.header.epoch);
+            let text = format_args!(
+                "the local replica has epoch {}, the copy has {}",
+                old.epoch, draft.header.epoch
+            );
             return Err(self.error(ErrorCode::ErrorConflict, text));
         }
         // A copy that was ordered before the seal, by a master who counted on more bytes than were kept.
@@ -328,7 +331,7 @@ impl Chunk {
             && let Err(error) = durable::remove(disk, there)
         {
             // Its directory has failed; should it come back, a sealed file counts before another one.
-            tracing::warn!(path = %there.display(), %error, "the replica that a copy replaced stays");
+            tracing::warn!(path = %there.display(), %error, "cannot remove the replica that a copy replaced");
         }
         let mut now = lock(&self.state);
         now.name_synced = true;

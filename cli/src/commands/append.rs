@@ -21,7 +21,7 @@ pub struct Args {
     /// A local file; - is standard input
     #[arg(value_name = "LOCAL")]
     source: OsString,
-    /// The file to append to; made if it is not there
+    /// The file to append to; created if it does not exist
     #[arg(value_name = "REMOTE")]
     target: OsString,
 }

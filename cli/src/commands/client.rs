@@ -35,7 +35,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Ok(status.sessions.iter().all(|other| other.session != session))
     });
     if !ended.await? {
-        let text = format!("session {session} is cut off, but did not end within {wait} s");
+        let text = format!("session {session} was evicted, but did not end within {wait} s");
         return Err(CliError::Failed(text));
     }
     context

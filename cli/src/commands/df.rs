@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Exact sizes
+    /// Show sizes in bytes
     #[arg(short, long)]
     bytes: bool,
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Have the chunk daemons read every byte of their replicas, not only say that they are there
+    /// Verify every byte of every replica, not only that it exists
     #[arg(long)]
     deep: bool,
     /// Repair what can be repaired; list the remaining problems and the files with lost data, and fail if there are any
@@ -37,7 +37,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let Some(mut reply) = reply else { break };
         for line in std::mem::take(&mut reply.mended) {
             if !context.output.json {
-                context.output.text(&format!("mended: {line}\n"))?;
+                context.output.text(&format!("repaired: {line}\n"))?;
             }
             mended.push(line);
         }
@@ -50,7 +50,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         last = reply;
     }
     if !last.done {
-        return Err(CliError::Failed("the check ended before everything was looked at".to_owned()));
+        return Err(CliError::Failed("the check ended before it was complete: run it again".to_owned()));
     }
     let FsckReply { files, chunks, replicas, replicas_checked, away, lacking, .. } = last;
     if context.output.json {
@@ -61,24 +61,24 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }))?;
     } else {
         let text =
-            format!("{files} files, {chunks} chunks, {replicas_checked} of {replicas} replicas looked at\n");
+            format!("{files} files, {chunks} chunks, {replicas_checked} of {replicas} replicas checked\n");
         context.output.text(&text)?;
     }
     let mut wrong = Vec::new();
     if !problems.is_empty() {
         let count = problems.len();
         let then = if repair {
-            "not mended, or not yet"
+            "they could not be repaired, or their repair is still running"
         } else {
-            "flawed replicas are made anew if others are left"
+            "corrupt or missing replicas are re-replicated if a good one remains; for the rest, run `dfs fsck --repair`"
         };
         wrong.push(format!("{count} problems; {then}"));
     }
     if lacking > 0 {
-        wrong.push(format!("{lacking} chunks have fewer replicas than they should"));
+        wrong.push(format!("{lacking} chunks are under-replicated"));
     }
     if away > 0 {
-        wrong.push(format!("{away} replicas are on chunk daemons that are away"));
+        wrong.push(format!("{away} replicas are on unavailable chunk daemons: see `dfs node ls`"));
     }
     if wrong.is_empty() { Ok(()) } else { Err(CliError::Failed(wrong.join("; "))) }
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Only say how much space files need no more
+    /// Only report the reclaimable space
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -45,7 +45,7 @@ fn human(reply: &GcReply, dry_run: bool) -> String {
     // No order makes deletion sooner: somebody may still read there, or need the bytes for a backup.
     let mut text = format!(
         "{} chunks that no file uses are deleted when session_ttl_s and keep_deleted_s are over and no backup holds them: {}\n\
-         {} half-dead chunks {compact} compacted: {}, copying {}\n",
+         {} sparse chunks {compact} compacted: {}, copying {}\n",
         reply.dead_chunks,
         format::size(reply.dead_bytes),
         reply.half_dead_chunks,
@@ -53,7 +53,7 @@ fn human(reply: &GcReply, dry_run: bool) -> String {
         format::size(reply.copied_bytes),
     );
     if reply.orphans > 0 {
-        text.push_str(&format!("{} removed files are still open, and keep their bytes\n", reply.orphans));
+        text.push_str(&format!("{} removed files are still open, and still occupy space\n", reply.orphans));
     }
     text
 }

@@ -15,16 +15,16 @@ use std::path::{Path, PathBuf};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Files or directories; of several the last is the local target
-    #[arg(required = true, value_name = "REMOTE… [LOCAL]")]
+    /// Remote files or directories; with several paths, the last is the local target
+    #[arg(required = true, value_name = "PATH")]
     paths: Vec<OsString>,
-    /// Directories with everything in them
+    /// Include directories and their contents
     #[arg(short, long)]
     recursive: bool,
     /// Keep modes and modification times
     #[arg(short, long)]
     preserve: bool,
-    /// Leave files that are there as they are
+    /// Do not overwrite existing files
     #[arg(short, long)]
     no_clobber: bool,
 }

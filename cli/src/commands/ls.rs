@@ -17,19 +17,19 @@ use std::os::unix::ffi::OsStringExt;
 pub struct Args {
     #[arg(value_name = "PATH", default_value = "/")]
     paths: Vec<OsString>,
-    /// Modes, owners, sizes and times
+    /// Show modes, owners, sizes and times
     #[arg(short)]
     long: bool,
-    /// Directories below, too
+    /// List subdirectories recursively
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// Names that begin with a dot, too
+    /// Include names that begin with a dot
     #[arg(short, long)]
     all: bool,
-    /// Directories themselves, not what is in them
+    /// List directories themselves, not their contents
     #[arg(short, long)]
     directory: bool,
-    /// Exact sizes
+    /// Show sizes in bytes
     #[arg(short, long)]
     bytes: bool,
 }

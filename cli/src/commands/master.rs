@@ -14,18 +14,18 @@ use std::time::Duration;
 pub enum Command {
     /// List the masters
     Ls,
-    /// Take a master into the group that runs with an empty data directory and `join = true`; it votes when it has caught up
+    /// Add a master to the Raft group; start it first, with an empty data directory and `join = true`. It becomes a voter once it has caught up
     Add {
-        /// Where the others reach it
+        /// The address at which the other masters reach it
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         address: String,
         #[command(flatten)]
         key: KeyFile,
-        /// How long to wait until it votes, in seconds; 0: not at all
+        /// How long to wait for it to become a voter, in seconds; 0: do not wait
         #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u64).range(0..=604_800))]
         wait: u64,
     },
-    /// Take a master out of the group; it may be dead
+    /// Remove a master from the Raft group; it need not be running
     Remove {
         /// Its number, as `dfs master ls` lists it
         #[arg(value_name = "MASTER", value_parser = clap::value_parser!(u64).range(1..))]
@@ -53,7 +53,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Add { address, key, wait } => add(context, &address, &key, Duration::from_secs(wait)).await,
         Command::Remove { id, key } => {
             let reply = order(context, &key, Change::Remove, id, "").await?;
-            let line = if reply.known { "was removed" } else { "is none of the masters" };
+            let line = if reply.known { "was removed" } else { "is not a member of the group" };
             context
                 .output
                 .summary(&json!({"master": id, "removed": reply.known}), &format!("master {id} {line}"))

@@ -15,7 +15,7 @@ use std::os::unix::ffi::OsStringExt;
 pub struct Args {
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<OsString>,
-    /// Missing directories above it, too; one that is there is no error
+    /// Create missing parent directories; an existing directory is not an error
     #[arg(short, long)]
     parents: bool,
     /// The mode, octal
@@ -26,7 +26,7 @@ pub struct Args {
 fn octal(text: &str) -> std::result::Result<u32, String> {
     match u32::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o7777 => Ok(mode),
-        _ => Err("an octal number up to 7777 is wanted".to_owned()),
+        _ => Err("expected an octal number up to 7777".to_owned()),
     }
 }
 

@@ -34,9 +34,9 @@ use dfs_env::Env;
 
 const AFTER_HELP: &str = "\
 Settings are read from ~/.config/dfs/config.toml, if there is one, else from /etc/dfs/client.toml;
-/etc/dfs/client.toml.example explains every key. DFS_MASTERS and DFS_AUTHORITY go before them.
+/etc/dfs/client.toml.example explains every key. DFS_MASTERS and DFS_AUTHORITY override them.
 
-Exit status: 0 it was done; 1 it failed, at least in part; 2 the input makes no sense.";
+Exit status: 0 success; 1 failure, possibly partial; 2 invalid arguments or settings.";
 
 /// Works with the files of a dfs cluster without mounting it, and shows the cluster's state.
 #[derive(Parser, Debug)]
@@ -45,7 +45,7 @@ pub struct Cli {
     /// Addresses of the masters, separated by commas
     #[arg(long, global = true, env = "DFS_MASTERS", value_name = "HOST:PORT,…")]
     masters: Option<String>,
-    /// Answer in JSON
+    /// Print JSON
     #[arg(long, global = true)]
     json: bool,
     /// No progress bars and no summaries
@@ -54,7 +54,7 @@ pub struct Cli {
     /// How long to wait for the cluster (default: 10 to connect, 60 for an operation)
     #[arg(long, global = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: Option<u64>,
-    /// Tell on standard error what is being done
+    /// Log to standard error
     #[arg(long, global = true)]
     pub verbose: bool,
     #[command(subcommand)]
@@ -66,6 +66,7 @@ enum Command {
     /// Copy local files, trees (-r) or standard input (-) into the cluster
     Put(put::Args),
     /// Copy files or trees (-r) out of the cluster, or a file to standard output (-)
+    #[command(override_usage = "dfs get [OPTIONS] <REMOTE>\n       dfs get [OPTIONS] <REMOTE>... <LOCAL>")]
     Get(get::Args),
     /// Write files to standard output
     Cat(cat::Args),
@@ -75,17 +76,17 @@ enum Command {
     Ls(ls::Args),
     /// Show a directory and everything below it
     Tree(tree::Args),
-    /// Remove files, and directories with what is in them (-r)
+    /// Remove files, or directories and their contents (-r)
     Rm(rm::Args),
     /// Make directories
     Mkdir(mkdir::Args),
     /// Rename files and directories, or move them into a directory
     Mv(mv::Args),
-    /// Show everything about files
+    /// Show the attributes of files
     Stat(stat::Args),
-    /// Set how files and directories are kept: replicas, minimum replicas, chunk size
+    /// Set the storage policy of files and directories: replication factor, minimum replicas, chunk size
     Set(set::Args),
-    /// Show how much space there is
+    /// Show used and free space
     Df(df::Args),
     /// Show the state of the cluster
     Status(status::Args),
@@ -101,14 +102,14 @@ enum Command {
     /// Upgrade the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Check the whole cluster while it works: metadata, and that every replica is there
+    /// Check the metadata and every replica while the cluster is online
     Fsck(fsck::Args),
     /// Compact sparse chunks now, or report the reclaimable space
     Gc(gc::Args),
     /// Manage the clients
     #[command(subcommand)]
     Client(client::Command),
-    /// Make everything durable that was written through a mount
+    /// Flush everything that was written through a mount to durable storage
     Sync(sync::Args),
 }
 

@@ -15,7 +15,7 @@ pub struct Args {
     sources: Vec<OsString>,
     /// An existing directory, or the new name of a single source
     target: OsString,
-    /// Replace nothing
+    /// Do not overwrite existing files
     #[arg(short, long)]
     no_clobber: bool,
 }

@@ -14,11 +14,11 @@ use std::time::Duration;
 pub enum Command {
     /// List the chunk daemons
     Ls,
-    /// Give a chunk daemon nothing new, and copy what it has to others
+    /// Place no new replicas on a chunk daemon, and move its replicas to others
     Drain {
         #[command(flatten)]
         node: Node,
-        /// Wait until it is empty, at most so many seconds
+        /// Wait up to this many seconds for it to become empty
         #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=604_800))]
         wait: Option<u64>,
     },
@@ -27,7 +27,7 @@ pub enum Command {
         #[command(flatten)]
         node: Node,
     },
-    /// Forget a dead chunk daemon whose replicas have been made up for
+    /// Remove a dead chunk daemon from the cluster, once its chunks have been re-replicated
     Remove {
         #[command(flatten)]
         node: Node,
@@ -122,7 +122,7 @@ async fn emptied(context: &Context, number: u64, wait: Duration) -> Result {
     if empty.await? {
         return Ok(());
     }
-    let has =
-        left.map_or_else(|| "has not said what it has".to_owned(), |left| format!("still has {left} chunks"));
+    let has = left
+        .map_or_else(|| "has not reported its chunks".to_owned(), |left| format!("still has {left} chunks"));
     Err(CliError::Failed(format!("chunk daemon {number:016x} {has} after {wait:?}")))
 }

@@ -17,16 +17,16 @@ pub struct Args {
     /// Local files or directories; - is standard input
     #[arg(required = true, value_name = "LOCAL")]
     sources: Vec<OsString>,
-    /// Where they go: an existing directory, or the new name of a single one
+    /// The target: an existing directory, or the new name of a single source
     #[arg(value_name = "REMOTE")]
     target: OsString,
-    /// Directories with everything in them
+    /// Include directories and their contents
     #[arg(short, long)]
     recursive: bool,
     /// Keep modes and modification times
     #[arg(short, long)]
     preserve: bool,
-    /// Leave files that are there as they are
+    /// Do not overwrite existing files
     #[arg(short, long)]
     no_clobber: bool,
 }

@@ -20,10 +20,10 @@ const AT_ONCE: usize = 64;
 pub struct Args {
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<OsString>,
-    /// Directories with everything in them
+    /// Include directories and their contents
     #[arg(short, long)]
     recursive: bool,
-    /// What is not there is no error
+    /// Ignore paths that do not exist
     #[arg(short, long)]
     force: bool,
 }
@@ -45,7 +45,7 @@ async fn one(remote: &Remote, path: &[u8], args: &Args, removed: &mut u64) -> Re
     if base_name(path).is_none() {
         return Err(CliError::failed(
             format::name(path),
-            "refusing to remove a directory above everything else",
+            "refusing to remove the root directory, '.' or '..'",
         ));
     }
     let found = remote.find(path, Last::Keep).await?;

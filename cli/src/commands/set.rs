@@ -16,18 +16,18 @@ use std::os::unix::ffi::OsStrExt;
 #[derive(clap::Args, Debug)]
 #[command(group(clap::ArgGroup::new("what").required(true).multiple(true).args(["replicas", "min_replicas", "chunk_size"])))]
 pub struct Args {
-    /// Copies of every byte, those included that are there already: repair makes and removes them afterwards, in the background.
-    /// `default`: as many as the cluster's default. What several files share has as many as the one wants that wants most
+    /// The replication factor, or `default` for the cluster's. It also applies to existing data, in the background.
+    /// A chunk that several files share gets the highest of their factors
     #[arg(long, value_name = "N", value_parser = replicas)]
     replicas: Option<u32>,
-    /// Copies that must be durable before a write is acknowledged; with fewer chunk daemons up, a write waits and then fails.
-    /// `default`: as the masters' settings say
+    /// Replicas that must be durable before a write is acknowledged; with fewer chunk daemons up, a write waits and then fails.
+    /// `default`: the masters' setting
     #[arg(long, value_name = "N", value_parser = replicas)]
     min_replicas: Option<u32>,
-    /// Bytes of each chunk that is written from now on, as 64MiB; `default`: the cluster's default
+    /// The size of new chunks, such as 64MiB; `default`: the cluster's default
     #[arg(long, value_name = "SIZE", value_parser = chunk_size)]
     chunk_size: Option<u64>,
-    /// Directories, and everything below them
+    /// Apply to directories and everything below them
     #[arg(short, long)]
     recursive: bool,
     #[arg(required = true, value_name = "PATH")]
@@ -38,7 +38,7 @@ fn replicas(text: &str) -> std::result::Result<u32, String> {
     match text.parse() {
         _ if text == "default" => Ok(0),
         Ok(number) if (1..=REPLICAS_MAX).contains(&number) => Ok(number),
-        _ => Err(format!("a number from 1 to {REPLICAS_MAX} or 'default' is wanted")),
+        _ => Err(format!("expected a number from 1 to {REPLICAS_MAX}, or 'default'")),
     }
 }
 
@@ -47,7 +47,7 @@ fn chunk_size(text: &str) -> std::result::Result<u64, String> {
         _ if text == "default" => Ok(0),
         Ok(size) if (CHUNK_SIZE_MIN..=CHUNK_SIZE_MAX).contains(&size) => Ok(size),
         Ok(_) => Err(format!(
-            "a size from {} to {} or 'default' is wanted",
+            "expected a size from {} to {}, or 'default'",
             format_bytes(CHUNK_SIZE_MIN),
             format_bytes(CHUNK_SIZE_MAX)
         )),

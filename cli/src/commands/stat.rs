@@ -20,7 +20,7 @@ pub struct Args {
     /// Follow symlinks
     #[arg(short = 'L', long)]
     dereference: bool,
-    /// Where the bytes are: slices, chunks, how many replicas these are to have, and those that they have
+    /// Show the data layout: slices, chunks, and each chunk's replication factor and replicas
     #[arg(short, long)]
     chunks: bool,
 }
@@ -107,7 +107,10 @@ async fn layout(
         let answer =
             remote.client.master().query(&remote.cred, query::Op::GetSlices(question)).await.about(shown)?;
         let answer::Body::Layout(Layout { slices: found, chunks: access, complete_to, .. }) = answer else {
-            return Err(CliError::failed(shown, "the master answered something else than slices"));
+            return Err(CliError::failed(
+                shown,
+                "unexpected response from the master to a request for slices",
+            ));
         };
         slices.extend(found.into_iter().map(|slice| beyond(slice, offset)));
         chunks.extend(access.into_iter().map(|chunk| (chunk.chunk, chunk)));

@@ -32,10 +32,10 @@ const ANSWER: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// The clients, too: what they have open, their locks and leases
+    /// Also list the clients, with their open files, locks and leases
     #[arg(short, long, visible_alias = "sessions", short_alias = 's')]
     clients: bool,
-    /// Say nothing but whether there is a leader and at least this many chunk daemons are up
+    /// Only check that there is a leader and that at least this many chunk daemons are up
     #[arg(long, value_name = "NODES")]
     ready: Option<usize>,
 }
@@ -203,7 +203,7 @@ async fn one(
 
 fn human(status: &StatusReply) -> String {
     let mut text = format!(
-        "cluster   {}\nfiles     {}\nchunks    {} holding {} of files ({} copies, chunks of {})\nspace     {} of {} free\n",
+        "cluster   {}\nfiles     {}\nchunks    {} holding {} of files (replication factor {}, chunk size {})\nspace     {} of {} free\n",
         status.cluster_id,
         status.files,
         status.chunks,
@@ -214,9 +214,9 @@ fn human(status: &StatusReply) -> String {
         format::size(status.total_bytes),
     );
     for (count, what) in [
-        (status.under_replicated, "chunks with too few copies"),
-        (status.surplus, "chunks with more copies than they should have"),
-        (status.reviews, "files whose number of copies was set and is being passed on to their chunks"),
+        (status.under_replicated, "under-replicated chunks"),
+        (status.surplus, "over-replicated chunks"),
+        (status.reviews, "files with a pending replication change"),
         (status.waiting_seal, "chunks waiting to be sealed"),
         (status.orphans, "removed files still open"),
     ] {
@@ -226,7 +226,7 @@ fn human(status: &StatusReply) -> String {
     }
     if let Some(repair) = status.repair.filter(|repair| repair.waiting + repair.copying > 0) {
         text.push_str(&format!(
-            "repair    {} chunks wait, {} copies are being made, {}/s\n",
+            "repair    {} chunks queued, {} copies in progress, {}/s\n",
             repair.waiting,
             repair.copying,
             format::size(repair.bytes_per_second)
@@ -236,16 +236,13 @@ fn human(status: &StatusReply) -> String {
         status.compaction.filter(|compaction| compaction.waiting + compaction.running > 0)
     {
         text.push_str(&format!(
-            "compact   {} half-dead chunks wait or are copied, {} of each replica are dead\n",
+            "compact   {} sparse chunks queued or in progress, {} reclaimable per replica\n",
             compaction.waiting,
             format::size(compaction.waiting_bytes)
         ));
     }
     if let Some(cache) = status.state_cache.filter(|cache| cache.watched >= CACHE_SHOWN) {
-        text.push_str(&format!(
-            "cache     answers {}% of what the leader reads of its state\n",
-            cache.hits * 100 / cache.watched
-        ));
+        text.push_str(&format!("cache     metadata cache hit rate {}%\n", cache.hits * 100 / cache.watched));
     }
     text.push_str(&backup::status_line(status));
     text.push_str(&cluster::level_lines(status));
@@ -253,7 +250,7 @@ fn human(status: &StatusReply) -> String {
         text.push_str(&format!("history   {}\n", status.history));
     }
     text.push_str(&format!(
-        "raft      term {}, applied {}, snapshot {}\n\n",
+        "raft      term {}, applied {}, checkpoint {}\n\n",
         status.term, status.applied, status.snapshot
     ));
     text.push_str(&master_table(&status.masters));

@@ -22,13 +22,13 @@ pub struct Args {
     /// How many levels to show
     #[arg(short = 'L', long, value_name = "LEVELS", value_parser = clap::value_parser!(u32).range(1..=i64::from(DEPTH_MAX)))]
     level: Option<u32>,
-    /// Directories only
+    /// Show only directories
     #[arg(short, long)]
     directories: bool,
-    /// Names that begin with a dot, too
+    /// Include names that begin with a dot
     #[arg(short, long)]
     all: bool,
-    /// Sizes
+    /// Show sizes
     #[arg(short, long)]
     sizes: bool,
 }

@@ -131,7 +131,7 @@ impl Download {
         if result.is_err()
             && let Err(error) = std::fs::remove_file(&part)
         {
-            tracing::warn!(%error, part = %part.display(), "a temporary file stays behind");
+            tracing::warn!(%error, part = %part.display(), "cannot remove a temporary file");
         }
         result?;
         self.progress.file_done();
@@ -286,7 +286,7 @@ impl Download {
                 if entry.name.contains(&b'/') || matches!(&entry.name[..], b"" | b"." | b"..") {
                     self.progress.note(Err(CliError::failed(
                         format::name(&path),
-                        "has an entry with an impossible name",
+                        "has an entry with an invalid name",
                     )));
                     continue;
                 }
@@ -365,7 +365,7 @@ fn symlink(target: &OsStr, local: &Path, replaced: bool, random: u64) -> std::io
     if renamed.is_err()
         && let Err(error) = std::fs::remove_file(&part)
     {
-        tracing::warn!(%error, part = %part.display(), "a temporary symlink stays behind");
+        tracing::warn!(%error, part = %part.display(), "cannot remove a temporary symlink");
     }
     renamed
 }

@@ -156,7 +156,7 @@ impl Upload {
         if result.is_err() {
             // The first error is what the user must hear of; a temporary file that stays is hidden, and named so.
             if let Err(error) = client.unlink(cred, place.parent, &name).await {
-                tracing::warn!(%error, name = %format::name(&name), "a temporary file stays behind");
+                tracing::warn!(%error, name = %format::name(&name), "cannot remove a temporary file");
             }
         }
         let released = client.release(open).await.about(place.shown());
@@ -367,7 +367,7 @@ impl Upload {
             if renamed.is_err()
                 && let Err(error) = client.unlink(cred, place.parent, &name).await
             {
-                tracing::warn!(%error, name = %format::name(&name), "a temporary symlink stays behind");
+                tracing::warn!(%error, name = %format::name(&name), "cannot remove a temporary symlink");
             }
             renamed.about(place.shown())?;
         }

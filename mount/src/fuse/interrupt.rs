@@ -242,7 +242,7 @@ impl PendingRequests {
         for (thread, patience, age, request) in old {
             if patience != InterruptPolicy::AnySignal && self.limit.is_some_and(|limit| age >= limit) {
                 if request.time_out() {
-                    tracing::warn!(seconds = age.as_secs(), "a request was given up");
+                    tracing::warn!(seconds = age.as_secs(), "a request timed out");
                 }
                 continue;
             }

@@ -159,7 +159,7 @@ impl MountState {
                 tokio::select! {
                     biased;
                     ended = &mut pass => {
-                        return ended.unwrap_or_else(|error| tracing::warn!(%ino, %error, "dropping pages did not end"));
+                        return ended.unwrap_or_else(|error| tracing::warn!(%ino, %error, "page cache invalidation did not complete"));
                     }
                     () = &mut begun => begun.set(self.requests.next_begin()),
                 }
@@ -211,7 +211,7 @@ impl MountState {
     pub async fn drop_pages(self: &Arc<Self>, node: fuser::INodeNo, offset: u64, length: u64) {
         let fs = Arc::clone(self);
         if let Err(error) = tokio::task::spawn_blocking(move || fs.drop_now(node, offset, length)).await {
-            tracing::warn!(%node, %error, "dropping pages did not end");
+            tracing::warn!(%node, %error, "page cache invalidation did not complete");
         }
     }
 
@@ -227,7 +227,7 @@ impl MountState {
             Ok(told) => Some(told),
             // The mount is gone, and its caches with it.
             Err(error) => {
-                tracing::debug!(%error, "the kernel was told in vain");
+                tracing::debug!(%error, "kernel cache invalidation failed");
                 None
             }
         }

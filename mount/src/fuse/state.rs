@@ -222,7 +222,7 @@ impl MountState {
 pub fn ask_kernel(config: &mut KernelConfig) {
     for flag in WANTED {
         if config.add_capabilities(flag).is_err() {
-            tracing::info!(?flag, "this kernel does not offer it");
+            tracing::info!(?flag, "this kernel lacks a FUSE capability");
         }
     }
     // Each answers an error with the nearest value that will do, and that is taken.

@@ -38,7 +38,7 @@ impl KernelNotifier {
         let mut kernel = Self { device: device.into(), epochs };
         // Nothing is cached yet: the first epoch is as good as any.
         if epochs && let Err(error) = kernel.forget_names() {
-            tracing::info!(%error, "this kernel knows no epochs: it believes names for a second at most");
+            tracing::info!(%error, "this kernel lacks FUSE epochs: names are cached for at most a second");
             kernel.epochs = false;
         }
         Ok(kernel)
@@ -85,7 +85,7 @@ impl KernelNotifier {
         if written == HEADER + payload.len() {
             Ok(())
         } else {
-            Err(io::Error::new(io::ErrorKind::WriteZero, "the kernel took a part of a notification"))
+            Err(io::Error::new(io::ErrorKind::WriteZero, "short write of a FUSE notification"))
         }
     }
 }

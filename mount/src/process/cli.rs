@@ -9,43 +9,53 @@ use clap::error::ErrorKind;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+const USAGE: &str = "\
+dfs-mount [OPTIONS] [SOURCE] <MOUNTPOINT>
+       dfs-mount --unmount [--lazy] [--force] <MOUNTPOINT>";
+
 const AFTER_HELP: &str = "\
 Options of -o (separated by commas):
-  ro, rw                   without the right to write; with it
-  subdir=/PATH             mount this directory of the cluster instead of its root
-  masters=H:P+H:P          the masters' addresses
-  config=FILE              settings to use instead of /etc/dfs/client.toml
-  allow_other              other users may enter (always so when root mounts; noallow_other: not)
-  noatime, relatime        leave access times alone (so does ro); keep them as relatime does (default)
-  nodiratime               leave those of directories alone
-  flush_on_close           a close always waits until what was written is durable (noflush_on_close, default: not for small files
-                           while all goes well)
-  write_memory=SIZE        memory for bytes that are not written yet (256MiB)
-  read_cache=SIZE          memory for bytes that were read (256MiB)
-  soft, timeout=SECONDS    an operation that the cluster does not answer fails after so long: EIO or ETIMEDOUT (soft, 60)
-  hard                     it waits for ever, and can be killed (the same: timeout=0)
-  dirsync                  changes of names and attributes are durable when they return, not only after fsync
-  overlay                  for directories that overlayfs uses as layers: the kernel believes names for a second at most
-  suid, dev, exec, sync and their opposites, and what fstab adds (_netdev, nofail, x-…)
-  remount                  changes a mount: ro, suid, dev, exec, and sync for what is written, not for names; what is not said of
-                           these is as for a new mount (mount(8) says it all); the rest stays as it was mounted
+  ro, rw                 Mount read-only, or read-write (default)
+  subdir=/PATH           Mount this directory of the cluster instead of its root
+  masters=H:P+H:P        The masters' addresses
+  config=FILE            The settings file (default: /etc/dfs/client.toml)
+  allow_other            Let other users access the mount (default if root mounts;
+                         noallow_other turns it off)
+  relatime, noatime      Update access times as relatime does (default), or never (implied by ro)
+  nodiratime             Do not update the access times of directories
+  flush_on_close         Every close waits until the file's data is durable. With noflush_on_close
+                         (default), closing a small file does not wait if the cluster is healthy
+  write_memory=SIZE      Memory for written data that is not committed yet (default: 256MiB)
+  read_cache=SIZE        Memory for the read cache (default: 256MiB)
+  soft, timeout=SECONDS  Fail with EIO or ETIMEDOUT if the cluster does not respond for this long
+                         (default: soft, 60)
+  hard                   Wait indefinitely; a waiting program can be killed (same as timeout=0)
+  dirsync                Make changes of names and attributes durable before they return, not only
+                         on fsync
+  overlay                Needed if overlayfs uses directories of the mount as layers. The kernel
+                         then caches names for at most a second
+  remount                Change ro, suid, dev, exec and sync (for writes, not names) of an existing
+                         mount. Any of these that is not given returns to its default; mount(8)
+                         passes them all. All other options keep their values
+Also accepted: suid, dev, exec, sync and their opposites, and fstab's _netdev, nofail and x-….
 
-SOURCE may name the masters and the directory: HOST:PORT,HOST:PORT:/PATH; any other name says nothing.
+SOURCE may name the masters and a directory: HOST:PORT,HOST:PORT:/PATH. Any other name is a label.
 In fstab:  dfs  /mnt/dfs  fuse.dfs  _netdev,noatime  0 0
 
-Exit status: 0 the mount is usable; 1 it failed; 2 the input makes no sense. Either way one line says why.";
+Exit status: 0 the mount is usable; 1 failure; 2 invalid arguments or settings.
+A failure prints one line with the cause.";
 
 /// Mounts a dfs cluster. Returns when the mount is usable.
 #[derive(Parser, Debug)]
-#[command(name = "dfs-mount", version, after_help = AFTER_HELP, max_term_width = 110)]
+#[command(name = "dfs-mount", version, override_usage = USAGE, after_help = AFTER_HELP, max_term_width = 110)]
 struct Cli {
     /// Mount options, separated by commas (see below)
     #[arg(short = 'o', value_name = "OPTIONS", allow_hyphen_values = true)]
     options: Vec<String>,
-    /// The masters' addresses; else those of DFS_MASTERS, else those of the settings
+    /// The masters' addresses; overrides DFS_MASTERS and the settings file
     #[arg(long, value_name = "H:P,…")]
     masters: Option<String>,
-    /// Stay in the foreground and log to standard error; tells systemd when the mount is usable
+    /// Stay in the foreground, log to standard error, and notify systemd when the mount is usable
     #[arg(long)]
     foreground: bool,
     /// Where to log [default: standard error with --foreground, else nowhere]
@@ -54,22 +64,23 @@ struct Cli {
     /// Where to write the process id
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
-    /// How much to log: error, warn, info, debug, trace, or a filter as of RUST_LOG [default: info]
+    /// The log level (error, warn, info, debug, trace) or a filter in RUST_LOG syntax [default: info]
     #[arg(long, value_name = "LEVEL")]
     log: Option<String>,
-    /// Write everything out, unmount, and wait for the process to end
+    /// Flush all data, unmount, and wait for the mount's process to exit
     #[arg(long)]
     unmount: bool,
-    /// With --unmount: also while files are open there
+    /// With --unmount: detach the mount even if files are open
     #[arg(long, short = 'l')]
     lazy: bool,
     /// With --unmount: unmount at once; calls in progress fail, and unflushed data is lost
     #[arg(long)]
     force: bool,
-    /// What dfs-mount has another process do for it.
+    /// Runs as the helper process of a mount.
     #[arg(long, hide = true, value_enum)]
     assist: Option<HelperTask>,
-    #[arg(help = "[SOURCE] MOUNTPOINT", value_name = "[SOURCE] MOUNTPOINT", required = true, num_args = 1..=2)]
+    /// The mount point, optionally preceded by a SOURCE (see below)
+    #[arg(value_name = "MOUNTPOINT", required = true, num_args = 1..=2)]
     places: Vec<OsString>,
 
     // What mount(8) and umount(8) may pass to their helpers and what means nothing here.

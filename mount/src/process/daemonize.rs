@@ -134,7 +134,7 @@ impl PidFile {
 impl Drop for PidFile {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "the pid file stays");
+            tracing::warn!(path = %self.0.display(), %error, "cannot remove the pid file");
         }
     }
 }

@@ -84,7 +84,9 @@ pub fn serve(request: &MountRequest, place: PathBuf, config: ClientConfig, start
     };
     let mut ending = match listening {
         Ok(ending) => ending,
-        Err(error) => return fail(starter, &Failure::operation(format!("no signal handler: {error}"))),
+        Err(error) => {
+            return fail(starter, &Failure::operation(format!("cannot install a signal handler: {error}")));
+        }
     };
     let (status, patience) = match served.start(request) {
         Ok(running) => served.run(running, request, starter, &mut ending),
@@ -175,10 +177,13 @@ impl Served {
             Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
         })?;
         // A new epoch makes every name invalid, good ones, too, and overlayfs never looks up again what was invalid once.
-        let kernel = KernelNotifier::new(&session, !request.options.overlay)
-            .map_err(|error| Failure::operation(format!("no descriptor for the device: {error}")))?;
+        let kernel = KernelNotifier::new(&session, !request.options.overlay).map_err(|error| {
+            Failure::operation(format!("cannot duplicate the FUSE device descriptor: {error}"))
+        })?;
         shared.mounted(kernel);
-        let watching = registry.watch().map_err(|error| Failure::operation(format!("no thread: {error}")))?;
+        let watching = registry
+            .watch()
+            .map_err(|error| Failure::operation(format!("cannot start a thread: {error}")))?;
         // It ends by itself when the registry is stopped.
         drop(watching);
         let mount = mountpoint::mounted_on(&self.place)
@@ -218,13 +223,16 @@ impl Served {
         });
         // A thread that cannot be started has dropped the session, which unmounts.
         if let Err(error) = thread {
-            return (fail(starter, &Failure::operation(format!("no thread: {error}"))), Duration::MAX);
+            return (
+                fail(starter, &Failure::operation(format!("cannot start a thread: {error}"))),
+                Duration::MAX,
+            );
         }
         let mut unmounted = false;
         let ended = self.runtime.block_on(async {
             tracing::info!(place = %self.place.display(), cluster = %self.client.cluster_id(), "mounted");
             if let Err(error) = starter.ready(request.log_file.as_ref()) {
-                tracing::warn!(%error, "whoever started this could not be told that the mount is usable");
+                tracing::warn!(%error, "cannot notify the parent process that the mount is usable");
             }
             tokio::select! {
                 result = &mut end => {
@@ -248,7 +256,7 @@ impl Served {
     ) -> (u8, Duration) {
         tracing::info!("unmounting");
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Stopping]) {
-            tracing::debug!(%error, "systemd was not told");
+            tracing::debug!(%error, "cannot notify systemd");
         }
         let (mut outcome, mut hurry) = ((1, Duration::ZERO), false);
         tokio::select! {
@@ -286,7 +294,7 @@ impl Served {
         match tokio::time::timeout(self.bound, all).await {
             Ok(Ok(())) => (0, Duration::MAX),
             Ok(Err(error)) => {
-                tracing::error!(%error, "something that was written is lost");
+                tracing::error!(%error, "write-back failed; written data was lost");
                 // What programs write until they have left is another matter, but there may be no cluster to take it.
                 (1, LINGER)
             }
@@ -336,7 +344,7 @@ impl Served {
             }
         }
         self.client.leave().await;
-        Err(FsError::new(ErrorCode::ErrorTimedOut, "it was given up"))
+        Err(FsError::new(ErrorCode::ErrorTimedOut, "the flush was abandoned"))
     }
 
     /// No dead mount stays behind, whatever ended the session.
@@ -368,7 +376,7 @@ fn report_end(result: Result<io::Result<()>, oneshot::error::RecvError>) -> bool
     match result {
         Ok(Ok(())) => tracing::info!("unmounted"),
         Ok(Err(error)) => tracing::error!(%error, "the session ended"),
-        Err(_) => tracing::error!("the session's thread ended without a word"),
+        Err(_) => tracing::error!("the FUSE session thread ended without a result"),
     }
     unmounted
 }

@@ -248,7 +248,7 @@ pub fn remount(place: &Path, flags: libc::c_ulong) -> io::Result<()> {
 pub fn set_read_ahead(mount: &Mount, kib: u32) {
     let path = format!("/sys/class/bdi/{}:{}/read_ahead_kb", mount.major, mount.minor);
     if let Err(error) = std::fs::write(&path, kib.to_string()) {
-        tracing::info!(path, %error, "the kernel reads ahead as it would by itself");
+        tracing::info!(path, %error, "cannot set the readahead size; using the kernel's default");
     }
 }
 

@@ -56,7 +56,7 @@ pub async fn assist(task: HelperTask, place: &Path, bound: Duration) -> io::Resu
             return match status.code() {
                 Some(0) => Ok(()),
                 Some(code) if code != i32::from(OTHER) => Err(io::Error::from_raw_os_error(code)),
-                _ => Err(io::Error::other(format!("the process that does it ended with {status}"))),
+                _ => Err(io::Error::other(format!("the helper process ended with {status}"))),
             };
         }
         if Instant::now() >= until {

@@ -133,7 +133,7 @@ async fn a_copy_left_by_a_crash_is_removed_by_the_next_start() {
     let mut draft = to.draft(ID, EPOCH, CAPACITY, 30).await.expect("begun");
     draft.add(&from.records(ID, 0, 30).await.expect("read")).expect("taken");
     std::mem::forget(draft);
-    assert_eq!(disk.files(), [path().with_extension(draft::STAGED_SUFFIX)]);
+    assert_eq!(disk.files(), [path().with_extension(staged_replica::STAGED_SUFFIX)]);
     let again = open(&disk).await;
     assert_eq!((disk.files().len(), again.count()), (0, 0));
 }

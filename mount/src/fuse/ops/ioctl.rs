@@ -107,7 +107,7 @@ impl MountState {
                 if let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) {
                     self.inodes.attr_dropped(ino);
                     if let Err(error) = kernel.forget_attr(node) {
-                        tracing::debug!(%error, "the kernel was told in vain");
+                        tracing::debug!(%error, "kernel cache invalidation failed");
                     }
                 }
                 Ok(Vec::new())

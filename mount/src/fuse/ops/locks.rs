@@ -47,7 +47,7 @@ impl MountState {
                     // Granted at the moment the signal came: nobody will give it up.
                     let back = v1::Lock { r#type: lock::Type::Unlock.into(), wait: false, ..lock };
                     if let Err(error) = self.client.setlk(ino, back).await {
-                        tracing::warn!(%ino, %error, "a lock could not be given up");
+                        tracing::warn!(%ino, %error, "a lock could not be released");
                     }
                 }
             }
