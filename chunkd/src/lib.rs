@@ -1,34 +1,31 @@
-//! The chunk daemon: append-only, replicated, checksummed files of bytes.
+//! The chunk daemon: stores append-only, replicated, checksummed chunks.
 //!
-//! `store/` has the files, `server/` what clients and other daemons ask, `replica.rs` the forwarding to other daemons,
-//! `control.rs` the stream to the master, `identity.rs` whose data directories these are, `history.rs` which cluster history they serve.
+//! * `store/`: the chunk files on local disks.
+//! * `server/`: the gRPC service for clients and other daemons.
+//! * `replication/`: append forwarding, re-replication and rewrites.
+//! * `control_stream.rs`: heartbeats to the leader and commands from it.
+//! * `data_dir/`: the identity, cluster history and Raft term of the data directories.
 
 pub mod config;
-mod control;
-mod copy;
-mod erase;
-mod gather;
-mod history;
-mod identity;
-mod replica;
+mod control_stream;
+mod data_dir;
+mod replication;
 mod server;
-mod siblings;
 pub mod store;
-pub mod terms;
 
 pub use config::Config;
-pub use erase::erase;
-pub use identity::StartError;
+pub use data_dir::erase::erase;
+pub use data_dir::identity::StartError;
 
-use control::{Control, NodeInfo};
-use copy::Copier;
+use control_stream::{ControlStream, NodeInfo};
+use data_dir::identity::DiskProbe;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1;
 use futures::future::{BoxFuture, join};
-use identity::Answering;
+use replication::copy::Copier;
 use server::{ChunkService, Context};
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,7 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use store::Store;
 use store::dirs::{DataDir, Dirs};
-use store::pace::HUNG;
+use store::disk_watchdog::HUNG;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -85,24 +82,26 @@ impl Daemon {
             env.net.listen(&config.listen).await.map_err(|error| {
                 StartError::Failed(format!("cannot listen on {}: {error}", config.listen))
             })?;
-        let Answering { good: paths, hung, has_identity } = match &config.data[..] {
+        let DiskProbe { good: paths, hung, has_identity } = match &config.data[..] {
             // Without it there is nothing to serve.
-            [only] => Answering { good: vec![only.clone()], ..Answering::default() },
-            all => identity::answering(&env, all, HUNG).await,
+            [only] => DiskProbe { good: vec![only.clone()], ..DiskProbe::default() },
+            all => data_dir::identity::answering(&env, all, HUNG).await,
         };
         if !hung.is_empty() && !has_identity {
             // The others would get the number of another daemon.
-            let text = "no disk answers that knows which daemon this is".to_owned();
+            let text =
+                "no responding disk holds this daemon's identity: check the disks of the data directories"
+                    .to_owned();
             return Err(StartError::Failed(text));
         }
         let (claiming, id) = (env.clone(), cluster.clone());
         let mut claim = env
-            .blocking(move || Ok(identity::claim(&claiming, &paths, &id)))
+            .blocking(move || Ok(data_dir::identity::claim(&claiming, &paths, &id)))
             .await
             .map_err(|error| StartError::Failed(error.to_string()))??;
         for path in hung {
-            tracing::error!(dir = %path.display(), "the disk of this data directory does not answer; the others are served without it");
-            let dir = DataDir::new(path, Some("its disk did not answer at the start".to_owned()));
+            tracing::error!(dir = %path.display(), "the disk of this data directory does not respond; continuing without it");
+            let dir = DataDir::new(path, Some("its disk did not respond at startup".to_owned()));
             dir.set_unread(true);
             claim.dirs.push(dir);
         }
@@ -147,7 +146,7 @@ impl Daemon {
         let copier = Arc::new(Copier::new(env.clone(), store.clone(), key.clone()));
         let told = Arc::default();
         let history = Arc::new(claim.history);
-        let control = Control {
+        let control = ControlStream {
             env,
             store: store.clone(),
             copier,
@@ -175,7 +174,7 @@ impl Daemon {
             tokio::spawn(control.run(stopping)),
             tokio::spawn(scrub),
         ];
-        tracing::info!(node = claim.node, address, cluster, "the chunk daemon serves");
+        tracing::info!(node = claim.node, address, cluster, "chunk daemon started");
         Ok(Self { address, node: claim.node, store, barred, stop, tasks, _locks: claim.locks })
     }
 
@@ -234,7 +233,9 @@ fn hostname() -> String {
     // SAFETY: the buffer is writable and one byte longer than told, so the name ends with a zero byte.
     let result = unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) };
     if result != 0 {
-        tracing::warn!("this machine has no name; \"localhost\" stands for its failure domain");
+        tracing::warn!(
+            "cannot read the hostname; using \"localhost\" as the failure domain: set `host` in the settings"
+        );
         return "localhost".to_owned();
     }
     let length = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());

@@ -1,11 +1,12 @@
-//! Chunk files: their bytes, and how they are read. Daemons write and read them; clients on the same machine read sealed ones.
+//! The chunk file format and its reader. Chunk daemons write and read chunk files; clients on the same machine read
+//! sealed ones directly (short-circuit reads).
 
 pub mod format;
-pub mod indexes;
+pub mod index_cache;
 pub mod read;
 
 pub use format::Entry;
-pub use indexes::Indexes;
+pub use index_cache::Indexes;
 pub use read::{ChunkFile, Piece};
 
 use dfs_proto::ChunkId;

@@ -1,13 +1,13 @@
-//! Appends: each record is written here and forwarded to the other replicas at the same time; the answer goes out when
-//! all have it.
+//! Append RPC: writes each record locally and forwards it to the other replicas in parallel, then responds when all
+//! have it.
 //!
-//! One task takes a stream's requests in order and hands each to the chunk's queue and to the other replicas' streams;
-//! it waits for neither. A task for each request gathers the answers. So many records are on their way at once, and
-//! the answer to record n does not hold up record n + 1.
+//! Appends are pipelined. One task reads a stream's requests in order and passes each to the chunk's queue and the
+//! forwarding streams without waiting. A task per request collects the results, so the response to record n does not
+//! delay record n + 1.
 
-use super::{Context, Gate};
+use super::{Context, RequestValidator};
 use crate::store::append::NewRecord;
-use crate::store::durable::Held;
+use crate::store::durable::WriteProgress;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, RECORD_MAX, REPLICAS_MAX};
 use dfs_proto::token::Rights;
@@ -21,13 +21,13 @@ use tonic::{Status, Streaming};
 
 type Replies = mpsc::Sender<Result<v1::AppendReply, Status>>;
 
-/// What a replica holds, or who failed and how.
+/// A replica's progress, or which replica failed and why.
 type ReplicaResult = Result<Reached, Failed>;
 
-/// What all replicas that have answered hold, and what the fullest of their daemons takes besides.
+/// The progress common to all replicas that have responded, and the free space of the fullest of their daemons.
 #[derive(Clone, Copy)]
 struct Reached {
-    held: Held,
+    held: WriteProgress,
     free_bytes: u64,
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn serve(
     mut requests: Streaming<v1::AppendRequest>,
     replies: Replies,
 ) {
-    let gate = Gate::new(Arc::clone(&context), Rights::APPEND);
+    let gate = RequestValidator::new(Arc::clone(&context), Rights::APPEND);
     let slots = Arc::new(Semaphore::new(APPEND_STREAM_REQUESTS));
     let mut stopping = context.stopping.clone();
     loop {
@@ -70,7 +70,7 @@ pub(super) async fn serve(
 /// Checks a request, hands it to all replicas, and leaves a task that answers it.
 async fn take(
     context: &Arc<Context>,
-    gate: &Gate,
+    gate: &RequestValidator,
     slots: &Arc<Semaphore>,
     mut request: v1::AppendRequest,
     replies: &Replies,
@@ -110,13 +110,15 @@ async fn take(
         let mut all = FuturesUnordered::new();
         let local = context.append_here(chunk, here);
         let remote = answers.into_iter().map(async |(address, answer)| {
-            let given_up = |_| Err(FsError::new(ErrorCode::ErrorUnavailable, format!("{address}: given up")));
+            let given_up = |_| {
+                Err(FsError::new(ErrorCode::ErrorUnavailable, format!("{address}: forwarding was abandoned")))
+            };
             match answer.await.unwrap_or_else(given_up) {
                 Ok(v1::AppendReply { failure: Some(failure), failed_node: node, .. }) => {
                     Err(Failed { error: failure.into(), node, address })
                 }
                 Ok(reply) => Ok(Reached {
-                    held: Held { length: reply.length, synced: reply.synced },
+                    held: WriteProgress { length: reply.length, synced: reply.synced },
                     free_bytes: reply.free_bytes,
                 }),
                 // A daemon that does not answer does not tell its number.
@@ -175,7 +177,8 @@ fn new_record(request: v1::AppendRequest) -> NewRecord {
 
 /// What all replicas hold; the first failure ends the wait.
 async fn gather(all: &mut FuturesUnordered<impl Future<Output = ReplicaResult>>) -> ReplicaResult {
-    let mut least = Reached { held: Held { length: u64::MAX, synced: u64::MAX }, free_bytes: u64::MAX };
+    let mut least =
+        Reached { held: WriteProgress { length: u64::MAX, synced: u64::MAX }, free_bytes: u64::MAX };
     while let Some(one) = all.next().await {
         let Reached { held, free_bytes } = one?;
         least.held.length = least.held.length.min(held.length);
@@ -202,7 +205,7 @@ impl Context {
     async fn append_here(
         &self,
         chunk: ChunkId,
-        append: impl Future<Output = FsResult<Held>>,
+        append: impl Future<Output = FsResult<WriteProgress>>,
     ) -> ReplicaResult {
         let mut append = pin!(append);
         let mut seen = self.store.progress(chunk);

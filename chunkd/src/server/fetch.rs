@@ -1,7 +1,7 @@
-//! Records of a sealed chunk for another daemon that makes a replica of it.
+//! Fetch RPC: streams the records of a sealed chunk to a daemon that re-replicates it.
 
-use super::{Context, Gate};
-use dfs_env::Seldom;
+use super::{Context, RequestValidator};
+use dfs_env::LogRateLimit;
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::token::Rights;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
@@ -20,19 +20,19 @@ pub(super) async fn serve(context: Arc<Context>, request: v1::FetchRequest, repl
         () = replies.closed() => return,
     };
     if let Err(error) = result {
-        static FAILED: Seldom = Seldom::new();
+        static FAILED: LogRateLimit = LogRateLimit::new();
         if let Some(unsaid) = FAILED.now() {
-            tracing::info!(chunk = request.chunk, %error, unsaid, "records for a copy were not to be had");
+            tracing::info!(chunk = request.chunk, %error, unsaid, "cannot read the records that a copy requested");
         }
         let reply = v1::FetchReply { failure: Some(error.into()), records: Vec::new() };
-        // Nobody is left to be told.
+        // The send fails only if the peer has gone.
         drop(replies.send(Ok(reply)).await);
     }
 }
 
 async fn send_all(context: &Arc<Context>, request: &v1::FetchRequest, replies: &Replies) -> FsResult<()> {
     let chunk = ChunkId(request.chunk);
-    Gate::new(Arc::clone(context), Rights::READ).check(request.version, chunk, &request.token)?;
+    RequestValidator::new(Arc::clone(context), Rights::READ).check(request.version, chunk, &request.token)?;
     let mut offset = request.offset;
     while offset < request.length {
         let bytes = u32::try_from(2 * RECORD_MAX).expect("a few MiB");

@@ -1,16 +1,16 @@
-//! What clients and other daemons ask: thin, decode, check, act, reply.
+//! The chunk gRPC service for clients and other daemons: decode, validate, call the store, reply.
 
 mod append;
 mod fetch;
 mod read;
-mod share;
+mod read_backpressure;
 
 use crate::lock;
-use crate::replica::Replicas;
+use crate::replication::forward::Forwarder;
 use crate::store::Store;
 use bytes::Bytes;
 use dfs_env::Env;
-use dfs_env::Seldom;
+use dfs_env::LogRateLimit;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_MEMORY, READ_MEMORY};
 use dfs_proto::token::{ClusterKey, Rights};
@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How many chunks' tokens a stream remembers, and for how long it believes one without looking again.
+/// How many chunks' tokens a stream caches, and for how long before it verifies one again.
 const TOKENS: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 const TOKEN_CHECK_MS: u64 = 5_000;
 
@@ -34,13 +34,13 @@ pub(crate) struct Context {
     pub key: ClusterKey,
     pub node: u64,
     pub address: String,
-    pub replicas: Replicas,
+    pub replicas: Forwarder,
     /// Payload bytes of clients' appends, of forwarded appends, and of copies that other daemons make. Separate, because
     /// an append of a client waits for another daemon and must never keep that daemon's own appends out here.
     pub append_memory: Arc<Semaphore>,
     pub forwarded_memory: Arc<Semaphore>,
     pub fetch_memory: Arc<Semaphore>,
-    /// Bytes of answers to reads that are not taken yet; each stream has its [`share::Share`].
+    /// Bytes of answers to reads that are not taken yet; each stream has its [`read_backpressure::StreamBudget`].
     pub read_bytes: Arc<AtomicUsize>,
     /// Set until a leader admits this daemon for the first time: it takes no appends meanwhile.
     pub barred: Arc<AtomicBool>,
@@ -57,7 +57,7 @@ impl Context {
         address: String,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        let replicas = Replicas::new(env.clone());
+        let replicas = Forwarder::new(env.clone());
         Self {
             env,
             store,
@@ -82,7 +82,7 @@ pub(crate) struct ChunkService(pub Arc<Context>);
 #[tonic::async_trait]
 impl v1::chunk_server::Chunk for ChunkService {
     type AppendStream = ReceiverStream<Result<v1::AppendReply, Status>>;
-    type ReadStream = share::Answers;
+    type ReadStream = read_backpressure::Answers;
     type FetchStream = ReceiverStream<Result<v1::FetchReply, Status>>;
 
     async fn append(
@@ -100,7 +100,7 @@ impl v1::chunk_server::Chunk for ChunkService {
     ) -> Result<Response<Self::ReadStream>, Status> {
         let (replies, outgoing) = mpsc::channel(dfs_proto::limits::READ_STREAM_REQUESTS);
         tokio::spawn(read::serve(Arc::clone(&self.0), request.into_inner(), replies));
-        Ok(Response::new(share::answers(outgoing)))
+        Ok(Response::new(read_backpressure::answers(outgoing)))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<Self::FetchStream>, Status> {
@@ -111,14 +111,14 @@ impl v1::chunk_server::Chunk for ChunkService {
     }
 }
 
-/// Checks what every request carries; remembers the tokens that were good.
-struct Gate {
+/// Checks the protocol version and access token of each request, and caches valid tokens.
+struct RequestValidator {
     context: Arc<Context>,
     right: Rights,
     good: Mutex<LruCache<ChunkId, (Bytes, u64)>>,
 }
 
-impl Gate {
+impl RequestValidator {
     fn new(context: Arc<Context>, right: Rights) -> Self {
         Self { context, right, good: Mutex::new(LruCache::new(TOKENS)) }
     }
@@ -127,7 +127,7 @@ impl Gate {
     /// ERROR_VERSION, ERROR_BAD_TOKEN.
     fn check(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<()> {
         self.judge(version, chunk, token).inspect_err(|error| {
-            static REFUSED: Seldom = Seldom::new();
+            static REFUSED: LogRateLimit = LogRateLimit::new();
             if let Some(unsaid) = REFUSED.now() {
                 tracing::info!(%error, unsaid, "a request was refused");
             }

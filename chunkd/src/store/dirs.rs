@@ -1,6 +1,6 @@
-//! Data directories: where chunk files stand, how much room is left, and which directory has failed.
+//! Data directories: chunk file placement, free space accounting and failed disks.
 
-use super::pace::{HUNG, Pace};
+use super::disk_watchdog::{DiskWatchdog, HUNG};
 use crate::lock;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// How long a disk may get nothing done before those who wait for it are told (setting). Less than clients and daemons that
-/// forward wait for an answer, so that they hear whose disk it is.
+/// How long a disk may make no progress before the requests that wait for it fail (a setting). Shorter than the
+/// timeouts of clients and forwarding daemons, so that they learn which disk is at fault.
 pub const PATIENCE_MS: u64 = 1_500;
 
 /// One data directory.
@@ -21,27 +21,27 @@ pub struct DataDir {
     pub path: PathBuf,
     /// Bytes of all chunk files here.
     used_bytes: AtomicU64,
-    room: Mutex<Room>,
+    room: Mutex<SpaceEstimate>,
     /// A start has not seen all of its files yet.
     unread: AtomicBool,
     /// Apart, as reads may be answered from memory while nothing can be written.
-    pub reads: Pace,
-    pub changes: Pace,
+    pub reads: DiskWatchdog,
+    pub changes: DiskWatchdog,
     /// Bounds the fdatasyncs that run at once.
     pub syncs: Arc<Semaphore>,
-    /// Held while the file system is asked for its room.
+    /// Held while the file system is queried for free space.
     pub asking: Arc<Semaphore>,
 }
 
 #[derive(Clone, Default)]
-struct Room {
+struct SpaceEstimate {
     total_bytes: u64,
     free_bytes: u64,
     /// Why this directory is not used any more.
     failed: Option<String>,
 }
 
-/// All data directories of a daemon and how much they may take.
+/// All data directories of a daemon, with their capacity and reserve.
 pub struct Dirs {
     env: Env,
     pub all: Vec<Arc<DataDir>>,
@@ -49,7 +49,7 @@ pub struct Dirs {
     capacity_bytes: Option<u64>,
     /// Bytes of each file system that are left to others.
     reserve_bytes: u64,
-    /// How long a disk may get nothing done before those who wait for it are told.
+    /// How long a disk may make no progress before the requests that wait for it fail.
     pub patience: Duration,
 }
 
@@ -64,14 +64,14 @@ pub struct Totals {
 impl DataDir {
     #[must_use]
     pub fn new(path: PathBuf, failed: Option<String>) -> Arc<Self> {
-        let room = Mutex::new(Room { failed, ..Room::default() });
+        let room = Mutex::new(SpaceEstimate { failed, ..SpaceEstimate::default() });
         Arc::new(Self {
             path,
             used_bytes: AtomicU64::new(0),
             room,
             unread: AtomicBool::new(false),
-            reads: Pace::default(),
-            changes: Pace::default(),
+            reads: DiskWatchdog::default(),
+            changes: DiskWatchdog::default(),
             syncs: Arc::new(Semaphore::new(SYNCS_AT_ONCE)),
             asking: Arc::new(Semaphore::new(1)),
         })
@@ -93,7 +93,7 @@ impl DataDir {
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let failed = lock(&self.room).failed.clone();
-        failed.or_else(|| self.hangs().then(|| format!("its disk has done nothing for {HUNG:?}")))
+        failed.or_else(|| self.hangs().then(|| format!("its disk has made no progress for {HUNG:?}")))
     }
 
     /// What is in it is not all known yet.
@@ -117,8 +117,8 @@ impl DataDir {
         self.changes.still_for().max(self.reads.still_for())
     }
 
-    /// Takes the directory out of use for new chunks: its disk answered with an error. A full disk is none: whoever wrote is
-    /// refused, and goes on here once there is room again.
+    /// Excludes the directory from new chunks after a disk error. A full disk does not count: the write is refused, and
+    /// writes resume when there is free space.
     pub fn fail(&self, error: &FsError) {
         if matches!(error.code, ErrorCode::ErrorNoSpace | ErrorCode::ErrorQuota) {
             tracing::warn!(dir = %self.path.display(), %error, "the disk of this data directory is full");
@@ -167,7 +167,7 @@ impl Dirs {
         Self { patience, ..self }
     }
 
-    /// Asks a file system how much room it has. Blocks.
+    /// Queries a file system's free space. Blocks.
     pub fn ask_room(&self, dir: &DataDir) {
         match self.env.disk.space(&dir.path) {
             Ok(space) => {
@@ -181,7 +181,8 @@ impl Dirs {
     /// Of each directory why it is out of use, if it is.
     #[must_use]
     pub fn failures(&self) -> Vec<Option<String>> {
-        let unread = |dir: &DataDir| dir.is_unread().then(|| "its files are not known yet".to_owned());
+        let unread =
+            |dir: &DataDir| dir.is_unread().then(|| "its files have not been scanned yet".to_owned());
         self.all.iter().map(|dir| dir.failure().or_else(|| unread(dir))).collect()
     }
 
@@ -200,7 +201,8 @@ impl Dirs {
         if known.is_empty() || unread.iter().any(moves) { Vec::new() } else { unread }
     }
 
-    /// The directory for a new chunk: the one in use with the most room, one whose disk stands still only if all do.
+    /// The directory for a new chunk: the usable one with the most free space. A stalled disk is chosen only if all are
+    /// stalled.
     ///
     /// # Errors
     /// ERROR_IO when every directory has failed.
@@ -278,7 +280,7 @@ mod tests {
     fn dirs(capacity: Option<u64>) -> Dirs {
         let all = vec![DataDir::new("/a".into(), None), DataDir::new("/b".into(), None)];
         for (dir, free) in all.iter().zip([1000, 2000]) {
-            *lock(&dir.room) = Room { total_bytes: 5000, free_bytes: free, failed: None };
+            *lock(&dir.room) = SpaceEstimate { total_bytes: 5000, free_bytes: free, failed: None };
         }
         Dirs::new(Env::real(), all, capacity, 100)
     }

@@ -1,12 +1,11 @@
-//! Everything that makes bytes and names survive a crash: the only place with fdatasync, directory syncs, renames and
-//! removals.
+//! Durability primitives: the only module that calls fdatasync, syncs directories, renames or removes.
 //!
-//! * Bytes: [`Syncs`] lets all who wait for one chunk file share one fdatasync; those who come while it runs share the
-//!   next one. The file's name is synced once, after the first fdatasync.
-//! * Names: `chunks/00` to `chunks/ff` are made and synced before a data directory gets its IDENTITY, so that later only
-//!   the directory that holds a new file needs a sync.
-//! * An fdatasync that failed is never repeated: the kernel may have dropped the bytes and called them clean. The chunk
-//!   takes no appends and reports no sync from then on, until a restart reads what is really there.
+//! * Data: [`GroupSync`] lets all waiters on one chunk file share one fdatasync. Waiters that arrive while it runs
+//!   share the next. The file's directory entry is synced once, after the first fdatasync.
+//! * Names: `chunks/00` to `chunks/ff` are created and synced before a data directory gets its IDENTITY. A new file
+//!   then needs only a sync of its own directory.
+//! * A failed fdatasync is never retried, because the kernel may have dropped the data and marked the pages clean. The
+//!   chunk accepts no appends and reports no sync until a restart reads what is really on disk.
 
 use dfs_env::disk::{Disk, DiskFile, OpenMode};
 use dfs_proto::error::ErrorCode;
@@ -19,16 +18,16 @@ use tokio::sync::oneshot;
 /// What the system keeps files in memory by, at least.
 const PAGE: u64 = 4096;
 
-/// How far a chunk's bytes have come.
+/// How much of a chunk is written, and how much is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Held {
+pub struct WriteProgress {
     /// Payload bytes written.
     pub length: u64,
     /// Payload bytes known to be on disk.
     pub synced: u64,
 }
 
-/// Who waits for an fdatasync of one chunk file.
+/// Group commit for one chunk file: the waiters for its fdatasync.
 ///
 /// ```text
 ///   idle ── ask ──► running ── done, nobody waits ──► idle
@@ -36,14 +35,14 @@ pub struct Held {
 ///                     └──┘ done, somebody came meanwhile: once more
 /// ```
 #[derive(Default)]
-pub struct Syncs {
+pub struct GroupSync {
     running: bool,
-    waiting: Vec<(u64, oneshot::Sender<FsResult<Held>>)>,
+    waiting: Vec<(u64, oneshot::Sender<FsResult<WriteProgress>>)>,
 }
 
-impl Syncs {
+impl GroupSync {
     /// Somebody wants everything below `upto` on disk. True: the caller must start running.
-    pub fn ask(&mut self, upto: u64, done: oneshot::Sender<FsResult<Held>>) -> bool {
+    pub fn ask(&mut self, upto: u64, done: oneshot::Sender<FsResult<WriteProgress>>) -> bool {
         self.waiting.push((upto, done));
         !std::mem::replace(&mut self.running, true)
     }
@@ -55,12 +54,12 @@ impl Syncs {
 
     /// One fdatasync ended. `length`: what the chunk holds now, read while this is locked; `result` is older, and who asked
     /// since then may have written more. False: nobody waits, the runner stops.
-    pub fn ended(&mut self, result: &FsResult<Held>, length: u64) -> bool {
+    pub fn ended(&mut self, result: &FsResult<WriteProgress>, length: u64) -> bool {
         match result {
             Ok(held) => {
                 for (upto, done) in std::mem::take(&mut self.waiting) {
                     if upto <= held.synced {
-                        // Whoever asked may be gone; nothing is owed to him then.
+                        // The waiter may have been cancelled.
                         let _ = done.send(Ok(*held));
                     } else if upto > length {
                         let text = "a seal cut these bytes while their sync was awaited";
@@ -93,17 +92,17 @@ pub fn sync_file(disk: &dyn Disk, file: &dyn DiskFile, path: &Path, name_is_sync
     Ok(())
 }
 
-/// Lets a stream of long appends pass through the system's memory: what is not on the disk is written from now on, so that
-/// the fdatasync that comes waits for less; what is makes room for what comes next. Else each append takes new memory.
+/// Streams large appends through the page cache. Starts write-back of dirty data, which shortens the next fdatasync,
+/// and evicts clean data, so that appends reuse memory instead of allocating more.
 pub fn pass_by(file: &dyn DiskFile, path: &Path, written: &Range<u64>) {
     if written.is_empty() {
         return;
     }
     // Where one range ends inside a page, that page goes with the next one.
     let from_page = written.start / PAGE * PAGE;
-    // Advice only: an error of the disk is told by the fdatasync.
+    // Advisory only: the fdatasync reports any disk error.
     if let Err(error) = file.forget_cached(from_page..written.end) {
-        tracing::debug!(path = %path.display(), %error, "the system keeps what was written");
+        tracing::debug!(path = %path.display(), %error, "cannot evict written data from the page cache");
     }
 }
 
@@ -200,41 +199,41 @@ mod tests {
 
     #[test]
     fn one_sync_serves_all_who_asked_before_it_began() {
-        let mut syncs = Syncs::default();
+        let mut syncs = GroupSync::default();
         let (first, mut first_done) = oneshot::channel();
         let (second, mut second_done) = oneshot::channel();
         assert!(syncs.ask(10, first));
         assert!(!syncs.ask(30, second));
-        assert!(syncs.ended(&Ok(Held { length: 40, synced: 20 }), 40));
+        assert!(syncs.ended(&Ok(WriteProgress { length: 40, synced: 20 }), 40));
         assert_eq!(first_done.try_recv().expect("answered").expect("synced").synced, 20);
         assert!(second_done.try_recv().is_err());
-        assert!(!syncs.ended(&Ok(Held { length: 40, synced: 40 }), 40));
+        assert!(!syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 40));
         assert_eq!(second_done.try_recv().expect("answered").expect("synced").synced, 40);
         assert!(syncs.start());
         let (cut, mut cut_done) = oneshot::channel();
         assert!(!syncs.ask(50, cut));
-        assert!(!syncs.ended(&Ok(Held { length: 40, synced: 40 }), 40));
+        assert!(!syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 40));
         assert!(cut_done.try_recv().expect("answered").is_err());
     }
 
     #[test]
     fn bytes_written_after_a_sync_ended_wait_for_the_next_one() {
-        let mut syncs = Syncs::default();
+        let mut syncs = GroupSync::default();
         let (first, mut first_done) = oneshot::channel();
         let (late, mut late_done) = oneshot::channel();
         assert!(syncs.ask(40, first));
         // Written and asked for between the end of the fdatasync and its being told.
         assert!(!syncs.ask(50, late));
-        assert!(syncs.ended(&Ok(Held { length: 40, synced: 40 }), 50));
+        assert!(syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 50));
         assert!(first_done.try_recv().expect("answered").is_ok());
         assert!(late_done.try_recv().is_err(), "nothing was cut");
-        assert!(!syncs.ended(&Ok(Held { length: 50, synced: 50 }), 50));
+        assert!(!syncs.ended(&Ok(WriteProgress { length: 50, synced: 50 }), 50));
         assert!(late_done.try_recv().expect("answered").is_ok());
     }
 
     #[test]
     fn a_failed_sync_fails_all_who_wait() {
-        let mut syncs = Syncs::default();
+        let mut syncs = GroupSync::default();
         let (done, mut answer) = oneshot::channel();
         assert!(syncs.ask(10, done));
         assert!(!syncs.ended(&Err(FsError::new(ErrorCode::ErrorIo, "gone")), 10));

@@ -1,35 +1,35 @@
-//! All chunks of a daemon: appended to, read, fenced, sealed and deleted by number.
+//! The chunk store: appends to, reads, fences, seals and deletes a daemon's chunks by id.
 
 pub mod append;
 pub mod cache;
+pub mod chunk;
+pub mod commands;
 pub mod dirs;
-pub mod draft;
+pub mod disk_watchdog;
+mod duplicates;
 pub mod durable;
-pub mod file;
-pub mod orders;
-pub mod pace;
 pub mod queue;
 pub mod recovery;
 pub mod scrub;
-mod spares;
+pub mod staged_replica;
 
 pub use dfs_chunkfile::format;
 
 use crate::lock;
 use append::NewRecord;
+use chunk::{Chunk, Phase};
+use commands::CommandOutcome;
 use dfs_chunkfile::Piece;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SERVED_LATELY_MS;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
 use dirs::{DataDir, Dirs, chunk_of};
-use draft::{DRAFT, Draft};
-use durable::Held;
-use file::{Chunk, Phase};
-use orders::Settled;
-use pace::Pace;
-use queue::{ChunkOrder, Job};
+use disk_watchdog::DiskWatchdog;
+use durable::WriteProgress;
+use queue::{ChunkCommand, Job};
 use recovery::{Found, Opened};
+use staged_replica::{STAGED_SUFFIX, StagedReplica};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::pin::pin;
@@ -46,8 +46,8 @@ const SCANS: u8 = 8;
 /// How often it is looked whether a chunk has been found.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What all chunks of a daemon have in common.
-pub struct Shared {
+/// The state that all chunks of a store share.
+pub struct StoreContext {
     pub(crate) env: Env,
     /// The cluster's id as file headers carry it.
     cluster: [u8; 16],
@@ -72,7 +72,7 @@ pub struct Shared {
 
 /// The chunks of a daemon. Cheap to clone.
 #[derive(Clone)]
-pub struct Store(pub(crate) Arc<Shared>);
+pub struct Store(pub(crate) Arc<StoreContext>);
 
 /// The cluster's id as file headers carry it.
 #[must_use]
@@ -87,7 +87,7 @@ impl Store {
     /// Opens all chunk files of all directories. A directory that cannot be read is out of use, the others go on. What is on a
     /// disk that stands still is found when that goes on.
     pub async fn open(env: Env, dirs: Dirs, cluster_id: &str) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(StoreContext {
             env,
             cluster: cluster_bytes(cluster_id),
             dirs,
@@ -105,7 +105,10 @@ impl Store {
         store.read_dirs().await;
         let spares = lock(&store.0.spares).len();
         if spares > 0 {
-            tracing::warn!(chunks = spares, "these are in two directories; what is not needed is removed");
+            tracing::warn!(
+                chunks = spares,
+                "these chunks are in two data directories; redundant files will be removed"
+            );
         }
         store.refresh().await;
         store
@@ -122,7 +125,7 @@ impl Store {
                 continue;
             }
             for dir in late {
-                tracing::error!(dir = %dir.path.display(), "the disk of this data directory stands still; the others are served without it");
+                tracing::error!(dir = %dir.path.display(), "the disk of this data directory has stalled; continuing without it");
             }
             self.0.serves.store(true, Ordering::Relaxed);
             tokio::spawn(reading);
@@ -130,7 +133,8 @@ impl Store {
         }
     }
 
-    /// Asks the file systems how much room they have. One that does not say is not waited for, nor asked again before it has.
+    /// Refreshes the free space of the file systems. Does not wait for a stalled one, or query it again before it
+    /// responds.
     pub async fn refresh(&self) {
         let asked = self.0.dirs.all.iter().filter_map(|dir| {
             let alone = Arc::clone(&dir.asking).try_acquire_owned().ok()?;
@@ -146,14 +150,14 @@ impl Store {
         match tokio::time::timeout(self.patience(), answers).await {
             Ok(answers) => {
                 for error in answers.into_iter().filter_map(Result::err) {
-                    tracing::error!(%error, "the space of a data directory is not known anew");
+                    tracing::error!(%error, "cannot refresh the free space of a data directory");
                 }
             }
-            Err(_) => tracing::warn!("a disk does not say how much room it has"),
+            Err(_) => tracing::warn!("a disk did not report its free space in time"),
         }
     }
 
-    /// How long a disk may get nothing done before those who wait for it are told.
+    /// How long a disk may make no progress before the requests that wait for it fail.
     #[must_use]
     pub fn patience(&self) -> Duration {
         self.0.dirs.patience
@@ -164,7 +168,7 @@ impl Store {
         &self,
         id: ChunkId,
         dir: Option<Arc<DataDir>>,
-        pace: fn(&DataDir) -> &Pace,
+        pace: fn(&DataDir) -> &DiskWatchdog,
         work: impl Future<Output = FsResult<T>>,
     ) -> FsResult<T> {
         let mut work = pin!(work);
@@ -239,7 +243,7 @@ impl Store {
         })
     }
 
-    /// Waits for a chunk that is not known as long as it may still be found: one that is not here would be made anew.
+    /// Waits while a directory scan may still find an unknown chunk, because a missing one would be created again.
     async fn look_for(&self, id: ChunkId) -> FsResult<()> {
         let end = Instant::now() + self.patience();
         while self.known(id).is_none_or(|chunk| chunk.phase() == Phase::Absent)
@@ -260,7 +264,7 @@ impl Store {
         id: ChunkId,
         record: NewRecord,
         sync: bool,
-    ) -> impl Future<Output = FsResult<Held>> + Send + use<> {
+    ) -> impl Future<Output = FsResult<WriteProgress>> + Send + use<> {
         let (done, answer) = oneshot::channel();
         self.0.submit(id, Job::Append { record, sync, done });
         async move { answer.await.unwrap_or_else(|_| Err(unanswered(id))) }
@@ -277,7 +281,7 @@ impl Store {
     /// # Errors
     /// See [`Chunk::fence`], [`Chunk::seal`] and [`Chunk::delete`]; ERROR_TIMED_OUT when the disk stands still: the order is
     /// carried out once that goes on, before those that come later.
-    pub async fn order(&self, id: ChunkId, order: ChunkOrder) -> FsResult<Settled> {
+    pub async fn order(&self, id: ChunkId, order: ChunkCommand) -> FsResult<CommandOutcome> {
         let dir = order.dir();
         if dir.is_none() {
             self.look_for(id).await?;
@@ -304,11 +308,17 @@ impl Store {
         self.reading(id, move |chunk| chunk.records(offset, end)).await
     }
 
-    /// Begins a replica of a sealed chunk of `length` bytes; [`ChunkOrder::Install`] ends it.
+    /// Begins a replica of a sealed chunk of `length` bytes; [`ChunkCommand::Install`] ends it.
     ///
     /// # Errors
     /// ERROR_BUSY while another one is being made; ERROR_NO_SPACE; what the disk says.
-    pub async fn draft(&self, id: ChunkId, epoch: Epoch, capacity: ByteLen, length: u64) -> FsResult<Draft> {
+    pub async fn draft(
+        &self,
+        id: ChunkId,
+        epoch: Epoch,
+        capacity: ByteLen,
+        length: u64,
+    ) -> FsResult<StagedReplica> {
         let shared = Arc::clone(&self.0);
         self.0.env.blocking(move || Ok(shared.draft(id, epoch, capacity, length))).await?
     }
@@ -337,7 +347,7 @@ impl Store {
 
     /// How far a chunk's bytes have come; nothing when it is not here.
     #[must_use]
-    pub fn held(&self, id: ChunkId) -> Option<Held> {
+    pub fn held(&self, id: ChunkId) -> Option<WriteProgress> {
         self.known(id).and_then(|chunk| chunk.report().map(|_| chunk.held()))
     }
 
@@ -365,7 +375,7 @@ impl Store {
         *lock(&self.0.served) = Some(Instant::now());
     }
 
-    /// Whether what can wait should take its time: clients were served lately, and there is room enough.
+    /// Whether background work should be throttled: clients were served recently, and there is enough free space.
     #[must_use]
     pub fn gives_way(&self) -> bool {
         let lately = Duration::from_millis(SERVED_LATELY_MS);
@@ -398,7 +408,7 @@ impl Store {
                 let syncing = Arc::clone(&chunk);
                 let result = self.0.env.blocking(move || Ok(syncing.sync())).await;
                 if let Err(error) = result.map_err(FsError::from).and_then(std::convert::identity) {
-                    tracing::warn!(chunk = %chunk.id, %error, "not synced at the stop");
+                    tracing::warn!(chunk = %chunk.id, %error, "sync at shutdown failed");
                 }
             }
         }
@@ -406,10 +416,10 @@ impl Store {
 }
 
 fn unanswered(id: ChunkId) -> FsError {
-    FsError::new(ErrorCode::ErrorIo, format!("chunk {id}: the operation was given up"))
+    FsError::new(ErrorCode::ErrorIo, format!("chunk {id}: the operation was abandoned"))
 }
 
-impl Shared {
+impl StoreContext {
     fn next_generation(&self) -> u64 {
         self.generations.fetch_add(1, Ordering::Relaxed)
     }
@@ -433,7 +443,7 @@ impl Shared {
             dir.fail(&FsError::from(error).during("reading the directory"));
         }
         if self.serves.load(Ordering::Relaxed) {
-            tracing::info!(dir = %dir.path.display(), "what is in this data directory is known now");
+            tracing::info!(dir = %dir.path.display(), "finished scanning this data directory");
         }
     }
 
@@ -446,14 +456,14 @@ impl Shared {
             drop(call);
             for path in paths {
                 let call = dir.reads.begin();
-                if path.extension().is_some_and(|extension| extension == DRAFT) {
+                if path.extension().is_some_and(|extension| extension == STAGED_SUFFIX) {
                     if let Err(error) = durable::forget(&*self.env.disk, &path) {
-                        tracing::warn!(path = %path.display(), %error, "a copy that was given up stays");
+                        tracing::warn!(path = %path.display(), %error, "cannot remove an abandoned copy");
                     }
                     continue;
                 }
                 let Some(id) = chunk_of(&path).filter(|id| dir.chunk_path(*id) == path) else {
-                    tracing::warn!(path = %path.display(), "this is no chunk file; left alone");
+                    tracing::warn!(path = %path.display(), "not a chunk file; ignored");
                     continue;
                 };
                 let goes_on = || dir.reads.goes_on();
@@ -465,7 +475,7 @@ impl Shared {
                         tracing::info!(chunk = %id, "a chunk file that was never completed has been removed");
                     }
                     Ok(Opened::Foreign(why)) => {
-                        tracing::error!(path = %path.display(), why, "this chunk file is not used; left alone");
+                        tracing::error!(path = %path.display(), why, "this chunk file is unusable; ignored");
                     }
                     Err(error) => {
                         tracing::error!(path = %path.display(), %error, "this chunk file cannot be read");
@@ -485,7 +495,7 @@ impl Shared {
         if self.serves.load(Ordering::Relaxed) {
             drop(chunks);
             let (done, taken) = oneshot::channel();
-            self.submit(id, Job::Order { order: ChunkOrder::TakeIn(new), done });
+            self.submit(id, Job::Order { order: ChunkCommand::TakeIn(new), done });
             // One after the other, as there may be very many. Another disk that holds up this chunk is not waited for: the chunk is
             // known, and its queue takes the file in later.
             let patience = self.dirs.patience;
@@ -508,14 +518,4 @@ impl Shared {
 }
 
 #[cfg(test)]
-mod draft_tests;
-#[cfg(test)]
-mod flip_tests;
-#[cfg(test)]
-mod hang_tests;
-#[cfg(test)]
-mod race_tests;
-#[cfg(test)]
-pub(crate) mod test_disk;
-#[cfg(test)]
-mod tests;
+pub(crate) mod tests;

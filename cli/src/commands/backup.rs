@@ -1,7 +1,7 @@
-//! `dfs backup …`
+//! `dfs backup`: lists and releases the holds that keep the chunks of backups.
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use super::status::ask;
 use crate::Result;
 use crate::error::CliError;

@@ -1,7 +1,7 @@
-//! `dfs client …`
+//! `dfs client`: evicts a client session.
 
 use super::Context;
-use super::leader::KeyFile;
+use super::admin_request::KeyFile;
 use super::status::becomes;
 use crate::Result;
 use crate::error::CliError;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
-    /// Cut a client off: its opens, locks and leases are free when it cannot believe any longer that it holds them
+    /// Evict a client; its open files, locks and leases are released once its session has expired
     Evict {
         /// As `dfs status --clients` lists it
         #[arg(value_name = "SESSION")]
@@ -35,7 +35,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Ok(status.sessions.iter().all(|other| other.session != session))
     });
     if !ended.await? {
-        let text = format!("session {session} is cut off, but did not end within {wait} s");
+        let text = format!("session {session} was evicted, but did not end within {wait} s");
         return Err(CliError::Failed(text));
     }
     context

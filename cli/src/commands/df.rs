@@ -1,4 +1,4 @@
-//! `dfs df`
+//! `dfs df`: shows used and free space.
 
 use super::Context;
 use crate::Result;
@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Exact sizes
+    /// Show sizes in bytes
     #[arg(short, long)]
     bytes: bool,
 }

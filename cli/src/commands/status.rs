@@ -1,4 +1,4 @@
-//! `dfs status`
+//! `dfs status`: queries the leader for the cluster's state and formats it.
 
 use super::{Context, backup, cluster};
 use crate::Result;
@@ -24,7 +24,7 @@ use tonic::Code;
 /// master is asked beside a silent one.
 const AGAIN: Duration = Duration::from_millis(250);
 
-/// The fewest questions that a share of hits is told for.
+/// The minimum number of sampled reads for which the cache hit rate is shown.
 const CACHE_SHOWN: u64 = 20;
 
 /// How long one master may take to answer unless `--timeout` says otherwise.
@@ -32,17 +32,17 @@ const ANSWER: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// The clients, too: what they have open, their locks and leases
+    /// Also list the clients, with their open files, locks and leases
     #[arg(short, long, visible_alias = "sessions", short_alias = 's')]
     clients: bool,
-    /// Say nothing but whether there is a leader and at least this many chunk daemons are up
+    /// Only check that there is a leader and that at least this many chunk daemons are up
     #[arg(long, value_name = "NODES")]
     ready: Option<usize>,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
     if let Some(wanted) = args.ready {
-        // Who wants to know that is told how it is now.
+        // A readiness check reports the current state and does not retry.
         let status = ask_once(&context.config()?, &context.network()?, false).await;
         let status = status.map_err(|silence| CliError::Failed(silence.cause))?;
         let up = status.nodes.iter().filter(|node| node.state == "up").count();
@@ -69,8 +69,8 @@ fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Option<
     skew_warning("this machine", nearest_ms.checked_signed_diff(leader_ms).filter(|_| leader_ms != 0)?)
 }
 
-/// Why nobody told how the cluster is.
-struct Silence {
+/// Why no master returned the cluster's status.
+struct StatusUnavailable {
     /// A master lives, so there may be a leader soon.
     electing: bool,
     cause: String,
@@ -121,7 +121,7 @@ async fn ask_once(
     config: &ClientConfig,
     network: &Env,
     sessions: bool,
-) -> std::result::Result<StatusReply, Silence> {
+) -> std::result::Result<StatusReply, StatusUnavailable> {
     let bound = config.operation_timeout.unwrap_or(ANSWER).min(ANSWER);
     let end = Instant::now() + bound;
     let ask = |address: String| async move {
@@ -181,25 +181,29 @@ async fn ask_once(
     if causes.is_empty() {
         causes.push("no master leads".to_owned());
     }
-    Err(Silence { electing, cause: format!("cannot reach the cluster: {}", causes.join("; ")) })
+    Err(StatusUnavailable { electing, cause: format!("cannot reach the cluster: {}", causes.join("; ")) })
 }
 
-async fn one(network: &Env, address: &str, sessions: bool) -> std::result::Result<StatusReply, Silence> {
+async fn one(
+    network: &Env,
+    address: &str,
+    sessions: bool,
+) -> std::result::Result<StatusReply, StatusUnavailable> {
     let channel = connect(network, address, Tuning::default())
         .await
-        .map_err(|error| Silence { electing: false, cause: error.to_string() })?;
+        .map_err(|error| StatusUnavailable { electing: false, cause: error.to_string() })?;
     let mut client = AdminClient::new(channel).max_decoding_message_size(dfs_proto::limits::MESSAGE_MAX);
     let reply = client.status(StatusRequest { sessions }).await;
     reply.map(tonic::Response::into_inner).map_err(|status| {
         let cause = format!("{address}: {}", root_cause(&status));
         // It was there to be connected to.
-        Silence { electing: status.code() == Code::Unavailable, cause }
+        StatusUnavailable { electing: status.code() == Code::Unavailable, cause }
     })
 }
 
 fn human(status: &StatusReply) -> String {
     let mut text = format!(
-        "cluster   {}\nfiles     {}\nchunks    {} holding {} of files ({} copies, chunks of {})\nspace     {} of {} free\n",
+        "cluster   {}\nfiles     {}\nchunks    {} holding {} of files (replication factor {}, chunk size {})\nspace     {} of {} free\n",
         status.cluster_id,
         status.files,
         status.chunks,
@@ -210,9 +214,9 @@ fn human(status: &StatusReply) -> String {
         format::size(status.total_bytes),
     );
     for (count, what) in [
-        (status.under_replicated, "chunks with too few copies"),
-        (status.surplus, "chunks with more copies than they should have"),
-        (status.reviews, "files whose number of copies was set and is being passed on to their chunks"),
+        (status.under_replicated, "under-replicated chunks"),
+        (status.surplus, "over-replicated chunks"),
+        (status.reviews, "files with a pending replication change"),
         (status.waiting_seal, "chunks waiting to be sealed"),
         (status.orphans, "removed files still open"),
     ] {
@@ -222,7 +226,7 @@ fn human(status: &StatusReply) -> String {
     }
     if let Some(repair) = status.repair.filter(|repair| repair.waiting + repair.copying > 0) {
         text.push_str(&format!(
-            "repair    {} chunks wait, {} copies are being made, {}/s\n",
+            "repair    {} chunks queued, {} copies in progress, {}/s\n",
             repair.waiting,
             repair.copying,
             format::size(repair.bytes_per_second)
@@ -232,16 +236,13 @@ fn human(status: &StatusReply) -> String {
         status.compaction.filter(|compaction| compaction.waiting + compaction.running > 0)
     {
         text.push_str(&format!(
-            "compact   {} half-dead chunks wait or are copied, {} of each replica are dead\n",
+            "compact   {} sparse chunks queued or in progress, {} reclaimable per replica\n",
             compaction.waiting,
             format::size(compaction.waiting_bytes)
         ));
     }
     if let Some(cache) = status.state_cache.filter(|cache| cache.watched >= CACHE_SHOWN) {
-        text.push_str(&format!(
-            "cache     answers {}% of what the leader reads of its state\n",
-            cache.hits * 100 / cache.watched
-        ));
+        text.push_str(&format!("cache     metadata cache hit rate {}%\n", cache.hits * 100 / cache.watched));
     }
     text.push_str(&backup::status_line(status));
     text.push_str(&cluster::level_lines(status));
@@ -249,7 +250,7 @@ fn human(status: &StatusReply) -> String {
         text.push_str(&format!("history   {}\n", status.history));
     }
     text.push_str(&format!(
-        "raft      term {}, applied {}, snapshot {}\n\n",
+        "raft      term {}, applied {}, checkpoint {}\n\n",
         status.term, status.applied, status.snapshot
     ));
     text.push_str(&master_table(&status.masters));

@@ -1,18 +1,18 @@
-//! What every request may need, and what the requests have in common.
+//! Mount state: what all request handlers share, and the helpers that they have in common.
 
-use super::answer::{Answer, Caller, at_once};
 use super::convert::{lock_end, lock_type};
-use super::dirs::Dir;
-use super::ends::Hearers;
-use super::files::File;
-use super::forget::{Forgetter, NAME_TTL};
+use super::file_growth::SizeRecipients;
 use super::handles::Handles;
-use super::renames::Renames;
-use super::requests::Requests;
-use crate::inodes::Inodes;
-use crate::kernel::Kernel;
-use crate::killable::{Patience, Registry};
-use crate::listings::Listings;
+use super::interrupt::{InterruptPolicy, PendingRequests};
+use super::invalidation::{Invalidator, NAME_TTL};
+use super::ops::dirs::Dir;
+use super::ops::files::File;
+use super::ops::rename_race::RenameRetries;
+use super::reply::{Caller, Responder, at_once};
+use crate::kernel_cache::dir_cache::DirCache;
+use crate::kernel_cache::inflight_io::InflightIo;
+use crate::kernel_cache::inodes::InodeTable;
+use crate::kernel_cache::notify::KernelNotifier;
 use crate::procfs;
 use bytes::Bytes;
 use dfs_client::Client;
@@ -51,51 +51,51 @@ const WANTED: [InitFlags; 16] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
-/// What every request may need.
-pub struct Shared {
+/// The state of one mount, shared by all request handlers.
+pub struct MountState {
     pub client: Client,
-    pub inodes: Inodes,
+    pub inodes: InodeTable,
     pub files: Handles<File>,
     pub dirs: Handles<Dir>,
-    pub listings: Listings,
-    pub registry: Arc<Registry>,
+    pub listings: DirCache,
+    pub registry: Arc<PendingRequests>,
     pub runtime: Handle,
     /// Whether this kernel keeps SELinux labels.
     pub labels: bool,
     /// Writes that wait for something.
-    pub requests: Requests,
-    pub hearers: Hearers,
-    pub renames: Renames,
+    pub requests: InflightIo,
+    pub hearers: SizeRecipients,
+    pub renames: RenameRetries,
     /// Set once the mount is there.
-    pub kernel: OnceLock<Kernel>,
+    pub kernel: OnceLock<KernelNotifier>,
 }
 
 /// The file system as the FUSE library sees it.
-pub struct Dfs(pub Arc<Shared>);
+pub struct Dfs(pub Arc<MountState>);
 
 impl Dfs {
     /// Serves `client`'s files with `root` as the root.
     #[must_use]
-    pub fn new(client: Client, root: InodeNo, registry: Arc<Registry>, runtime: Handle) -> Self {
-        Self(Arc::new(Shared {
+    pub fn new(client: Client, root: InodeNo, registry: Arc<PendingRequests>, runtime: Handle) -> Self {
+        Self(Arc::new(MountState {
             client,
-            inodes: Inodes::new(root),
+            inodes: InodeTable::new(root),
             files: Handles::default(),
             dirs: Handles::default(),
-            listings: Listings::default(),
+            listings: DirCache::default(),
             registry,
             runtime,
             labels: procfs::has_selinux(),
-            requests: Requests::default(),
-            hearers: Hearers::default(),
-            renames: Renames::default(),
+            requests: InflightIo::default(),
+            hearers: SizeRecipients::default(),
+            renames: RenameRetries::default(),
             kernel: OnceLock::new(),
         }))
     }
 
     /// What to tell of the kernel once it is there.
     #[must_use]
-    pub fn shared(&self) -> Arc<Shared> {
+    pub fn shared(&self) -> Arc<MountState> {
         Arc::clone(&self.0)
     }
 
@@ -108,16 +108,16 @@ impl Dfs {
         &self,
         request: &Request,
         reply: ReplyEmpty,
-        change: impl FnOnce(Arc<Shared>, Caller) -> W + Send + 'static,
+        change: impl FnOnce(Arc<MountState>, Caller) -> W + Send + 'static,
     ) {
         let caller = Caller::of(request);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             answer.empty(change(fs, caller).await);
         });
     }
 
-    /// Changes names in a directory if nothing has to be waited for, not even for the groups of whoever wants it: root's do not
-    /// count. None: nothing was done.
+    /// Changes names in a directory if that needs no wait, not even for the caller's groups (root's are irrelevant).
+    /// None: nothing was done.
     pub fn change_at_once<T>(
         &self,
         request: &Request,
@@ -145,7 +145,7 @@ impl Dfs {
         reply: ReplyEmpty,
     ) {
         let remove = |client: &Client, cred: &Cred| client.remove_at_once(cred, parent, name, directory);
-        let tell = |reply, removed| Answer::at_once(request, reply).empty(removed);
+        let tell = |reply, removed| Responder::at_once(request, reply).empty(removed);
         let Some(reply) = at_once(reply, || self.change_at_once(request, parent, remove), tell) else {
             return;
         };
@@ -170,11 +170,11 @@ impl Dfs {
         };
         let tell = |reply, made| {
             let ttl = what.as_ref().map(|what| self.0.name_ttl(InodeNo(what.parent), &what.name));
-            Answer::at_once(request, reply).entry(&self.0, made, ttl.unwrap_or_default());
+            Responder::at_once(request, reply).entry(&self.0, made, ttl.unwrap_or_default());
         };
         let Some(reply) = at_once(reply, made, tell) else { return };
         let caller = Caller::of(request);
-        self.0.serve(request, reply, Patience::Killed, move |fs, answer| async move {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let what = match what {
                 Ok(what) => what,
                 Err(error) => return answer.fail(&error),
@@ -199,20 +199,20 @@ impl Dfs {
     }
 }
 
-impl Shared {
+impl MountState {
     /// Takes the means to tell the kernel something.
-    pub fn mounted(self: &Arc<Self>, kernel: Kernel) {
+    pub fn mounted(self: &Arc<Self>, kernel: KernelNotifier) {
         // A second time cannot be: one mount a process.
         let _ = self.kernel.set(kernel);
-        self.client.serve_kernel(Arc::new(Forgetter(Arc::downgrade(self))));
+        self.client.serve_kernel(Arc::new(Invalidator(Arc::downgrade(self))));
     }
 
-    /// How long the kernel may believe what a name stands for.
+    /// How long the kernel may cache a name.
     pub fn name_ttl(&self, parent: InodeNo, name: &[u8]) -> Duration {
         self.as_kernel_can(self.client.name_left(parent, name))
     }
 
-    /// A kernel that cannot be told to forget names believes them for a moment only.
+    /// Caps the lifetime of names on a kernel that cannot invalidate them by epoch.
     pub fn as_kernel_can(&self, ttl: Duration) -> Duration {
         if self.kernel.get().is_some_and(|kernel| kernel.epochs) { ttl } else { ttl.min(NAME_TTL) }
     }
@@ -222,7 +222,7 @@ impl Shared {
 pub fn ask_kernel(config: &mut KernelConfig) {
     for flag in WANTED {
         if config.add_capabilities(flag).is_err() {
-            tracing::info!(?flag, "this kernel does not offer it");
+            tracing::info!(?flag, "this kernel lacks a FUSE capability");
         }
     }
     // Each answers an error with the nearest value that will do, and that is taken.

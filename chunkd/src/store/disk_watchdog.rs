@@ -1,0 +1,105 @@
+//! Hung disk detection: tracks the calls in flight on a disk and the time since one last completed.
+//!
+//! A slow disk is tolerated. A hung disk must delay only the requests that need it, and those can use other replicas.
+//! So only a few threads may block on one disk, and requests that wait for them fail when the disk makes no progress.
+
+use crate::lock;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+/// How many threads may wait for one disk in calls of one kind. The runtime has 512 for all disks.
+const CALLS_AT_ONCE: usize = 64;
+
+/// A disk without progress for this long counts as failed until it responds, and its chunks are re-replicated. Linux
+/// resets a disk after 30 s without a response, and retries.
+pub const HUNG: Duration = Duration::from_secs(60);
+
+/// Tracks the progress of one kind of call on one disk.
+pub struct DiskWatchdog {
+    slots: Arc<Semaphore>,
+    calls: Mutex<Calls>,
+}
+
+#[derive(Default)]
+struct Calls {
+    under_way: usize,
+    /// When one of them ended last, or when the first one began.
+    since: Option<Instant>,
+}
+
+/// A disk call in flight.
+pub struct Call<'a>(&'a DiskWatchdog);
+
+impl Default for DiskWatchdog {
+    fn default() -> Self {
+        Self { slots: Arc::new(Semaphore::new(CALLS_AT_ONCE)), calls: Mutex::default() }
+    }
+}
+
+impl DiskWatchdog {
+    /// A place among the threads that may wait for this disk. The thread itself keeps it: who waits for it may give up before.
+    pub async fn slot(&self) -> Option<OwnedSemaphorePermit> {
+        slot(&self.slots).await
+    }
+
+    /// A call begins; it ends when the answer is dropped.
+    pub fn begin(&self) -> Call<'_> {
+        let mut calls = lock(&self.calls);
+        if calls.under_way == 0 {
+            calls.since = Some(Instant::now());
+        }
+        calls.under_way += 1;
+        Call(self)
+    }
+
+    /// Something came of a call that is still under way.
+    pub fn goes_on(&self) {
+        lock(&self.calls).since = Some(Instant::now());
+    }
+
+    /// Nothing is under way.
+    pub fn is_idle(&self) -> bool {
+        lock(&self.calls).under_way == 0
+    }
+
+    /// For how long nothing has ended although something is under way.
+    pub fn still_for(&self) -> Duration {
+        let calls = lock(&self.calls);
+        let since = calls.since.filter(|_| calls.under_way > 0);
+        since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        let mut calls = lock(&self.0.calls);
+        calls.under_way -= 1;
+        calls.since = Some(Instant::now());
+    }
+}
+
+/// One of the places that a semaphore gives, which is never closed.
+pub async fn slot(slots: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+    Arc::clone(slots).acquire_owned().await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_stands_still_only_while_something_is_under_way_and_nothing_ends() {
+        let (pace, long) = (DiskWatchdog::default(), Duration::from_millis(20));
+        assert!(pace.is_idle() && pace.still_for().is_zero());
+        let (hanging, quick) = (pace.begin(), pace.begin());
+        std::thread::sleep(long);
+        assert!(pace.still_for() >= long);
+        drop(quick);
+        assert!(!pace.is_idle());
+        drop(hanging);
+        std::thread::sleep(long);
+        assert!(pace.is_idle() && pace.still_for().is_zero());
+    }
+}

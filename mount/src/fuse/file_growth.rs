@@ -1,0 +1,235 @@
+//! Size coherence for growing files: orders size updates so that a reader that follows a file never reads spurious
+//! zeroes.
+//!
+//! * The cached last page holds zeroes beyond the size that the file had when the page was read. dfs-mount invalidates
+//!   that page before it reports a new size.
+//! * A thread that receives a new size zeroes the rest of the page at that size whenever it next runs, and first waits
+//!   for any read of that page (`fuse_change_attributes` in fs/fuse/inode.c). It would erase data appended in the
+//!   meantime. So an append waits for these *size recipients* and then invalidates the page.
+
+use super::state::MountState;
+use crate::kernel_cache::inflight_io::PAGE;
+use crate::procfs::{self, ThreadActivity};
+use dfs_proto::v1::Attr;
+use dfs_proto::{FsResult, InodeNo};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// How long a request for a file's size waits until the size may be reported to the kernel.
+const END_SETTLED: Duration = Duration::from_secs(1);
+
+/// How long after its reply a size recipient is waited for.
+const HEARD: Duration = Duration::from_millis(500);
+/// A hearer who has had a processor for so long is done.
+const RAN: Duration = Duration::from_millis(1);
+/// How often it is looked what a hearer does.
+const PAUSE: Duration = Duration::from_millis(1);
+/// Hearers that are remembered.
+const HEARERS_MAX: usize = 64;
+
+/// Marks a file as being extended by a program while this lives; see
+/// [`crate::kernel_cache::inflight_io::InflightIo::outgrows`].
+pub struct GrowthGuard {
+    fs: Arc<MountState>,
+    ino: InodeNo,
+}
+
+impl GrowthGuard {
+    pub fn new(fs: &Arc<MountState>, ino: InodeNo) -> Self {
+        fs.requests.outgrows(ino);
+        Self { fs: Arc::clone(fs), ino }
+    }
+}
+
+impl Drop for GrowthGuard {
+    fn drop(&mut self) {
+        self.fs.requests.has_dropped(self.ino);
+    }
+}
+
+/// Holds the lease that a reply waited for. It must live until the reply is sent; after that other clients may take the
+/// lease.
+pub struct SettledSize {
+    fs: Arc<MountState>,
+    ino: InodeNo,
+}
+
+impl Drop for SettledSize {
+    fn drop(&mut self) {
+        self.fs.client.has_read(self.ino);
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SizeRecipient {
+    ino: InodeNo,
+    thread: u32,
+    told: Instant,
+}
+
+/// Threads that received a new size of an open file and may not have applied it yet.
+#[derive(Default)]
+pub struct SizeRecipients {
+    /// The latest first.
+    all: Mutex<VecDeque<SizeRecipient>>,
+    /// One of them is done.
+    done: Notify,
+}
+
+impl SizeRecipients {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<SizeRecipient>> {
+        // Every change is a single step: a poisoned list is whole.
+        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        while all.back().is_some_and(|hearer| hearer.told.elapsed() > HEARD) {
+            all.pop_back();
+        }
+        all
+    }
+
+    fn add(&self, ino: InodeNo, thread: u32) {
+        let mut all = self.lock();
+        all.retain(|other| (other.ino, other.thread) != (ino, thread));
+        all.truncate(HEARERS_MAX - 1);
+        all.push_front(SizeRecipient { ino, thread, told: Instant::now() });
+    }
+
+    /// Whether a file has any.
+    pub fn has(&self, ino: InodeNo) -> bool {
+        self.lock().iter().any(|hearer| hearer.ino == ino)
+    }
+
+    fn of(&self, ino: InodeNo) -> Vec<SizeRecipient> {
+        self.lock().iter().filter(|hearer| hearer.ino == ino).copied().collect()
+    }
+
+    /// A new request from a thread proves that it has applied its previous reply.
+    pub fn asks(&self, thread: u32) {
+        self.remove(|hearer| hearer.thread == thread);
+    }
+
+    fn remove(&self, is_done: impl Fn(&SizeRecipient) -> bool) {
+        let mut all = self.lock();
+        let before = all.len();
+        all.retain(|hearer| !is_done(hearer));
+        if all.len() < before {
+            drop(all);
+            self.done.notify_waiters();
+        }
+    }
+}
+
+impl MountState {
+    /// Call before reporting a file that is open on this mount. A read or seek to the end uses the last size that the
+    /// kernel stored, even from another program's reply; under a lease, no stored size predates the last write
+    /// elsewhere. Returns the attributes to report, because newer ones may have a size that cannot be reported yet.
+    /// None: there was nothing to settle.
+    pub async fn settle_end(self: &Arc<Self>, ino: InodeNo) -> Option<(FsResult<Attr>, SettledSize)> {
+        if !self.client.is_open(ino) {
+            return None;
+        }
+        // One for all turns: to drop it is to give up the lease, also for the read that is waited for.
+        let settled = SettledSize { fs: Arc::clone(self), ino };
+        // From when the lease is here: to get it may take longer than that.
+        let mut began = None;
+        loop {
+            self.client.read_lease(ino).await;
+            let attr = self.client.getattr(ino).await;
+            let ended = self.requests.next_end();
+            let left = END_SETTLED.saturating_sub(began.get_or_insert_with(Instant::now).elapsed());
+            if left.is_zero() || !attr.as_ref().is_ok_and(|attr| self.ends_too_early(attr)) {
+                return Some((attr, settled));
+            }
+            let _in_time = tokio::time::timeout(left, ended).await;
+        }
+    }
+
+    /// Whether the kernel would hear of a new end of a file too early, see [`crate::kernel_cache::inflight_io::InflightIo::has_no_end`].
+    pub fn ends_too_early(&self, attr: &Attr) -> bool {
+        let (ino, end) = (InodeNo(attr.ino), attr.size);
+        // What the kernel does not know it has no pages of. The requests have one lock for all files: they are asked last.
+        self.inodes.size_told(ino).is_some_and(|told| told != end) && self.requests.has_no_end(ino, end)
+    }
+
+    /// Records that a thread is about to receive a name and attributes, which the kernel may cache for these times.
+    pub fn tells_entry(&self, thread: u32, attr: &Attr, name_ttl: Duration, attr_ttl: Duration) {
+        self.tells_end(thread, attr);
+        self.inodes.told(attr, name_ttl, attr_ttl);
+    }
+
+    /// Records that a thread is about to receive attributes, which the kernel may cache for `ttl`.
+    pub fn tells_attr(&self, thread: u32, attr: &Attr, ttl: Duration) {
+        self.tells_end(thread, attr);
+        self.inodes.attr_told(attr, ttl);
+    }
+
+    /// Records that a thread is about to receive attributes that the kernel must not cache.
+    pub fn shows_attr(&self, thread: u32, attr: &Attr) {
+        self.tells_end(thread, attr);
+        self.inodes.attr_shown(attr);
+    }
+
+    /// Before the length is noted of the inode. Threads of other pid namespaces have no number here, and cannot be waited for.
+    fn tells_end(&self, thread: u32, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
+        // If several threads receive the same size, any of them may apply it first.
+        let is_new = || self.inodes.size_told(ino) != Some(attr.size) || self.hearers.has(ino);
+        let has_pages =
+            || self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.client.is_open(ino);
+        // The hearers have one lock for all files: they are asked last.
+        if thread != 0 && !attr.size.is_multiple_of(PAGE) && has_pages() && is_new() {
+            self.hearers.add(ino, thread);
+        }
+    }
+
+    /// Waits until the current recipients of a new size have zeroed the last page, for at most [`HEARD`].
+    pub async fn outwait_hearers(&self, ino: InodeNo) {
+        // Each with its CPU time when it was first seen running.
+        let mut awaited: Vec<_> = self.hearers.of(ino).into_iter().map(|hearer| (hearer, None)).collect();
+        loop {
+            let done = self.hearers.done.notified();
+            let left = self.hearers.of(ino);
+            awaited.retain_mut(|(hearer, ran_before)| {
+                let goes_on = left.contains(hearer) && may_still_clear(hearer, ran_before);
+                if !goes_on {
+                    self.hearers.remove(|other| other == hearer);
+                }
+                goes_on
+            });
+            if awaited.is_empty() {
+                return;
+            }
+            let _in_time = tokio::time::timeout(PAUSE, done).await;
+        }
+    }
+}
+
+/// Whether a recipient's current activity suggests that it may still zero the page.
+fn may_still_clear(hearer: &SizeRecipient, ran_before: &mut Option<Duration>) -> bool {
+    match procfs::doing(hearer.thread) {
+        ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,
+        ThreadActivity::Runs { ran: None } => hearer.told.elapsed() < 10 * RAN,
+        ThreadActivity::WaitsForPage => true,
+        ThreadActivity::Other => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hearer_is_done_when_he_asks_again_or_was_told_long_ago() {
+        let (hearers, ino) = (SizeRecipients::default(), InodeNo(3));
+        let threads = || hearers.of(ino).iter().map(|hearer| hearer.thread).collect::<Vec<_>>();
+        // However long this test has no processor.
+        let told = Instant::now() + 1000 * HEARD;
+        hearers.lock().extend([3, 2, 1].map(|thread| SizeRecipient { ino, thread, told }));
+        hearers.asks(2);
+        assert!(hearers.has(ino) && !hearers.has(InodeNo(4)));
+        assert_eq!(threads(), [3, 1]);
+        hearers.lock().back_mut().unwrap().told = Instant::now().checked_sub(2 * HEARD).unwrap();
+        assert_eq!(threads(), [3]);
+    }
+}

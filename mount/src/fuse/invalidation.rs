@@ -1,0 +1,235 @@
+//! Kernel cache invalidation: the kernel's caches are valid only under the client's leases, so this runs before a lease
+//! is returned.
+//!
+//! * Names: one epoch increment invalidates all of them and takes no lock. Invalidating a single name takes its
+//!   directory's lock, which the kernel holds during this mount's own creates, so two clients could deadlock.
+//! * Attributes: invalidated at once. If the inode's first reply is still in flight, the kernel does not know the inode
+//!   yet; the notification is repeated until the kernel knows or has forgotten it. A file's names are invalidated with
+//!   its attributes, because a lookup refreshes the owner, which the kernel uses to decide who may change or remove the
+//!   file.
+//! * Pages: the kernel waits for reads in flight, and for partial writes to pages that it had not cached. Both may be
+//!   waiting for the client that is waiting for this lease. Such pages, which no program can read before the reply, are
+//!   skipped. A write invalidates its page after its reply. A skipped read restarts under a new lease, so it returns no
+//!   stale data.
+
+use super::state::MountState;
+use crate::kernel_cache::inflight_io::{ALL, PAGE, without};
+use crate::kernel_cache::notify::{KernelNotifier, NotifyOutcome};
+use crate::procfs;
+use dfs_proto::{InodeNo, acl};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// How long an inode may be on its way to the kernel.
+const ON_ITS_WAY: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_micros(200);
+/// The kernel takes in a listing after it was answered, and gives its names the epoch of then.
+pub const LISTING: Duration = Duration::from_millis(20);
+/// How long a thread that is to drop a page may take to begin.
+const NO_PROCESSOR: Duration = Duration::from_secs(5);
+/// How long a kernel without epochs may cache a name.
+pub const NAME_TTL: Duration = Duration::from_secs(1);
+
+/// Invalidates the kernel's caches at the client's request.
+pub struct Invalidator(pub Weak<MountState>);
+
+impl dfs_client::Kernel for Invalidator {
+    fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()> {
+        let fs = self.0.upgrade();
+        async move {
+            if let Some(fs) = fs {
+                fs.forget(ino).await;
+            }
+        }
+        .boxed()
+    }
+}
+
+impl MountState {
+    async fn forget(self: &Arc<Self>, ino: InodeNo) {
+        let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) else { return };
+        let Some(known) = self.inodes.known(ino) else { return };
+        let began = Instant::now();
+        self.inodes.attr_dropped(ino);
+        self.inodes.rights_changed(ino);
+        while self.told(kernel.forget_attr(node)) == Some(NotifyOutcome::Unknown) {
+            if self.inodes.known(ino).is_none() || began.elapsed() > ON_ITS_WAY {
+                break;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        if known.is_dir {
+            self.forget_names(kernel, ino).await;
+        } else if kernel.epochs && self.inodes.is_named(ino) {
+            // While the name is cached, the kernel uses the cached owner to decide who may change or remove the file.
+            self.inodes.names_dropped();
+            self.told(kernel.forget_names().map(|()| NotifyOutcome::Done));
+        }
+        let listed = known.is_dir && self.listings.dropped(ino);
+        if known.has_pages || listed {
+            self.inodes.pages_dropped(ino);
+            self.requests.pages_dropped(ino);
+            self.forget_pages(ino, node).await;
+        }
+    }
+
+    async fn forget_names(&self, kernel: &KernelNotifier, dir: InodeNo) {
+        let listed = self.dirs.latest(|handle| handle.listed(dir));
+        if let Some(left) = listed.and_then(|at| LISTING.checked_sub(at.elapsed())) {
+            tokio::time::sleep(left).await;
+        }
+        self.inodes.names_dropped();
+        if kernel.epochs {
+            self.told(kernel.forget_names().map(|()| NotifyOutcome::Done));
+        } else {
+            tokio::time::sleep(NAME_TTL + NAME_TTL / 10).await;
+        }
+    }
+
+    /// Invalidates an inode's attributes after a change that the kernel does not know of.
+    pub(super) fn forget_attr(&self, ino: InodeNo) {
+        if let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) {
+            self.inodes.attr_dropped(ino);
+            self.told(kernel.forget_attr(node));
+        }
+    }
+
+    /// [`MountState::forget_attr`] of a file that may have lost set-user-id or set-group-id.
+    pub(super) fn forget_privileges(&self, ino: InodeNo) {
+        // The next exec requests the mode. That reply must not be discarded because the file gets another link
+        // meanwhile.
+        self.inodes.rights_changed(ino);
+        self.forget_attr(ino);
+    }
+
+    /// A thread has changed these inodes, and the kernel will invalidate their attributes on the reply. But it would
+    /// still cache an older reply that another thread stores afterwards. After this call it discards replies to all
+    /// earlier requests.
+    pub fn changed_by(&self, thread: u32, inos: impl IntoIterator<Item = InodeNo>) {
+        let has_pages = |ino| self.inodes.known(ino).is_some_and(|known| known.has_pages);
+        // A program that reads to the end of the file may be requesting the size now, and uses what the kernel has
+        // stored.
+        let is_open = |ino| has_pages(ino) && self.files.any(|file| file.open.ino == ino);
+        for ino in inos {
+            if self.inodes.changed(ino, thread) && !is_open(ino) {
+                self.forget_attr(ino);
+            }
+        }
+    }
+
+    /// [`MountState::changed_by`] of an extended attribute. An ACL sets the mode, too.
+    pub fn xattr_changed(&self, thread: u32, ino: InodeNo, name: &[u8]) {
+        self.changed_by(thread, [ino]);
+        if name == acl::ACCESS {
+            self.inodes.rights_changed(ino);
+        }
+    }
+
+    /// Drops the kernel's pages of a file; those that were changed through a mapping are written back.
+    pub(super) async fn forget_pages(self: &Arc<Self>, ino: InodeNo, node: fuser::INodeNo) {
+        self.forget_some(ino, node, &ALL).await;
+    }
+
+    /// The same of some pages.
+    async fn forget_some(self: &Arc<Self>, ino: InodeNo, node: fuser::INodeNo, pages: &Range<u64>) {
+        loop {
+            let mut begun = pin!(self.requests.next_begin());
+            let left_out = match self.requests.leave_out(ino) {
+                Ok(left_out) => left_out,
+                Err(untried) => {
+                    for (id, offset) in untried {
+                        let holds = !self.drop_unless_held(node, offset).await;
+                        self.requests.tried(ino, id, holds);
+                    }
+                    continue;
+                }
+            };
+            let (fs, ranges) = (Arc::clone(self), without(pages, &left_out));
+            let mut pass = tokio::task::spawn_blocking(move || {
+                for (offset, length) in ranges {
+                    fs.drop_now(node, offset, length);
+                }
+            });
+            loop {
+                tokio::select! {
+                    biased;
+                    ended = &mut pass => {
+                        return ended.unwrap_or_else(|error| tracing::warn!(%ino, %error, "page cache invalidation did not complete"));
+                    }
+                    () = &mut begun => begun.set(self.requests.next_begin()),
+                }
+                if self.requests.leave_out(ino).as_ref() != Ok(&left_out) {
+                    // A request that began since may hold it up. The thread ends with that, and has done no harm.
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Before a write is answered whose pages in the kernel may hold what was there before it: else programs would read that for as long as
+    /// the lease lasts. `id`: of the write, which is known to wait.
+    pub(super) async fn show_written(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) {
+        let Ok(node) = self.inodes.node(ino) else { return };
+        let last = range.end.saturating_sub(1) / PAGE;
+        // If it is held for the write itself, nobody has read it; if for a read, that begins again.
+        let holds = !self.drop_unless_held(node, last * PAGE).await;
+        self.requests.tried(ino, id, holds);
+        if range.start / PAGE < last {
+            // Without waiting for reads: they may wait for a lease, and that for this write.
+            self.forget_some(ino, node, &(range.start / PAGE..last)).await;
+        }
+    }
+
+    /// Invalidates the page at `offset` unless the kernel has it locked for a request; returns whether it did. Only
+    /// trying reveals the lock: the thread then sleeps harmlessly in the kernel until that request ends.
+    async fn drop_unless_held(self: &Arc<Self>, node: fuser::INodeNo, offset: u64) -> bool {
+        let (fs, thread) = (Arc::clone(self), Arc::new(AtomicU32::new(0)));
+        let own = Arc::clone(&thread);
+        let mut dropping = tokio::task::spawn_blocking(move || {
+            own.store(procfs::own_thread(), Ordering::Relaxed);
+            fs.drop_now(node, offset, PAGE);
+        });
+        let began = Instant::now();
+        // A thread that is neither asleep nor done is waiting for a CPU.
+        while began.elapsed() < NO_PROCESSOR {
+            if tokio::time::timeout(PAUSE, &mut dropping).await.is_ok() {
+                return true;
+            }
+            if procfs::in_call(thread.load(Ordering::Relaxed), &[libc::SYS_write]) == Some(true) {
+                return false;
+            }
+        }
+        false
+    }
+
+    /// Drops the kernel's pages of a range (length 0: to the end), on a thread of its own.
+    pub async fn drop_pages(self: &Arc<Self>, node: fuser::INodeNo, offset: u64, length: u64) {
+        let fs = Arc::clone(self);
+        if let Err(error) = tokio::task::spawn_blocking(move || fs.drop_now(node, offset, length)).await {
+            tracing::warn!(%node, %error, "page cache invalidation did not complete");
+        }
+    }
+
+    /// The same on this thread, which sleeps as long as the kernel holds one of the pages.
+    fn drop_now(&self, node: fuser::INodeNo, offset: u64, length: u64) {
+        if let Some(kernel) = self.kernel.get() {
+            self.told(kernel.forget_pages(node, offset, length));
+        }
+    }
+
+    fn told(&self, answer: std::io::Result<NotifyOutcome>) -> Option<NotifyOutcome> {
+        match answer {
+            Ok(told) => Some(told),
+            // The mount is gone, and its caches with it.
+            Err(error) => {
+                tracing::debug!(%error, "kernel cache invalidation failed");
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Per-handle state that a close needs: deferred write-back errors and lock owners.
+
+use dfs_proto::{FsError, FsResult};
+use fuser::LockOwner;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A write-back error that any close of the inode has returned. A child that closes an inherited descriptor ignores the
+/// result, and so does dup2(2), while the writer still has the file open. So the next close and the next fsync through
+/// an open file report the error again. Later closes do not: programs that a shell runs in sequence share its output
+/// file, and most of them fail if closing it fails.
+#[derive(Default)]
+pub struct CloseError(Mutex<DeferredError>);
+
+#[derive(Default)]
+struct DeferredError {
+    by_close: Option<FsError>,
+    by_fsync: Option<FsError>,
+}
+
+impl CloseError {
+    // Every change is a single step: a poisoned one is whole.
+    fn untold(&self) -> MutexGuard<'_, DeferredError> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn note(&self, error: &FsError) {
+        let error = Some(error.clone());
+        *self.untold() = DeferredError { by_close: error.clone(), by_fsync: error };
+    }
+
+    /// Tells what became of a close; `tell` answers whether that was heard.
+    pub fn close(&self, closed: FsResult<()>, tell: impl FnOnce(FsResult<()>) -> bool) -> bool {
+        if closed.is_err() {
+            return tell(closed);
+        }
+        let before = self.untold().by_close.take();
+        let heard = tell(before.clone().map_or(Ok(()), Err));
+        if !heard && before.is_some() {
+            self.untold().by_close = before;
+        }
+        heard
+    }
+
+    /// The same of an fsync.
+    pub fn fsync(&self, synced: FsResult<()>, tell: impl FnOnce(FsResult<()>) -> bool) -> bool {
+        let before = std::mem::take(&mut *self.untold());
+        let heard = tell(synced.and(before.by_fsync.clone().map_or(Ok(()), Err)));
+        if !heard && before.by_fsync.is_some() {
+            *self.untold() = before;
+        }
+        heard
+    }
+}
+
+/// The lock owners that have requested locks through an open file. A process's locks end with any close by that
+/// process, which names the owner. Locks of the open file itself (flock, F_OFD_SETLK) end with its last close, where
+/// the kernel names the owner only for flock.
+#[derive(Default)]
+pub struct LockOwners(Mutex<Vec<u64>>);
+
+impl LockOwners {
+    // Every change is a single step: a poisoned list is whole.
+    fn owners(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, owner: LockOwner) {
+        let mut owners = self.owners();
+        if !owners.contains(&owner.0) {
+            owners.push(owner.0);
+        }
+    }
+
+    /// A process has closed the file.
+    pub fn closed_by(&self, owner: LockOwner) {
+        self.owners().retain(|other| *other != owner.0);
+    }
+
+    /// Nobody has it open any more: those that are left are the open file itself.
+    pub fn take(&self) -> Vec<u64> {
+        std::mem::take(&mut self.owners())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::v1::ErrorCode;
+
+    #[test]
+    fn what_no_process_has_closed_is_locked_by_the_open_file() {
+        let lockers = LockOwners::default();
+        for owner in [1, 2, 1, 3] {
+            lockers.add(LockOwner(owner));
+        }
+        lockers.closed_by(LockOwner(1));
+        lockers.closed_by(LockOwner(4));
+        assert_eq!(lockers.take(), [2, 3]);
+        assert!(lockers.take().is_empty());
+    }
+
+    #[test]
+    fn an_error_of_a_close_is_told_again_but_not_for_ever() {
+        let (closed_with, full) = (CloseError::default(), FsError::from(ErrorCode::ErrorNoSpace));
+        let close = |heard: bool| {
+            let mut told = Ok(());
+            closed_with.close(Ok(()), |closed| {
+                told = closed;
+                heard
+            });
+            told
+        };
+        let fsync = || {
+            let mut told = Ok(());
+            closed_with.fsync(Ok(()), |synced| {
+                told = synced;
+                true
+            });
+            told
+        };
+        closed_with.note(&full);
+        assert_eq!(close(false), Err(full.clone()), "to a program that ends");
+        assert_eq!(close(true), Err(full.clone()));
+        assert_eq!(close(true), Ok(()), "whoever comes later has lost nothing");
+        assert_eq!((fsync(), fsync()), (Err(full.clone()), Ok(())));
+        closed_with.note(&full);
+        assert_eq!((fsync(), close(true)), (Err(full), Ok(())));
+    }
+}

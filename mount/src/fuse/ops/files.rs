@@ -1,0 +1,553 @@
+//! File operations: open, create, read, write, flush, release, and the other requests that take a file handle.
+
+use super::close_state::{CloseError, LockOwners};
+use super::direct_io::{FailedDirectWrite, WriteReply};
+use crate::fuse::convert::open_flags;
+use crate::fuse::file_growth::GrowthGuard;
+use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
+use crate::fuse::reply::{Caller, Responder, bad_handle};
+use crate::fuse::state::MountState;
+use bytes::Bytes;
+use dfs_client::leases::Term;
+use dfs_client::{Closing, OpenFile, Privileges, SeekKind};
+use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
+use dfs_proto::v1::{self, Cred, ErrorCode};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use fuser::{
+    Errno, FileHandle, FopenFlags, Generation, ReplyCreate, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen,
+    ReplyWrite, Request, WriteFlags,
+};
+use std::ops::Range;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most one copy_file_range answers for; the kernel takes 32 bits and asks again for the rest.
+const COPY_MAX: u64 = 1 << 31;
+
+/// How often a read begins again because its lease was wanted elsewhere.
+const READS: usize = 4;
+
+/// An open file.
+pub struct File {
+    pub open: Arc<OpenFile>,
+    /// Opened with O_APPEND: what programs write goes to the end of the file as it is then.
+    append: bool,
+    /// Opened with O_APPEND or O_DIRECT.
+    pub writes_directly: bool,
+    pub lockers: LockOwners,
+    /// Of the last direct write through it.
+    pub refusal: FailedDirectWrite,
+    closed_with: CloseError,
+}
+
+/// Keeps a request registered as in flight until this is dropped, however the request ends.
+struct InflightGuard {
+    fs: Arc<MountState>,
+    ino: InodeNo,
+    id: u64,
+}
+
+impl Drop for InflightGuard {
+    fn drop(&mut self) {
+        self.fs.requests.end(self.ino, self.id);
+    }
+}
+
+/// The data of a write, and the position that the kernel assumes for it.
+#[derive(Clone, Copy)]
+pub struct WriteTo {
+    pub handle: FileHandle,
+    pub offset: u64,
+    pub write_flags: WriteFlags,
+    pub open_flags: i32,
+}
+
+impl File {
+    /// Opened for direct I/O: nothing that is read or written stays in the kernel.
+    pub fn is_direct(&self) -> bool {
+        self.append
+    }
+}
+
+impl MountState {
+    /// The open file behind a handle.
+    pub fn file(&self, handle: FileHandle) -> FsResult<Arc<File>> {
+        self.files.get(handle).ok_or_else(bad_handle)
+    }
+
+    pub async fn open(
+        self: &Arc<Self>,
+        caller: Caller,
+        ino: InodeNo,
+        flags: i32,
+        answer: Responder<ReplyOpen>,
+    ) {
+        if flags & libc::O_TRUNC != 0 {
+            // Else the kernel could bring them back into the emptied file.
+            self.bring_mapped(ino).await;
+        }
+        let ends_privileges = flags & libc::O_TRUNC != 0 && self.may_end_privileges(caller, ino);
+        let wanted = open_flags(flags);
+        let looks = !wanted.write && !wanted.truncate && !wanted.exec;
+        let cred = if looks { caller.reader(&self.client) } else { caller.cred() };
+        match self.client.open(&cred, ino, wanted).await {
+            Ok(open) => {
+                if ends_privileges {
+                    self.forget_privileges(ino);
+                }
+                // Before it is asked what it wants: with O_NOATIME that is nothing.
+                let (handle, how) = self.opened(Arc::clone(&open), flags);
+                if self.client.wants_a_read(&open) {
+                    // Of what the kernel reads from its pages nobody hears. Nearly every reader begins with the first one.
+                    self.drop_pages_of(ino, 0..1).await;
+                }
+                if !answer.send(|reply| reply.opened(handle, how)) {
+                    self.give_back(handle).await;
+                }
+            }
+            Err(error) => answer.fail(&error),
+        }
+    }
+
+    pub async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
+        let (parent, name) = (InodeNo(what.parent), what.name.clone());
+        let made = self.client.create_open(&caller.cred(), what, open_flags(flags)).await;
+        self.changed_by(caller.thread, [parent]);
+        let (made, open) = match made {
+            Ok(made) => made,
+            Err(error) => return answer.fail(&error),
+        };
+        let (handle, how) = self.opened(open, flags);
+        match self.shown(&made.attr) {
+            Ok(shown) => {
+                let ino = InodeNo(made.attr.ino);
+                self.inodes.looked_up(ino, false, caller.thread);
+                self.inodes.called(ino, parent, &name);
+                // One time-out for both.
+                let ttl = self.ttl(&made.attr).min(self.name_ttl(parent, &name));
+                // As with a link: what was there before, the kernel may know better by now.
+                let ttl = if made.created { ttl } else { Duration::ZERO };
+                self.tells_entry(caller.thread, &made.attr, ttl, ttl);
+                let generation = Generation(made.attr.generation);
+                if !answer.send(|reply| reply.created(&ttl, &shown, generation, handle, how)) {
+                    self.inodes.forget(ino, 1);
+                    self.give_back(handle).await;
+                }
+            }
+            Err(error) => {
+                answer.fail(&error);
+                self.give_back(handle).await;
+            }
+        }
+    }
+
+    fn opened(&self, open: Arc<OpenFile>, flags: i32) -> (FileHandle, FopenFlags) {
+        let append = flags & libc::O_APPEND != 0;
+        if flags & libc::O_NOATIME != 0 {
+            open.leave_atime();
+        }
+        // An append-only open adds no pages to the kernel's cache.
+        let has_pages = !append || open.flags.read;
+        let had_pages = self.inodes.known(open.ino).is_some_and(|known| known.has_pages);
+        let keep = has_pages && self.inodes.opened(open.ino, self.client.lease_term(open.ino));
+        if had_pages && !keep {
+            // By itself, when it has the answer.
+            self.requests.pages_dropped(open.ino);
+        }
+        let how = match (append, keep) {
+            // The kernel's idea of the end is not asked for: every write comes here, and lands where the end is.
+            (true, _) => FopenFlags::FOPEN_DIRECT_IO,
+            (false, true) => FopenFlags::FOPEN_KEEP_CACHE,
+            (false, false) => FopenFlags::empty(),
+        };
+        let (lockers, refusal) = (LockOwners::default(), FailedDirectWrite::default());
+        let closed_with = CloseError::default();
+        let writes_directly = append || flags & libc::O_DIRECT != 0;
+        (self.files.insert(File { open, append, writes_directly, lockers, refusal, closed_with }), how)
+    }
+
+    /// Closes a file that nobody will use: its open was answered EINTR.
+    async fn give_back(&self, handle: FileHandle) {
+        let Some(file) = self.files.remove(handle) else { return };
+        if let Err(error) = self.client.release(Arc::clone(&file.open)).await {
+            tracing::warn!(ino = %file.open.ino, %error, "a file could not be closed");
+        }
+    }
+
+    /// Buffers a write at once if the buffer has space; otherwise continues on the runtime.
+    pub fn write(self: &Arc<Self>, request: &Request, to: WriteTo, data: &[u8], reply: ReplyWrite) {
+        let Ok(file) = self.file(to.handle) else {
+            return reply.refuse(Errno::EBADF);
+        };
+        let Some(reply) = WriteReply::begin(reply, &file, to) else { return };
+        // Shared pages are written back through any handle, at their own place.
+        let write_back = to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let ends_privileges = to.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let ended_by = |cred: fn(Caller) -> Cred| {
+            if ends_privileges { Privileges::EndedBy(cred(Caller::of(request))) } else { Privileges::Keep }
+        };
+        let direct = file.is_direct() && !write_back;
+        let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
+        let (ino, id) = (file.open.ino, request.unique().0);
+        let range = to.offset..to.offset.saturating_add(data.len() as u64);
+        if !direct {
+            let _runtime = self.runtime.enter();
+            // Which groups the writer is in is asked for when it counts.
+            let privileges = ended_by(Caller::without_groups);
+            let now = AssertUnwindSafe(|| {
+                if write_back {
+                    self.client.try_write_back(ino, to.offset, data)
+                } else {
+                    self.client.try_write(&file.open, to.offset, data, &privileges)
+                }
+            });
+            match std::panic::catch_unwind(now) {
+                Ok(Some(Ok(()))) => {
+                    if write_back || !self.requests.written_at_once(ino, id, &range) {
+                        return reply.written(written);
+                    }
+                    let (waiting, term) = (self.write_waits(ino, id, &range), self.client.lease_term(ino));
+                    return self.serve(
+                        request,
+                        reply,
+                        InterruptPolicy::Killed,
+                        move |fs, answer| async move {
+                            fs.show_written(ino, id, &range).await;
+                            drop(waiting);
+                            answer.send(|reply| reply.written(written));
+                            fs.drop_pages_unless_leased(ino, term, range).await;
+                        },
+                    );
+                }
+                Ok(Some(Err(error))) => {
+                    return self.serve(request, reply, InterruptPolicy::Endless, |_, answer| async move {
+                        answer.fail(&error);
+                    });
+                }
+                Ok(None) => {}
+                // The panic hook has logged it.
+                Err(_) => return reply.refuse(Errno::EIO),
+            }
+        }
+        let patience = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
+        let data = Bytes::copy_from_slice(data);
+        let privileges = ended_by(Caller::cred);
+        let caller = Caller::of(request);
+        // Before anybody can wait for the pages that it holds. What is written back under a lease waits for
+        // memory only, and is to be kept before the lease ends: it would come over what others write then.
+        let has_lease = write_back && self.client.is_leased(ino);
+        let waiting = (!direct && !has_lease).then(|| self.write_waits(ino, id, &range));
+        self.serve(request, reply, patience, move |fs, answer| async move {
+            let before = fs.client.lease_term(ino);
+            let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
+            let write = async {
+                if direct {
+                    fs.write_directly(&file, to, &data, &privileges).await
+                } else if write_back {
+                    fs.client.write_back(ino, to.offset, &data).await
+                } else {
+                    fs.client.write(&file.open, to.offset, &data, &privileges).await
+                }
+            };
+            let mut given_up = false;
+            let done = tokio::select! {
+                biased;
+                // What still waits when it is given up is never written: it would come over what others write from here on.
+                () = answer.interrupted(), if !write_back => {
+                    given_up = true;
+                    Err(ErrorCode::ErrorInterrupted.into())
+                }
+                done = write => done,
+            };
+            if !direct && !write_back && fs.requests.written(ino, id) {
+                fs.show_written(ino, id, &range).await;
+            }
+            drop(waiting);
+            if ends_privileges {
+                fs.forget_privileges(ino);
+            }
+            answer.give(done, |reply, ()| reply.written(written));
+            // Perhaps it was written, and waited for the disks: as at the end of `write_directly`, but nobody knows where.
+            if direct
+                && given_up
+                && let Ok(node) = fs.inodes.node(ino)
+            {
+                fs.drop_pages(node, 0, 0).await;
+            }
+            if !direct {
+                fs.drop_pages_unless_leased(ino, before, range).await;
+            }
+        });
+    }
+
+    /// After a write was answered: if the lease that it began under has ended, its pages were left out when that was given back. They may hold,
+    /// around what it wrote, what somebody else has changed since.
+    async fn drop_pages_unless_leased(self: &Arc<Self>, ino: InodeNo, term: Option<Term>, range: Range<u64>) {
+        if term.is_none() || self.client.lease_term(ino) != term {
+            self.drop_pages_of(ino, range).await;
+        }
+    }
+
+    fn write_waits(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) -> InflightGuard {
+        self.requests.begin_write(ino, id, range.clone());
+        InflightGuard { fs: Arc::clone(self), ino, id }
+    }
+
+    /// Reads. What stays in the kernel was read under a lease that lasts.
+    pub async fn read(
+        self: &Arc<Self>,
+        id: u64,
+        file: &File,
+        offset: u64,
+        size: u32,
+        answer: Responder<ReplyData>,
+    ) {
+        let (ino, range) = (file.open.ino, offset..offset.saturating_add(size.into()));
+        self.requests.begin_read(ino, id, range.clone());
+        // A killed thread gets its reply before the read completes, and then holds no pages.
+        let waiting = InflightGuard { fs: Arc::clone(self), ino, id };
+        tokio::select! {
+            biased;
+            () = self.read_under_lease(waiting, file, range, &answer) => {}
+            () = answer.interrupted() => {}
+        }
+    }
+
+    /// Reads what does not stay in the kernel, which holds no pages for it.
+    pub async fn read_directly(&self, file: &File, offset: u64, size: u32, answer: Responder<ReplyData>) {
+        let read = self.client.read(&file.open, offset, size as usize).await;
+        answer.give(read, |reply, bytes| reply.data(&bytes));
+    }
+
+    async fn read_under_lease(
+        self: &Arc<Self>,
+        waiting: InflightGuard,
+        file: &File,
+        range: Range<u64>,
+        answer: &Responder<ReplyData>,
+    ) {
+        let (ino, id, offset) = (waiting.ino, waiting.id, range.start);
+        let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
+        for _ in 0..READS {
+            let term = self.client.read_lease(ino).await;
+            let read = self.client.read(&file.open, offset, length).await;
+            let lasts = || term.is_some() && self.client.lease_term(ino) == term;
+            let stays = self.requests.end_read_if(ino, id, lasts);
+            self.client.has_read(ino);
+            if stays || read.is_err() {
+                drop(waiting);
+                return answer.give(read, |reply, bytes| reply.data(&bytes));
+            }
+        }
+        let read = self.client.read(&file.open, offset, length).await;
+        drop(waiting);
+        answer.give(read, |reply, bytes| reply.data(&bytes));
+        self.inodes.pages_dropped(ino);
+        self.drop_pages_of(ino, range).await;
+    }
+
+    async fn drop_pages_of(self: &Arc<Self>, ino: InodeNo, range: Range<u64>) {
+        if let Ok(node) = self.inodes.node(ino) {
+            self.requests.pages_dropped(ino);
+            self.drop_pages(node, range.start, range.end.saturating_sub(range.start).max(1)).await;
+        }
+    }
+
+    /// Writes what does not stay in the kernel: at the end of the file as it is at that moment, unless fcntl(2) has taken O_APPEND away.
+    async fn write_directly(
+        self: &Arc<Self>,
+        file: &File,
+        to: WriteTo,
+        data: &[u8],
+        privileges: &Privileges,
+    ) -> FsResult<()> {
+        let ino = file.open.ino;
+        // Before a write through its pages the kernel ends a capability by itself, root's, too; not before these.
+        let keeps = *privileges == Privileges::Keep && self.client.taken_for(&Cred::default()).uid == 0;
+        if keeps && self.client.cached_attr(ino).is_some_and(|(attr, _)| attr.has_capability) {
+            match self.client.removexattr(&Cred::default(), ino, CAPABILITY).await {
+                Err(error) if error.code != ErrorCode::ErrorNoData => return Err(error),
+                _ => {}
+            }
+        }
+        let (offset, mut until_it_is_gone) = if to.open_flags & libc::O_APPEND == 0 {
+            if self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
+                return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
+            }
+            self.client.write(&file.open, to.offset, data, privileges).await?;
+            (to.offset, None)
+        } else {
+            // What nobody here reads is looked at without waiting for the disks.
+            let mark = || self.inodes.is_read(ino).then(|| GrowthGuard::new(self, ino));
+            self.client.append_marked(&file.open, data, privileges, mark).await?
+        };
+        if self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.inodes.changed(ino, 0) {
+            // Answers with the old end that the kernel has not begun to take in count no more.
+            self.forget_attr(ino);
+        }
+        if self.hearers.has(ino) {
+            until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
+            self.outwait_hearers(ino).await;
+        }
+        if self.inodes.has_read_pages(ino) {
+            // The kernel has dropped its pages where it thought that the bytes go, and before they went. Others may have read the old end
+            // of the file since: in their page there are zeroes behind it.
+            let end = offset.max(to.offset).saturating_add(data.len() as u64);
+            until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
+            self.drop_pages_of(ino, offset.min(to.offset)..end).await;
+        }
+        drop(until_it_is_gone);
+        if to.open_flags & libc::O_DSYNC != 0 {
+            // Of a mount with `sync`, too. After writes that it keeps the kernel asks for it by itself.
+            self.client.fsync(ino).await?;
+        }
+        Ok(())
+    }
+
+    /// What close(2) waits for: locks of the closing process are given up, what it wrote is on its way, and durable unless it is
+    /// little and all goes well.
+    pub async fn flush(&self, handle: FileHandle, owner: u64, answer: Responder<ReplyEmpty>) {
+        let Ok(file) = self.file(handle) else {
+            return answer.refuse(Errno::EBADF);
+        };
+        let ino = file.open.ino;
+        let unlocked = self.client.release_locks(ino, owner).await;
+        if file.open.flags.write {
+            let tell = |flushed: FsResult<()>| {
+                if let Err(error) = &flushed {
+                    self.has_closed_with(ino, error);
+                }
+                file.closed_with.close(flushed, |closed| answer.is_heard(closed.and(unlocked)))
+            };
+            self.client.close_for(&file.open, tell).await;
+        } else {
+            answer.empty(unlocked);
+        }
+    }
+
+    /// Records the error on every handle that has the file open for writing, for its next close or fsync.
+    fn has_closed_with(&self, ino: InodeNo, error: &FsError) {
+        self.files.each(|file| {
+            if file.open.ino == ino && file.open.flags.write {
+                file.closed_with.note(error);
+            }
+        });
+    }
+
+    pub async fn fsync(&self, ino: InodeNo, handle: FileHandle, answer: Responder<ReplyEmpty>) {
+        let file = self.files.get(handle);
+        let tell = |synced: FsResult<()>| match &file {
+            Some(file) => file.closed_with.fsync(synced, |synced| answer.is_heard(synced)),
+            None => answer.is_heard(synced),
+        };
+        self.client.fsync_for(ino, tell).await;
+    }
+
+    /// The last close of an open file; `locks`: those to be given up with it.
+    pub async fn release(&self, handle: FileHandle, locks: Vec<Closing>, answer: Responder<ReplyEmpty>) {
+        let Some(file) = self.files.remove(handle) else {
+            return answer.refuse(Errno::EBADF);
+        };
+        let mut unlocked = Ok(());
+        for closing in locks {
+            unlocked = unlocked.and(self.client.close_locks(closing).await);
+        }
+        let released = self.client.release(Arc::clone(&file.open)).await;
+        answer.empty(released.and(unlocked));
+    }
+
+    pub async fn fallocate(
+        &self,
+        caller: Caller,
+        handle: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+    ) -> FsResult<()> {
+        let file = self.file(handle)?;
+        let known = libc::FALLOC_FL_KEEP_SIZE | libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
+        let has = |flag: i32| mode & flag != 0;
+        let (punch, zero) = (has(libc::FALLOC_FL_PUNCH_HOLE), has(libc::FALLOC_FL_ZERO_RANGE));
+        if mode & !known != 0 || (punch && (zero || !has(libc::FALLOC_FL_KEEP_SIZE))) {
+            return Err(FsError::new(ErrorCode::ErrorNotSupported, format!("fallocate mode {mode:#x}")));
+        }
+        let keep = has(libc::FALLOC_FL_KEEP_SIZE);
+        let ends_privileges = self.may_end_privileges(caller, file.open.ino);
+        let done = self.client.fallocate(&caller.cred(), &file.open, offset, length, keep, punch, zero).await;
+        if ends_privileges {
+            self.forget_privileges(file.open.ino);
+        }
+        done
+    }
+
+    /// What a program has written through a mapping is data, too. The kernel may not have brought it yet, and looks at no mapping itself.
+    pub(in crate::fuse) async fn bring_mapped(self: &Arc<Self>, ino: InodeNo) {
+        let may_be_mapped =
+            |file: &File| file.open.ino == ino && file.open.flags.read && file.open.flags.write;
+        if self.client.is_written(ino)
+            && self.files.any(may_be_mapped)
+            && let Ok(node) = self.inodes.node(ino)
+        {
+            self.requests.pages_dropped(ino);
+            self.forget_pages(ino, node).await;
+        }
+    }
+
+    pub async fn lseek(
+        self: &Arc<Self>,
+        handle: FileHandle,
+        offset: i64,
+        whence: i32,
+        answer: Responder<ReplyLseek>,
+    ) {
+        let found = async {
+            let kind = match whence {
+                libc::SEEK_DATA => SeekKind::Data,
+                libc::SEEK_HOLE => SeekKind::Hole,
+                _ => return Err(ErrorCode::ErrorInvalid.into()),
+            };
+            let from = u64::try_from(offset).map_err(|_| FsError::from(ErrorCode::ErrorNoDeviceAddress))?;
+            let file = self.file(handle)?;
+            let ino = file.open.ino;
+            let mut found = self.client.seek(&file.open, from, kind).await;
+            // Data stays data. Only where a hole is found may be more.
+            let is_certain = match (&found, whence) {
+                (Ok(at), libc::SEEK_DATA) => *at == from,
+                (Ok(at), _) => self.client.getattr(ino).await.is_ok_and(|attr| *at >= attr.size),
+                _ => false,
+            };
+            if !is_certain {
+                self.bring_mapped(ino).await;
+                found = self.client.seek(&file.open, from, kind).await;
+            }
+            let found = found?;
+            i64::try_from(found).map_err(|_| ErrorCode::ErrorOverflow.into())
+        };
+        answer.give(found.await, ReplyLseek::offset);
+    }
+
+    pub async fn copy_file_range(
+        &self,
+        caller: Caller,
+        from: (FileHandle, u64),
+        to: (FileHandle, u64),
+        length: u64,
+        answer: Responder<ReplyWrite>,
+    ) {
+        let copied = async {
+            let (source, target) = (self.file(from.0)?, self.file(to.0)?);
+            let length = length.min(COPY_MAX);
+            let ends_privileges = self.may_end_privileges(caller, target.open.ino);
+            let copied = self
+                .client
+                .copy_range(&caller.cred(), &source.open, from.1, &target.open, to.1, length)
+                .await;
+            if ends_privileges {
+                self.forget_privileges(target.open.ino);
+            }
+            Ok(u32::try_from(copied?).expect("not more than was asked for"))
+        };
+        answer.give(copied.await, ReplyWrite::written);
+    }
+}

@@ -1,0 +1,322 @@
+//! Request dispatch and replies.
+//!
+//! A request that the caches can answer is served on the thread that read it. Any other continues on the runtime. Each
+//! request gets exactly one reply, from its operation or from an interrupt.
+
+use super::convert::file_attr;
+use super::errno::{errno, is_fault};
+use super::interrupt::{ErrorReply, Interrupt, InterruptPolicy, ReplySlot};
+use super::state::MountState;
+use crate::procfs::{self, Rights};
+use dfs_client::{Client, FsError};
+use dfs_proto::v1::{Attr, Cred, ErrorCode, Kind};
+use dfs_proto::{FsResult, InodeNo};
+use fuser::{Errno, FileAttr, Generation, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyXattr, Request};
+use std::future::Future;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The process that made a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    pub uid: u32,
+    gid: u32,
+    pub thread: u32,
+}
+
+impl Caller {
+    pub fn of(request: &Request) -> Self {
+        Self { uid: request.uid(), gid: request.gid(), thread: request.pid() }
+    }
+
+    /// Where groups do not count.
+    pub fn without_groups(self) -> Cred {
+        Cred { uid: self.uid, gid: self.gid, groups: Vec::new() }
+    }
+
+    /// With the supplementary groups as they are at this moment. Root's change nothing.
+    pub fn cred(self) -> Cred {
+        Cred { uid: self.uid, gid: self.gid, groups: self.rights().groups }
+    }
+
+    /// The credentials for a read-only request. The kernel has already admitted a caller that may read everything, such
+    /// as a backup program, so the request goes to the masters as root. Under root squashing that would not help.
+    pub fn reader(self, client: &Client) -> Cred {
+        let rights = self.rights();
+        if rights.reads_all && client.taken_for(&Cred::default()).is_root() {
+            return Cred::default();
+        }
+        Cred { uid: self.uid, gid: self.gid, groups: rights.groups }
+    }
+
+    fn rights(self) -> Rights {
+        if self.uid == 0 { Rights::default() } else { procfs::rights(self.thread) }
+    }
+
+    /// Whether it was sent SIGKILL: it will not see what becomes of its request.
+    pub fn is_killed(self) -> bool {
+        procfs::signals(self.thread).is_some_and(procfs::Signals::killed)
+    }
+}
+
+/// Answers a request on the thread that read it, if what it asks for is known. A panic ends that request alone: the mount
+/// lives as long as this thread does. Gives the reply back if nothing is known.
+pub fn at_once<R, T>(reply: R, know: impl FnOnce() -> Option<T>, tell: impl FnOnce(R, T)) -> Option<R> {
+    let mut reply = Some(reply);
+    let answering = AssertUnwindSafe(|| {
+        if let Some(known) = know()
+            && let Some(reply) = reply.take()
+        {
+            tell(reply, known);
+        }
+    });
+    // The panic hook has logged it, and a reply that is dropped is EIO.
+    let _logged = std::panic::catch_unwind(answering);
+    reply
+}
+
+/// The right to reply to a request, shared with the interrupt watcher.
+pub struct Responder<R: ErrorReply> {
+    slot: Arc<ReplySlot<R>>,
+    /// The one that asked.
+    pub thread: u32,
+}
+
+impl<R: ErrorReply> Responder<R> {
+    /// For a request that need not wait: nobody interrupts it.
+    pub fn at_once(request: &Request, reply: R) -> Self {
+        Self { slot: ReplySlot::new(reply), thread: request.pid() }
+    }
+
+    /// Answers. False: the request was interrupted, what was done for it must be undone.
+    pub fn send(&self, with: impl FnOnce(R)) -> bool {
+        self.slot.take().map(with).is_some()
+    }
+
+    /// Answers with a result, `with` says how when it is a good one.
+    pub fn give<T>(&self, result: FsResult<T>, with: impl FnOnce(R, T)) {
+        match result {
+            Ok(value) => {
+                self.send(|reply| with(reply, value));
+            }
+            Err(error) => self.fail(&error),
+        }
+    }
+
+    pub fn fail(&self, error: &FsError) {
+        self.send_error(error);
+    }
+
+    fn send_error(&self, error: &FsError) -> bool {
+        if is_fault(error.code) {
+            tracing::warn!(%error, "a request failed");
+        }
+        self.send(|reply| reply.refuse(errno(error.code)))
+    }
+
+    pub fn refuse(&self, errno: Errno) {
+        self.send(|reply| reply.refuse(errno));
+    }
+
+    /// Returns when the request was interrupted.
+    pub async fn interrupted(&self) {
+        self.slot.interrupted().await;
+    }
+}
+
+impl Responder<ReplyEmpty> {
+    pub fn empty(&self, result: FsResult<()>) {
+        self.give(result, |reply, ()| reply.ok());
+    }
+
+    /// Replies. Returns false if the result was an error that no program saw: the caller was gone, or its files were
+    /// being closed by exit or exec. A caller that got a timeout counts as having seen the error.
+    pub fn is_heard(&self, result: FsResult<()>) -> bool {
+        let Err(error) = result else {
+            self.empty(Ok(()));
+            return true;
+        };
+        // Once it is answered it may be gone.
+        let leaving = procfs::leaving(self.thread).is_some();
+        (self.send_error(&error) || self.slot.timed_out()) && !leaving
+    }
+}
+
+impl Responder<ReplyXattr> {
+    /// As getxattr(2) and listxattr(2): the length if the buffer size is 0, and ERANGE if the value does not fit.
+    pub fn value(&self, value: &[u8], room: u32) {
+        let length = u32::try_from(value.len()).unwrap_or(u32::MAX);
+        if room == 0 {
+            self.send(|reply| reply.size(length));
+        } else if length > room {
+            self.refuse(Errno::ERANGE);
+        } else {
+            self.send(|reply| reply.data(value));
+        }
+    }
+}
+
+impl Responder<ReplyEntry> {
+    /// Replies to a link. The kernel stores this reply without checking for newer ones, so it must not be cacheable.
+    pub fn linked(&self, fs: &MountState, found: FsResult<Attr>) {
+        self.told(fs, found, Duration::ZERO, |_| Duration::ZERO);
+    }
+
+    /// Replies with an inode that was looked up or created. `ttl` is the cache lifetime of its name.
+    pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, ttl: Duration) {
+        self.told(fs, found, ttl, |attr| fs.ttl(attr));
+    }
+
+    /// Replies with a cached lookup result and its cache lifetime.
+    pub fn known(&self, fs: &MountState, (found, ttl): (Option<Attr>, Duration)) {
+        match found {
+            Some(attr) => self.entry(fs, Ok(attr), ttl),
+            None => self.absent(&fs.as_kernel_can(ttl)),
+        }
+    }
+
+    /// Replies with an inode whose attributes must not be cached.
+    pub fn stranger(&self, fs: &MountState, attr: &Attr) {
+        self.told(fs, Ok(*attr), Duration::ZERO, |_| Duration::ZERO);
+    }
+
+    fn told(
+        &self,
+        fs: &MountState,
+        found: FsResult<Attr>,
+        ttl: Duration,
+        attr_ttl: impl Fn(&Attr) -> Duration,
+    ) {
+        let attr = match found {
+            Ok(attr) => attr,
+            Err(error) => return self.fail(&error),
+        };
+        match fs.shown(&attr) {
+            Ok(shown) => {
+                let ino = InodeNo(attr.ino);
+                fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
+                let (ttl, attr_ttl) = (fs.as_kernel_can(ttl), attr_ttl(&attr));
+                fs.tells_entry(self.thread, &attr, ttl, attr_ttl);
+                let generation = Generation(attr.generation);
+                if !self.send(|reply| reply.entry_with_ttls(&attr_ttl, &ttl, &shown, generation)) {
+                    fs.inodes.forget(ino, 1);
+                }
+            }
+            Err(error) => self.fail(&error),
+        }
+    }
+
+    /// Replies with a negative entry and its cache lifetime.
+    pub fn absent(&self, ttl: &Duration) {
+        let nothing = FileAttr {
+            ino: fuser::INodeNo(0),
+            size: 0,
+            blocks: 0,
+            atime: UNIX_EPOCH,
+            mtime: UNIX_EPOCH,
+            ctime: UNIX_EPOCH,
+            crtime: UNIX_EPOCH,
+            kind: fuser::FileType::RegularFile,
+            perm: 0,
+            nlink: 0,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            blksize: 0,
+            flags: 0,
+        };
+        self.send(|reply| reply.entry(ttl, &nothing, Generation(0)));
+    }
+}
+
+impl Responder<ReplyAttr> {
+    /// Tells of attributes that were asked for.
+    pub fn attr(&self, fs: &MountState, attr: &Attr) {
+        self.attr_for(fs, attr, fs.ttl(attr));
+    }
+
+    /// Replies to a setattr. As with a link, the attributes must not be cacheable.
+    pub fn attr_set(&self, fs: &MountState, attr: &Attr) {
+        self.attr_for(fs, attr, Duration::ZERO);
+    }
+
+    fn attr_for(&self, fs: &MountState, attr: &Attr, ttl: Duration) {
+        match fs.shown(attr) {
+            Ok(shown) => {
+                fs.tells_attr(self.thread, attr, ttl);
+                self.send(|reply| reply.attr(&ttl, &shown));
+            }
+            Err(error) => self.fail(&error),
+        }
+    }
+}
+
+impl MountState {
+    /// Carries out a request. What needs no waiting is done before this returns; the rest goes on by itself.
+    pub fn serve<R: ErrorReply, W: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        request: &Request,
+        reply: R,
+        patience: InterruptPolicy,
+        work: impl FnOnce(Arc<Self>, Responder<R>) -> W,
+    ) {
+        let slot = ReplySlot::new(reply);
+        let interrupt = Arc::clone(&slot) as Arc<dyn Interrupt>;
+        let (unique, thread) = (request.unique().0, request.pid());
+        // A reply that is dropped is EIO.
+        dfs_env::begin(&self.runtime, work(Arc::clone(self), Responder { slot, thread }), || {
+            self.registry.add(unique, thread, patience, interrupt)
+        });
+    }
+
+    /// How long the kernel may cache attributes: for as long as the client's cached copy remains valid.
+    pub fn ttl(&self, attr: &Attr) -> Duration {
+        if self.is_guess(attr) {
+            return Duration::ZERO;
+        }
+        let known = self.client.cached_attr(InodeNo(attr.ino));
+        known.filter(|(now, _)| now.version == attr.version).map_or(Duration::ZERO, |(_, left)| left)
+    }
+
+    /// Attributes for the kernel.
+    pub fn shown(&self, attr: &Attr) -> FsResult<FileAttr> {
+        let mut shown = file_attr(attr, self.inodes.node(InodeNo(attr.ino))?)?;
+        if self.may_be_filled(attr) {
+            shown.blocks = 1;
+        }
+        Ok(shown)
+    }
+
+    /// Whether the blocks that a file shows may be others soon, although no program does anything to it: the kernel is to ask again.
+    pub fn is_guess(&self, attr: &Attr) -> bool {
+        let is_file = attr.kind() == Kind::File;
+        is_file && (self.may_be_filled(attr) || self.client.guesses_blocks(InodeNo(attr.ino)))
+    }
+
+    /// Whether a file that is all hole may have been written to through a mapping: `tar -S` reads nothing of one without blocks.
+    pub fn may_be_filled(&self, attr: &Attr) -> bool {
+        attr.kind() == Kind::File
+            && attr.size > 0
+            && attr.blocks == 0
+            && self.is_open_for_writing(InodeNo(attr.ino))
+    }
+}
+
+/// A number of the kernel's that names no open file.
+pub fn bad_handle() -> FsError {
+    FsError::new(ErrorCode::ErrorStale, "no such open file")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_of_an_answer_at_once_leaves_the_thread_alive() {
+        let panics = || -> Option<()> { panic!("on purpose") };
+        assert_eq!(at_once(1, || None::<()>, |_, ()| {}), Some(1));
+        assert_eq!(at_once(1, panics, |_, ()| {}), Some(1), "it is asked again where waiting is allowed");
+        assert_eq!(at_once(1, || Some(()), |_, ()| panic!("on purpose")), None);
+    }
+}

@@ -1,0 +1,483 @@
+//! Inode table: the inodes that the kernel references, their lookup counts, the mount's root, and what the kernel may
+//! have cached for each.
+//!
+//! Cached pages survive an open only if all of them were read under the lease that the client still holds.
+
+use dfs_client::leases::Term;
+use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::v1::{Attr, ErrorCode, Kind};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The kernel's number for the root of a mount.
+const FUSE_ROOT: u64 = 1;
+/// Locks that different inodes share.
+const SHARDS: usize = 16;
+/// Within this time a thread that received a reply has been scheduled and has stored it in the kernel's cache.
+const TAKEN_IN: Duration = Duration::from_millis(250);
+
+/// The inodes that the kernel references.
+pub struct InodeTable {
+    root: InodeNo,
+    began: Instant,
+    /// Counts the invalidations of all names.
+    epoch: AtomicU32,
+    shards: Vec<Mutex<HashMap<InodeNo, InodeEntry>>>,
+}
+
+#[derive(Default)]
+struct InodeEntry {
+    lookups: u64,
+    is_dir: bool,
+    /// The kernel has seen it as set-user-id or set-group-id.
+    gives_rights: bool,
+    /// It was opened here: pages of it may be in the kernel.
+    has_pages: bool,
+    /// It has read some since this was last asked.
+    reads_pages: bool,
+    /// In which lease they were read, all of them; none: some were read without.
+    pages: Option<Term>,
+    /// When the kernel's cached name of it expires, in seconds since the mount, if the epoch is unchanged.
+    name: u32,
+    epoch: u32,
+    /// The earliest expiry of its cached attributes.
+    attr: u32,
+    /// The size last reported to the kernel.
+    size: u64,
+    /// The threads that received the attributes since their last local change.
+    hearers: AttrRecipients,
+    /// When the last of them was, in milliseconds since the mount.
+    heard: u64,
+    /// Until when the kernel may not know yet who may use it, in seconds since the mount.
+    rights: u32,
+    /// The name by which the kernel came to know it, as a hash with its directory. 0: none.
+    called: u64,
+}
+
+impl InodeEntry {
+    fn heard_by(&mut self, thread: u32, now: Duration) {
+        self.hearers = self.hearers.and(thread);
+        self.heard = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    }
+}
+
+/// Threads that received an inode's attributes. Each one stores its reply in the kernel's cache whenever it next runs.
+/// Only its next request proves that it has done so.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum AttrRecipients {
+    #[default]
+    None,
+    One(u32),
+    Several,
+}
+
+impl AttrRecipients {
+    /// With one more; 0 may be anybody outside of this process's namespace.
+    fn and(self, thread: u32) -> Self {
+        match self {
+            Self::None if thread != 0 => Self::One(thread),
+            Self::One(other) if other == thread => self,
+            _ => Self::Several,
+        }
+    }
+}
+
+/// The cached name and attributes of an inode that the kernel still uses without revalidation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unexpired {
+    /// Until when a name, in seconds since the mount; None: not for a second any more.
+    pub name: Option<u32>,
+    pub attr: bool,
+}
+
+/// What the kernel may have cached of an inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cached {
+    pub is_dir: bool,
+    pub has_pages: bool,
+}
+
+impl InodeTable {
+    /// With `root` as what the kernel sees as the root of the mount.
+    #[must_use]
+    pub fn new(root: InodeNo) -> Self {
+        let inodes = Self {
+            root,
+            began: Instant::now(),
+            epoch: AtomicU32::new(0),
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+        };
+        // The kernel knows it without having looked it up.
+        inodes.looked_up(root, true, 0);
+        inodes
+    }
+
+    /// The inode behind a number of the kernel's.
+    #[must_use]
+    pub fn inode(&self, node: fuser::INodeNo) -> InodeNo {
+        if node.0 == FUSE_ROOT { self.root } else { InodeNo(node.0) }
+    }
+
+    /// The kernel's number of an inode.
+    ///
+    /// # Errors
+    /// ErrorStale for the cluster's root in a mount of a subdirectory: its number is that directory's there, and nothing
+    /// leads to it but a file handle of another mount.
+    pub fn node(&self, ino: InodeNo) -> FsResult<fuser::INodeNo> {
+        if ino == self.root {
+            Ok(fuser::INodeNo(FUSE_ROOT))
+        } else if ino.get() == FUSE_ROOT {
+            Err(FsError::new(ErrorCode::ErrorStale, "outside of the mounted directory"))
+        } else {
+            Ok(fuser::INodeNo(ino.get()))
+        }
+    }
+
+    /// The inode that the kernel's root is.
+    #[must_use]
+    pub fn root(&self) -> InodeNo {
+        self.root
+    }
+
+    /// Counts one more lookup of an inode, for a reply to this thread; as [`InodeTable::attr_asked`].
+    pub fn looked_up(&self, ino: InodeNo, is_dir: bool, thread: u32) {
+        let now = self.began.elapsed();
+        let mut shard = self.shard(ino);
+        let known = shard.entry(ino).or_default();
+        known.lookups += 1;
+        known.is_dir = is_dir;
+        known.heard_by(thread, now);
+    }
+
+    /// The kernel knows an inode by this name.
+    pub fn called(&self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
+        let called = hash(dir, name);
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.called = called;
+        }
+    }
+
+    /// The same of a name in a listing, which may be one of several.
+    pub fn listed(&self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
+        if let Some(known) = self.shard(ino).get_mut(&ino)
+            && known.called == 0
+        {
+            known.called = hash(dir, name);
+        }
+    }
+
+    /// Whether the kernel knows an inode by another name than this.
+    #[must_use]
+    pub fn is_called_otherwise(&self, ino: InodeNo, dir: InodeNo, name: &[u8]) -> bool {
+        let called = self.shard(ino).get(&ino).map_or(0, |known| known.called);
+        called != 0 && called != hash(dir, name)
+    }
+
+    /// Records that a thread is about to receive attributes. Call it before computing their cache lifetime, so that a
+    /// later change learns from [`InodeTable::changed`] that a reply is in flight.
+    pub fn attr_asked(&self, ino: InodeNo, thread: u32) {
+        let now = self.began.elapsed();
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.heard_by(thread, now);
+        }
+    }
+
+    /// Its mode or owner may have changed. The kernel checks permissions against the reply that it requests now, but
+    /// falls back to the old attributes if that reply is invalidated. So invalidation is suspended for a second or two.
+    /// For a set-user-id or set-group-id file it is suspended for good, because the next exec may come at any time.
+    pub fn rights_changed(&self, ino: InodeNo) {
+        let soon = self.until(Duration::from_secs(2));
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.rights = if known.gives_rights { u32::MAX } else { soon };
+        }
+    }
+
+    /// Records a thread's change of an inode before the reply. Returns whether the kernel may afterwards store an older
+    /// reply to another thread.
+    pub fn changed(&self, ino: InodeNo, thread: u32) -> bool {
+        let now = self.began.elapsed();
+        let mut shard = self.shard(ino);
+        let Some(known) = shard.get_mut(&ino).filter(|known| known.rights <= seconds(now)) else {
+            return false;
+        };
+        let hearers = std::mem::take(&mut known.hearers);
+        let may_come = now < Duration::from_millis(known.heard) + TAKEN_IN;
+        may_come && hearers != AttrRecipients::None && hearers != AttrRecipients::One(thread)
+    }
+
+    /// Records a name and attributes that the kernel may cache for these times.
+    pub fn told(&self, what: &Attr, name: Duration, attr: Duration) {
+        let epoch = self.epoch.load(Ordering::SeqCst);
+        let passed = self.began.elapsed();
+        let (name, attr) = (seconds(passed + name), seconds(passed + attr));
+        if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
+            known.gives_rights |= gives_rights(what);
+            // Another name of the inode may be cached for longer.
+            let before = if known.epoch == epoch { known.name } else { 0 };
+            (known.name, known.epoch, known.attr) = (name.max(before), epoch, attr);
+            known.size = what.size;
+        }
+    }
+
+    /// Records attributes that the kernel may cache for this time.
+    pub fn attr_told(&self, what: &Attr, attr: Duration) {
+        let attr = self.until(attr);
+        if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
+            known.gives_rights |= gives_rights(what);
+            (known.attr, known.size) = (attr, what.size);
+        }
+    }
+
+    /// The size of an inode as last reported to the kernel.
+    #[must_use]
+    pub fn size_told(&self, ino: InodeNo) -> Option<u64> {
+        self.shard(ino).get(&ino).map(|known| known.size)
+    }
+
+    /// Records attributes that the kernel must not cache. It still uses them to execute the file.
+    pub fn attr_shown(&self, what: &Attr) {
+        if gives_rights(what)
+            && let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino))
+        {
+            known.gives_rights = true;
+        }
+    }
+
+    /// When this time will have passed, in seconds since the mount.
+    fn until(&self, time: Duration) -> u32 {
+        seconds(self.began.elapsed() + time)
+    }
+
+    /// What stays cached of an inode for at least a second. Only an estimate: the kernel may evict anything at any
+    /// time.
+    #[must_use]
+    pub fn believed(&self, ino: InodeNo) -> Unexpired {
+        let epoch = self.epoch.load(Ordering::SeqCst);
+        let soon = self.now().saturating_add(1);
+        self.shard(ino).get(&ino).map_or_else(Unexpired::default, |known| Unexpired {
+            name: Some(known.name).filter(|until| *until > soon && known.epoch == epoch),
+            attr: known.attr > soon,
+        })
+    }
+
+    /// Whether the kernel may have a valid cached name of an inode.
+    #[must_use]
+    pub fn is_named(&self, ino: InodeNo) -> bool {
+        let epoch = self.epoch.load(Ordering::SeqCst);
+        let now = self.now();
+        self.shard(ino).get(&ino).is_some_and(|known| known.name >= now && known.epoch == epoch)
+    }
+
+    /// Seconds since the mount.
+    #[must_use]
+    pub fn now(&self) -> u32 {
+        self.until(Duration::ZERO)
+    }
+
+    /// The kernel is about to forget the attributes of an inode, or some of them.
+    pub fn attr_dropped(&self, ino: InodeNo) {
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.attr = 0;
+        }
+    }
+
+    /// The kernel is about to forget all names.
+    pub fn names_dropped(&self) {
+        self.epoch.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Subtracts `lookups` from the inode's lookup count (FORGET).
+    pub fn forget(&self, ino: InodeNo, lookups: u64) {
+        let mut shard = self.shard(ino);
+        let Some(known) = shard.get_mut(&ino) else { return };
+        known.lookups = known.lookups.saturating_sub(lookups);
+        if known.lookups == 0 && ino != self.root {
+            shard.remove(&ino);
+        }
+    }
+
+    /// What the kernel may have cached of an inode, if it knows it.
+    #[must_use]
+    pub fn known(&self, ino: InodeNo) -> Option<Cached> {
+        let shard = self.shard(ino);
+        shard.get(&ino).map(|known| Cached { is_dir: known.is_dir, has_pages: known.has_pages })
+    }
+
+    /// A file is opened under this lease. Answers whether the kernel may keep the pages that it has.
+    pub fn opened(&self, ino: InodeNo, term: Option<Term>) -> bool {
+        let mut shard = self.shard(ino);
+        let known = shard.entry(ino).or_default();
+        let keep = known.has_pages && term.is_some() && known.pages == term;
+        (known.has_pages, known.pages) = (true, term);
+        keep
+    }
+
+    /// The kernel reads pages of a file, to keep them.
+    pub fn reads_pages(&self, ino: InodeNo) {
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.reads_pages = true;
+        }
+    }
+
+    /// What [`InodeTable::has_read_pages`] would answer, which is still to be asked.
+    #[must_use]
+    pub fn is_read(&self, ino: InodeNo) -> bool {
+        self.shard(ino).get(&ino).is_some_and(|known| known.reads_pages)
+    }
+
+    /// Whether the kernel has begun to read pages of a file since this was last asked.
+    pub fn has_read_pages(&self, ino: InodeNo) -> bool {
+        self.shard(ino).get_mut(&ino).is_some_and(|known| std::mem::take(&mut known.reads_pages))
+    }
+
+    /// The kernel is about to drop all pages of a file.
+    pub fn pages_dropped(&self, ino: InodeNo) {
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.pages = None;
+        }
+    }
+
+    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, HashMap<InodeNo, InodeEntry>> {
+        let index = usize::try_from(ino.get() % SHARDS as u64).expect("below 16");
+        // Every change is a single step: a poisoned map is whole.
+        self.shards[index].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether a file is run with the rights of its owner or group. (A directory's set-group-id is about what is made in it.)
+fn gives_rights(attr: &Attr) -> bool {
+    attr.kind() == Kind::File && attr.mode & PRIVILEGED != 0
+}
+
+fn seconds(time: Duration) -> u32 {
+    u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
+}
+
+/// Never 0.
+fn hash(dir: InodeNo, name: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (dir, name).hash(&mut hasher);
+    hasher.finish() | 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INO: InodeNo = InodeNo(7);
+
+    fn attr() -> Attr {
+        Attr { ino: INO.get(), kind: Kind::File.into(), ..Attr::default() }
+    }
+
+    #[test]
+    fn the_root_of_a_subdirectory_mount_is_the_kernels_root() {
+        let inodes = InodeTable::new(InodeNo(99));
+        assert_eq!(inodes.inode(fuser::INodeNo(1)), InodeNo(99));
+        assert_eq!(inodes.node(InodeNo(99)), Ok(fuser::INodeNo(1)));
+        assert_eq!(inodes.node(InodeNo(5)), Ok(fuser::INodeNo(5)));
+        assert_eq!(inodes.node(InodeNo::ROOT).map_err(|error| error.code), Err(ErrorCode::ErrorStale));
+        let whole = InodeTable::new(InodeNo::ROOT);
+        assert_eq!(whole.node(InodeNo::ROOT), Ok(fuser::INodeNo(1)));
+        assert_eq!(whole.known(InodeNo::ROOT), Some(Cached { is_dir: true, has_pages: false }));
+    }
+
+    #[test]
+    fn an_inode_is_forgotten_when_the_kernel_has_given_back_every_lookup() {
+        let inodes = InodeTable::new(InodeNo::ROOT);
+        assert_eq!(inodes.known(INO), None);
+        inodes.looked_up(INO, false, 1);
+        inodes.looked_up(INO, false, 1);
+        inodes.forget(INO, 1);
+        assert_eq!(inodes.known(INO), Some(Cached { is_dir: false, has_pages: false }));
+        inodes.forget(INO, 1);
+        assert!(inodes.shard(INO).is_empty());
+        inodes.forget(INO, 3);
+    }
+
+    #[test]
+    fn what_the_kernel_believes_ends_with_its_time_with_the_names_and_with_the_attributes() {
+        let inodes = InodeTable::new(InodeNo::ROOT);
+        let (long, all) = (Duration::from_secs(18), Unexpired { name: Some(18), attr: true });
+        inodes.told(&attr(), long, long);
+        assert_eq!(inodes.believed(INO), Unexpired::default(), "it does not know it");
+        inodes.looked_up(INO, false, 1);
+        assert_eq!(inodes.believed(INO), Unexpired::default());
+        inodes.told(&attr(), long, long);
+        assert_eq!(inodes.believed(INO), all);
+        inodes.attr_dropped(INO);
+        assert_eq!(inodes.believed(INO), Unexpired { attr: false, ..all });
+        inodes.attr_told(&attr(), long);
+        assert_eq!(inodes.believed(INO), all);
+        inodes.told(&attr(), long, long);
+        inodes.names_dropped();
+        assert_eq!(inodes.believed(INO), Unexpired { name: None, attr: true });
+        inodes.told(&attr(), long, Duration::ZERO);
+        assert_eq!(inodes.believed(INO), Unexpired { attr: false, ..all });
+        inodes.told(&attr(), Duration::ZERO, long);
+        assert_eq!(inodes.believed(INO), all, "under another name");
+        assert!(inodes.is_named(INO));
+        inodes.names_dropped();
+        assert!(!inodes.is_named(INO));
+    }
+
+    #[test]
+    fn what_another_thread_was_told_may_come_after_a_change() {
+        let mut inodes = InodeTable::new(InodeNo::ROOT);
+        inodes.looked_up(INO, true, 1);
+        inodes.attr_asked(INO, 1);
+        assert!(!inodes.changed(INO, 1), "it has taken that in before it asked for the change");
+        inodes.attr_asked(INO, 1);
+        assert!(inodes.changed(INO, 2) && !inodes.changed(INO, 2));
+        for thread in [2, 1] {
+            inodes.attr_asked(INO, thread);
+        }
+        assert!(inodes.changed(INO, 1) && !inodes.changed(INO, 1));
+        inodes.attr_asked(INO, 0);
+        assert!(inodes.changed(INO, 0), "that may be two");
+        inodes.changed(InodeNo::ROOT, 1);
+        inodes.attr_asked(InodeNo::ROOT, 1);
+        assert!(inodes.changed(InodeNo::ROOT, 2));
+        // He has got a processor by now.
+        inodes.attr_asked(INO, 1);
+        inodes.began = inodes.began.checked_sub(TAKEN_IN).expect("the machine has run for longer");
+        assert!(!inodes.changed(INO, 2));
+        // Who checks permissions by an answer is to get it.
+        inodes.attr_asked(INO, 1);
+        inodes.rights_changed(INO);
+        assert!(!inodes.changed(INO, 2));
+    }
+
+    #[test]
+    fn who_runs_a_file_gets_the_answer_by_which_it_has_lost_privileges_however_late_he_asks() {
+        let (mut inodes, other) = (InodeTable::new(InodeNo::ROOT), InodeNo(8));
+        for (ino, mode) in [(INO, 0o4755), (other, 0o755)] {
+            inodes.looked_up(ino, false, 1);
+            inodes.told(&Attr { ino: ino.get(), mode, ..attr() }, Duration::ZERO, Duration::ZERO);
+            inodes.rights_changed(ino);
+        }
+        let earlier = inodes.began.checked_sub(Duration::from_secs(3));
+        inodes.began = earlier.expect("the machine has run for longer");
+        for ino in [INO, other] {
+            inodes.attr_asked(ino, 1);
+        }
+        assert!(!inodes.changed(INO, 2) && inodes.changed(other, 2));
+    }
+
+    #[test]
+    fn pages_are_kept_over_an_open_only_under_the_lease_that_they_were_read_under() {
+        let inodes = InodeTable::new(InodeNo::ROOT);
+        let [one, two] = [Term::new(1), Term::new(2)].map(Some);
+        assert!(!inodes.opened(INO, one), "there are none");
+        assert!(inodes.opened(INO, one));
+        assert!(!inodes.opened(INO, two) && inodes.opened(INO, two));
+        assert!(!inodes.opened(INO, None) && !inodes.opened(INO, None));
+        assert!(!inodes.opened(INO, one), "what was read without a lease may be old");
+        inodes.pages_dropped(INO);
+        assert!(!inodes.opened(INO, one) && inodes.opened(INO, one));
+    }
+}

@@ -1,0 +1,272 @@
+//! Command-line parsing, including the forms in which mount(8) and umount(8) call their helpers.
+
+use super::failure::Failure;
+use super::mountpoint::UnmountMode;
+use super::options::Options;
+use super::syscall_helper::HelperTask;
+use clap::Parser;
+use clap::error::ErrorKind;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+const USAGE: &str = "\
+dfs-mount [OPTIONS] [SOURCE] <MOUNTPOINT>
+       dfs-mount --unmount [--lazy] [--force] <MOUNTPOINT>";
+
+const AFTER_HELP: &str = "\
+Options of -o (separated by commas):
+  ro, rw                 Mount read-only, or read-write (default)
+  subdir=/PATH           Mount this directory of the cluster instead of its root
+  masters=H:P+H:P        The masters' addresses
+  config=FILE            The settings file (default: /etc/dfs/client.toml)
+  allow_other            Let other users access the mount (default if root mounts;
+                         noallow_other turns it off)
+  relatime, noatime      Update access times as relatime does (default), or never (implied by ro)
+  nodiratime             Do not update the access times of directories
+  flush_on_close         Every close waits until the file's data is durable. With noflush_on_close
+                         (default), closing a small file does not wait if the cluster is healthy
+  write_memory=SIZE      Memory for written data that is not committed yet (default: 256MiB)
+  read_cache=SIZE        Memory for the read cache (default: 256MiB)
+  soft, timeout=SECONDS  Fail with EIO or ETIMEDOUT if the cluster does not respond for this long
+                         (default: soft, 60)
+  hard                   Wait indefinitely; a waiting program can be killed (same as timeout=0)
+  dirsync                Make changes of names and attributes durable before they return, not only
+                         on fsync
+  overlay                Needed if overlayfs uses directories of the mount as layers. The kernel
+                         then caches names for at most a second
+  remount                Change ro, suid, dev, exec and sync (for writes, not names) of an existing
+                         mount. Any of these that is not given returns to its default; mount(8)
+                         passes them all. All other options keep their values
+Also accepted: suid, dev, exec, sync and their opposites, and fstab's _netdev, nofail and x-….
+
+SOURCE may name the masters and a directory: HOST:PORT,HOST:PORT:/PATH. Any other name is a label.
+In fstab:  dfs  /mnt/dfs  fuse.dfs  _netdev,noatime  0 0
+
+Exit status: 0 the mount is usable; 1 failure; 2 invalid arguments or settings.
+A failure prints one line with the cause.";
+
+/// Mounts a dfs cluster. Returns when the mount is usable.
+#[derive(Parser, Debug)]
+#[command(name = "dfs-mount", version, override_usage = USAGE, after_help = AFTER_HELP, max_term_width = 110)]
+struct Cli {
+    /// Mount options, separated by commas (see below)
+    #[arg(short = 'o', value_name = "OPTIONS", allow_hyphen_values = true)]
+    options: Vec<String>,
+    /// The masters' addresses; overrides DFS_MASTERS and the settings file
+    #[arg(long, value_name = "H:P,…")]
+    masters: Option<String>,
+    /// Stay in the foreground, log to standard error, and notify systemd when the mount is usable
+    #[arg(long)]
+    foreground: bool,
+    /// Where to log [default: standard error with --foreground, else nowhere]
+    #[arg(long, value_name = "FILE")]
+    log_file: Option<PathBuf>,
+    /// Where to write the process id
+    #[arg(long, value_name = "FILE")]
+    pid_file: Option<PathBuf>,
+    /// The log level (error, warn, info, debug, trace) or a filter in RUST_LOG syntax [default: info]
+    #[arg(long, value_name = "LEVEL")]
+    log: Option<String>,
+    /// Flush all data, unmount, and wait for the mount's process to exit
+    #[arg(long)]
+    unmount: bool,
+    /// With --unmount: detach the mount even if files are open
+    #[arg(long, short = 'l')]
+    lazy: bool,
+    /// With --unmount: unmount at once; calls in progress fail, and unflushed data is lost
+    #[arg(long)]
+    force: bool,
+    /// Runs as the helper process of a mount.
+    #[arg(long, hide = true, value_enum)]
+    assist: Option<HelperTask>,
+    /// The mount point, optionally preceded by a SOURCE (see below)
+    #[arg(value_name = "MOUNTPOINT", required = true, num_args = 1..=2)]
+    places: Vec<OsString>,
+
+    // What mount(8) and umount(8) may pass to their helpers and what means nothing here.
+    #[arg(short = 's', hide = true)]
+    _sloppy: bool,
+    #[arg(short = 'n', hide = true)]
+    _no_mtab: bool,
+    #[arg(short = 'v', hide = true)]
+    _verbose: bool,
+    #[arg(short = 'r', hide = true)]
+    _read_only_if_busy: bool,
+    #[arg(short = 'i', hide = true)]
+    _no_helpers: bool,
+    /// mount(8): everything but the mount itself. umount(8): even if it hangs.
+    #[arg(short = 'f', hide = true)]
+    fake: bool,
+    #[arg(short = 'N', hide = true)]
+    _namespace: Option<String>,
+    #[arg(short = 't', hide = true)]
+    _fs_type: Option<String>,
+}
+
+/// The action that the command line requests.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Action {
+    Mount(Box<MountRequest>),
+    Unmount {
+        place: PathBuf,
+        how: UnmountMode,
+    },
+    /// A call that dfs-mount cannot make itself.
+    Assist {
+        task: HelperTask,
+        place: PathBuf,
+    },
+    /// A text for standard output: help or version.
+    Show(String),
+}
+
+/// The parameters of a requested mount.
+#[derive(Debug, PartialEq, Eq)]
+pub struct MountRequest {
+    pub place: PathBuf,
+    pub options: Options,
+    pub foreground: bool,
+    /// Check everything, mount nothing.
+    pub fake: bool,
+    pub log_file: Option<PathBuf>,
+    pub pid_file: Option<PathBuf>,
+    pub log: Option<String>,
+}
+
+/// Understands the command line.
+///
+/// # Errors
+/// With one line when it makes no sense.
+pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Failure> {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    // umount(8) calls its helper by this name.
+    let umount = arguments
+        .first()
+        .and_then(|name| Path::new(name).file_name())
+        .is_some_and(|name| name == "umount.fuse.dfs");
+    let cli = match Cli::try_parse_from(arguments) {
+        Ok(cli) => cli,
+        Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
+            return Ok(Action::Show(error.to_string()));
+        }
+        Err(error) => return Err(Failure::usage(first_line(&error))),
+    };
+    let mut places = cli.places;
+    let place = PathBuf::from(places.pop().expect("clap wants at least one"));
+    let source = places.pop();
+    if let Some(task) = cli.assist {
+        return Ok(Action::Assist { task, place });
+    }
+    if umount || cli.unmount {
+        if source.is_some() {
+            return Err(Failure::usage("--unmount takes one mount point"));
+        }
+        // umount(8) calls it -f.
+        let how = match (cli.force || (umount && cli.fake), cli.lazy) {
+            (true, _) => UnmountMode::Abort,
+            (false, true) => UnmountMode::Lazy,
+            (false, false) => UnmountMode::Now,
+        };
+        return Ok(Action::Unmount { place, how });
+    }
+    if cli.lazy || cli.force {
+        return Err(Failure::usage("--lazy and --force go with --unmount"));
+    }
+    let mut options = Options::default();
+    cli.options.iter().try_for_each(|list| options.add(list)).map_err(Failure::usage)?;
+    if cli.masters.is_some() {
+        options.masters = cli.masters;
+    }
+    if let Some(source) = source {
+        options.add_source(&source.to_string_lossy()).map_err(Failure::usage)?;
+    }
+    // The process leaves its directory: paths must not depend on it.
+    let absolute = |path: PathBuf| {
+        std::path::absolute(&path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
+    };
+    options.config = options.config.map(absolute).transpose()?;
+    Ok(Action::Mount(Box::new(MountRequest {
+        place,
+        options,
+        foreground: cli.foreground,
+        fake: cli.fake,
+        log_file: cli.log_file.map(absolute).transpose()?,
+        pid_file: cli.pid_file.map(absolute).transpose()?,
+        log: cli.log,
+    })))
+}
+
+/// clap explains over many lines; the first says what is wrong.
+fn first_line(error: &clap::Error) -> String {
+    let text = error.to_string();
+    // "the following required arguments were not provided:" goes on in the next line.
+    let mut lines = text.lines().map(str::trim);
+    let mut line = lines.next().unwrap_or_default().trim_start_matches("error: ").to_owned();
+    if line.ends_with(':') {
+        line = format!("{line} {}", lines.next().unwrap_or_default());
+    }
+    format!("{line} (see --help)")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<Action, Failure> {
+        parse(line.split_whitespace().map(OsString::from))
+    }
+
+    fn mount(line: &str) -> MountRequest {
+        match parsed(line) {
+            Ok(Action::Mount(action)) => *action,
+            other => panic!("{line}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_mount_is_understood_in_every_spelling() {
+        let plain = mount("dfs-mount /mnt/dfs");
+        assert_eq!((plain.place.as_path(), plain.foreground), (Path::new("/mnt/dfs"), false));
+        let helper =
+            mount("/sbin/mount.fuse.dfs h:1:/sub /mnt/dfs -n -s -v -t fuse.dfs -o rw,_netdev,noatime");
+        assert_eq!(helper.options.masters.as_deref(), Some("h:1"));
+        assert_eq!(helper.options.subdir.as_deref(), Some("/sub"));
+        assert_eq!(helper.options.noatime, Some(true));
+        let all = mount(
+            "dfs-mount -o ro -o subdir=/a --masters h:1,i:2 --foreground --log debug --pid-file p dfs m",
+        );
+        assert!(all.options.read_only && all.foreground);
+        assert_eq!(all.options.masters.as_deref(), Some("h:1,i:2"));
+        assert!(all.pid_file.is_some_and(|path| path.is_absolute()));
+    }
+
+    #[test]
+    fn unmounting_is_understood_in_both_spellings() {
+        let wanted = |how| Ok(Action::Unmount { place: "/mnt/dfs".into(), how });
+        assert_eq!(parsed("dfs-mount --unmount /mnt/dfs"), wanted(UnmountMode::Now));
+        assert_eq!(parsed("/sbin/umount.fuse.dfs /mnt/dfs -l"), wanted(UnmountMode::Lazy));
+        assert_eq!(parsed("/sbin/umount.fuse.dfs /mnt/dfs -l -f"), wanted(UnmountMode::Abort));
+        assert_eq!(parsed("dfs-mount --unmount --force /mnt/dfs"), wanted(UnmountMode::Abort));
+    }
+
+    #[test]
+    fn what_makes_no_sense_gets_one_line_and_status_2() {
+        for (line, words) in [
+            ("dfs-mount", "required"),
+            ("dfs-mount a b c", "unexpected"),
+            ("dfs-mount --colour m", "--colour"),
+            ("dfs-mount -o colour m", "unknown option 'colour'"),
+            ("dfs-mount :/a m", "':/a' is not a source"),
+            ("dfs-mount --unmount a b", "one mount point"),
+            ("dfs-mount --lazy m", "--unmount"),
+            ("dfs-mount --force m", "--unmount"),
+        ] {
+            let failure = parsed(line).expect_err(line);
+            assert_eq!(failure.status, 2);
+            assert!(failure.line.contains(words) && !failure.line.contains('\n'), "{line}: {failure}");
+        }
+        assert!(
+            matches!(parsed("dfs-mount --help"), Ok(Action::Show(text)) if text.contains("subdir=/PATH"))
+        );
+    }
+}

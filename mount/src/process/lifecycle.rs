@@ -1,0 +1,473 @@
+//! Mount lifecycle: connect, mount, serve, flush, unmount.
+
+use super::cli::MountRequest;
+use super::daemonize::{PidFile, StartupNotifier};
+use super::failure::Failure;
+use super::mountpoint::{self, Mount};
+use super::options::Options;
+use super::syscall_helper::{HelperTask, assist};
+use crate::fuse::Dfs;
+use crate::fuse::interrupt::PendingRequests;
+use crate::kernel_cache::notify::KernelNotifier;
+use dfs_client::{Client, ClientConfig};
+use dfs_env::Env;
+use dfs_proto::v1::{ErrorCode, Kind};
+use dfs_proto::{FsError, FsResult, InodeNo, limits};
+use fuser::{Config, MountOption, Session, SessionACL};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::oneshot;
+
+/// Threads that read requests: two nearly double small operations, more cost more than they bring.
+const FUSE_THREADS: usize = 2;
+/// How far the kernel reads ahead, in KiB; the client reads further ahead by itself.
+const READ_AHEAD_KIB: u32 = 1024;
+/// How long programs that still use the mount are served once it is being taken away.
+const LINGER: Duration = Duration::from_secs(5);
+/// How long until unmounting is tried again.
+const AGAIN: Duration = Duration::from_millis(100);
+/// How long the kernel may take to hand over pages that were written to shared mappings.
+const KERNEL_FLUSH: Duration = Duration::from_secs(30);
+
+/// The client's settings: the file's and the environment's, then what the options say.
+///
+/// # Errors
+/// They make no sense.
+pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConfig, Failure> {
+    let file = options.config.as_deref();
+    let loaded = match &options.masters {
+        Some(masters) => dfs_client::settings::parse_masters(masters, "masters")
+            .and_then(|_| dfs_client::settings::load_with(env, file, Some(masters))),
+        None => dfs_client::settings::load(env, file),
+    };
+    let mut config = loaded.map_err(Failure::usage)?;
+    if config.name.is_empty() {
+        config.name = format!("dfs-mount {}", place.display());
+    }
+    config.write_memory = options.write_memory.unwrap_or(config.write_memory);
+    config.read_cache = options.read_cache.unwrap_or(config.read_cache);
+    config.operation_timeout = options.operation_timeout.unwrap_or(config.operation_timeout);
+    if options.soft {
+        let default = Duration::from_millis(limits::OPERATION_MS);
+        config.operation_timeout = config.operation_timeout.or(Some(default));
+    }
+    // Who may not write leaves no trace either.
+    config.noatime = options.noatime.unwrap_or(config.noatime) || options.read_only;
+    config.nodiratime |= options.nodiratime;
+    config.flush_on_close = options.flush_on_close.unwrap_or(config.flush_on_close);
+    config.sync_names |= options.sync || options.dirsync;
+    Ok(config)
+}
+
+/// Serves a mount until it is unmounted or a signal asks for its end. Answers the exit status.
+pub fn serve(request: &MountRequest, place: PathBuf, config: ClientConfig, starter: StartupNotifier) -> u8 {
+    let runtime = match dfs_env::runtime::build("dfs") {
+        Ok(runtime) => runtime,
+        Err(error) => return fail(starter, &Failure::operation(error)),
+    };
+    let limit =
+        config.operation_timeout.map(|limit| limit + Duration::from_millis(limits::OPERATION_SLACK_MS));
+    let bound = config.operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
+    let client = match runtime.block_on(Client::connect(Env::real(), config)) {
+        Ok(client) => client,
+        Err(error) => return fail(starter, &Failure::operation(error)),
+    };
+    let served = Served { place, client, runtime, bound, limit };
+    // Before there is a mount that a signal could leave behind.
+    let listening = {
+        let _runtime = served.runtime.enter();
+        ShutdownRequests::listen()
+    };
+    let mut ending = match listening {
+        Ok(ending) => ending,
+        Err(error) => {
+            return fail(starter, &Failure::operation(format!("cannot install a signal handler: {error}")));
+        }
+    };
+    let (status, patience) = match served.start(request) {
+        Ok(running) => served.run(running, request, starter, &mut ending),
+        Err(failure) => (fail(starter, &failure), Duration::MAX),
+    };
+    let flushed = served.runtime.block_on(served.leave(patience, &mut ending));
+    served.runtime.shutdown_timeout(Duration::from_secs(1));
+    match flushed {
+        Ok(()) => {
+            tracing::info!("ended");
+            status
+        }
+        Err(error) => {
+            tracing::error!(%error, "not everything could be written");
+            1
+        }
+    }
+}
+
+/// The sources of requests to end the mount. A second request forces a quick shutdown.
+struct ShutdownRequests {
+    terminate: Signal,
+    interrupt: Signal,
+    /// It was asked for before.
+    again: bool,
+}
+
+impl ShutdownRequests {
+    fn listen() -> io::Result<Self> {
+        let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        Ok(Self { terminate, interrupt, again: false })
+    }
+
+    async fn asked(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+        self.again = true;
+    }
+}
+
+fn fail(starter: StartupNotifier, failure: &Failure) -> u8 {
+    tracing::error!("{failure}");
+    starter.failed(failure);
+    failure.status
+}
+
+struct Served {
+    place: PathBuf,
+    client: Client,
+    runtime: Runtime,
+    /// How long flushing may take at the end.
+    bound: Duration,
+    /// How long any request may take; `None`: as long as it does.
+    limit: Option<Duration>,
+}
+
+/// An established mount.
+struct ActiveMount {
+    session: Session<Dfs>,
+    registry: Arc<PendingRequests>,
+    /// As the kernel lists it.
+    mount: Option<Mount>,
+    _pid_file: Option<PidFile>,
+}
+
+impl Served {
+    fn start(&self, request: &MountRequest) -> Result<ActiveMount, Failure> {
+        let root = self.root(&request.options)?;
+        let pid_file = match &request.pid_file {
+            Some(path) => Some(
+                PidFile::create(path.clone())
+                    .map_err(|error| Failure::operation(format!("pid file {}: {error}", path.display())))?,
+            ),
+            None => None,
+        };
+        let registry = Arc::new(PendingRequests::new(self.limit));
+        let fs = Dfs::new(self.client.clone(), root, Arc::clone(&registry), self.runtime.handle().clone());
+        let shared = fs.shared();
+        let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
+        let session = Session::new(fs, &self.place, &config).map_err(|error| {
+            let hint = match error.kind() {
+                io::ErrorKind::NotFound => "; is the kernel module loaded (modprobe fuse)?",
+                io::ErrorKind::PermissionDenied if !is_root() => "; may this user open /dev/fuse?",
+                _ => "",
+            };
+            Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
+        })?;
+        // A new epoch makes every name invalid, good ones, too, and overlayfs never looks up again what was invalid once.
+        let kernel = KernelNotifier::new(&session, !request.options.overlay).map_err(|error| {
+            Failure::operation(format!("cannot duplicate the FUSE device descriptor: {error}"))
+        })?;
+        shared.mounted(kernel);
+        let watching = registry
+            .watch()
+            .map_err(|error| Failure::operation(format!("cannot start a thread: {error}")))?;
+        // It ends by itself when the registry is stopped.
+        drop(watching);
+        let mount = mountpoint::mounted_on(&self.place)
+            .map_err(|error| Failure::operation(format!("/proc: {error}")))?;
+        if let Some(mount) = &mount {
+            mountpoint::set_read_ahead(mount, READ_AHEAD_KIB);
+        }
+        Ok(ActiveMount { session, registry, mount, _pid_file: pid_file })
+    }
+
+    /// The directory that becomes the root.
+    fn root(&self, options: &Options) -> Result<InodeNo, Failure> {
+        let Some(path) = &options.subdir else { return Ok(InodeNo::ROOT) };
+        let attr = self
+            .runtime
+            .block_on(self.client.resolve(path.as_bytes()))
+            .map_err(|error| Failure::operation(format!("subdir={path}: {error}")))?;
+        if attr.kind != Kind::Dir as i32 {
+            return Err(Failure::operation(format!("subdir={path}: not a directory")));
+        }
+        Ok(InodeNo(attr.ino))
+    }
+
+    /// Answers the exit status, and for how long what is left may be written.
+    fn run(
+        &self,
+        running: ActiveMount,
+        request: &MountRequest,
+        starter: StartupNotifier,
+        ending: &mut ShutdownRequests,
+    ) -> (u8, Duration) {
+        let ActiveMount { session, registry, mount, _pid_file } = running;
+        let (ended, mut end) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("fuse".to_owned()).spawn(move || {
+            // Nobody listens any more when the process is about to exit.
+            let _ = ended.send(serve_kernel(session));
+        });
+        // A thread that cannot be started has dropped the session, which unmounts.
+        if let Err(error) = thread {
+            return (
+                fail(starter, &Failure::operation(format!("cannot start a thread: {error}"))),
+                Duration::MAX,
+            );
+        }
+        let mut unmounted = false;
+        let ended = self.runtime.block_on(async {
+            tracing::info!(place = %self.place.display(), cluster = %self.client.cluster_id(), "mounted");
+            if let Err(error) = starter.ready(request.log_file.as_ref()) {
+                tracing::warn!(%error, "cannot notify the parent process that the mount is usable");
+            }
+            tokio::select! {
+                result = &mut end => {
+                    unmounted = report_end(result);
+                    (0, Duration::MAX)
+                }
+                () = ending.asked() => self.stop(&mut end, ending, &mut unmounted).await,
+            }
+        });
+        registry.stop();
+        self.leave_nothing(mount.as_ref(), unmounted);
+        ended
+    }
+
+    /// Flushes and unmounts, as far as programs that use the mount allow. Answers as [`Served::run`]; `unmounted`: as [`report_end`].
+    async fn stop(
+        &self,
+        end: &mut oneshot::Receiver<io::Result<()>>,
+        ending: &mut ShutdownRequests,
+        unmounted: &mut bool,
+    ) -> (u8, Duration) {
+        tracing::info!("unmounting");
+        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Stopping]) {
+            tracing::debug!(%error, "cannot notify systemd");
+        }
+        let (mut outcome, mut hurry) = ((1, Duration::ZERO), false);
+        tokio::select! {
+            done = self.write_out() => outcome = done,
+            () = ending.asked() => hurry = true,
+        }
+        if !hurry {
+            tokio::select! {
+                done = tokio::time::timeout(LINGER, self.unmount()) => hurry = done.is_err(),
+                () = ending.asked() => hurry = true,
+            }
+        }
+        if hurry {
+            tracing::warn!("programs that still use the mount get errors from here on");
+            if let Err(error) = assist(HelperTask::Abort, &self.place, LINGER).await {
+                tracing::error!(%error, "the mount could not be removed");
+            }
+        }
+        match tokio::time::timeout(LINGER, end).await {
+            Ok(result) => *unmounted = report_end(result),
+            Err(_) => tracing::warn!("the kernel keeps the mount until the last program has left it"),
+        }
+        outcome
+    }
+
+    /// What programs changed in shared mappings, then everything that is kept here. Answers as [`Served::run`].
+    async fn write_out(&self) -> (u8, Duration) {
+        let all = async {
+            match assist(HelperTask::Write, &self.place, KERNEL_FLUSH.min(self.bound)).await {
+                Ok(()) => {}
+                Err(error) => tracing::warn!(%error, "the kernel's pages could not all be written"),
+            }
+            self.client.sync_to_end().await
+        };
+        match tokio::time::timeout(self.bound, all).await {
+            Ok(Ok(())) => (0, Duration::MAX),
+            Ok(Err(error)) => {
+                tracing::error!(%error, "write-back failed; written data was lost");
+                // What programs write until they have left is another matter, but there may be no cluster to take it.
+                (1, LINGER)
+            }
+            Err(_) => {
+                tracing::error!("not everything was written within {:?}", self.bound);
+                (1, Duration::ZERO)
+            }
+        }
+    }
+
+    /// Unmounts as soon as nobody uses it.
+    async fn unmount(&self) {
+        let mut told = false;
+        loop {
+            match assist(HelperTask::Unmount, &self.place, LINGER).await {
+                Ok(()) => return,
+                // Somebody unmounted it meanwhile.
+                Err(error) if error.raw_os_error() == Some(libc::EINVAL) => return,
+                Err(error) if !told => {
+                    tracing::warn!(%error, "the mount cannot be removed yet");
+                    told = true;
+                }
+                Err(_) => {}
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
+    /// Ends the session. `patience`: for how long what is left may be written first, if there is any.
+    async fn leave(&self, patience: Duration, ending: &mut ShutdownRequests) -> FsResult<()> {
+        if !patience.is_zero() {
+            let hurry = async {
+                let first = !ending.again;
+                ending.asked().await;
+                // umount(8) does not wait for what is to be written, and a machine that goes down next must not lose it.
+                if first {
+                    let _in_time = tokio::time::timeout(2 * LINGER, ending.asked()).await;
+                }
+            };
+            tokio::select! {
+                flushed = tokio::time::timeout(patience, self.client.shutdown()) => {
+                    if let Ok(flushed) = flushed {
+                        return flushed;
+                    }
+                }
+                () = hurry => {}
+            }
+        }
+        self.client.leave().await;
+        Err(FsError::new(ErrorCode::ErrorTimedOut, "the flush was abandoned"))
+    }
+
+    /// No dead mount stays behind, whatever ended the session.
+    fn leave_nothing(&self, ours: Option<&Mount>, unmounted: bool) {
+        let Ok(Some(there)) = mountpoint::mounted_on(&self.place) else { return };
+        // Another dfs-mount may have waited for this place, and its mount have the number that ours had: that one answers. As long as
+        // ours is there nobody else has its number, and it may be this process that answers.
+        let task = if unmounted { HelperTask::Clear } else { HelperTask::Abort };
+        if ours == Some(&there)
+            && let Err(error) = self.runtime.block_on(assist(task, &self.place, 2 * LINGER))
+        {
+            tracing::error!(%error, "a dead mount stays behind");
+        }
+    }
+}
+
+/// Serves the kernel's requests until it has no more.
+fn serve_kernel(session: Session<Dfs>) -> io::Result<()> {
+    let mut session = session.spawn()?;
+    let thread = std::mem::replace(&mut session.guard, std::thread::Builder::new().spawn(|| Ok(()))?);
+    // Dropped, it would unmount whatever is mounted there by then: the FUSE library takes a connection that has ended for a mount.
+    std::mem::forget(session);
+    thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))
+}
+
+/// Answers whether the kernel has ended the session: nothing was wrong here.
+fn report_end(result: Result<io::Result<()>, oneshot::error::RecvError>) -> bool {
+    let unmounted = matches!(result, Ok(Ok(())));
+    match result {
+        Ok(Ok(())) => tracing::info!("unmounted"),
+        Ok(Err(error)) => tracing::error!(%error, "the session ended"),
+        Err(_) => tracing::error!("the FUSE session thread ended without a result"),
+    }
+    unmounted
+}
+
+fn is_root() -> bool {
+    // SAFETY: it cannot fail and touches no memory.
+    unsafe { libc::geteuid() == 0 }
+}
+
+/// What the mount table shows as the source: by the name that was asked for, `mount -a` knows what is mounted already, and
+/// umount(8) what is meant.
+fn source(options: &Options, cluster: &str, root: bool) -> String {
+    match &options.source {
+        // Root mounts without help; for others fusermount3 does it, to which a comma ends the name.
+        Some(named) if root => named.clone(),
+        Some(named) => named.replace(',', "_"),
+        None => format!("dfs#{}", cluster.replace(',', "_")),
+    }
+}
+
+fn kernel_config(options: &Options, cluster: &str, root: bool) -> Config {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        MountOption::FSName(source(options, cluster, root)),
+        // Not Subtype: as root the FUSE library keeps that for itself, and the type would be plain "fuse".
+        MountOption::CUSTOM("subtype=dfs".to_owned()),
+        MountOption::DefaultPermissions,
+    ];
+    let chosen = [
+        (options.read_only, MountOption::RO),
+        (options.noexec, MountOption::NoExec),
+        (options.noatime == Some(true), MountOption::NoAtime),
+        (options.sync, MountOption::Sync),
+        (options.dirsync, MountOption::DirSync),
+        // Like any file system that root mounts.
+        (options.suid.unwrap_or(root), MountOption::Suid),
+        (options.dev.unwrap_or(root), MountOption::Dev),
+    ];
+    config.mount_options.extend(chosen.into_iter().filter_map(|(wanted, option)| wanted.then_some(option)));
+    config.acl = if options.allow_other.unwrap_or(root) { SessionACL::All } else { SessionACL::Owner };
+    config.n_threads = Some(FUSE_THREADS);
+    config.clone_fd = true;
+    config
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn root_shares_its_mount_and_keeps_devices_unless_told_otherwise() {
+        let config = kernel_config(&Options::default(), "a,b", true);
+        assert_eq!(config.acl, SessionACL::All);
+        assert!(config.mount_options.contains(&MountOption::Suid));
+        assert!(config.mount_options.contains(&MountOption::FSName("dfs#a_b".to_owned())));
+        let config = kernel_config(&Options::default(), "a", false);
+        assert_eq!(config.acl, SessionACL::Owner);
+        assert!(!config.mount_options.contains(&MountOption::Dev));
+        let mut options = Options::default();
+        options.add("ro,noallow_other,nosuid").expect("good options");
+        let config = kernel_config(&options, "a", true);
+        assert_eq!(config.acl, SessionACL::Owner);
+        assert!(
+            config.mount_options.contains(&MountOption::RO)
+                && !config.mount_options.contains(&MountOption::Suid)
+        );
+    }
+
+    #[test]
+    fn a_mount_shows_the_source_that_it_was_asked_for_with() {
+        let mut options = Options::default();
+        assert_eq!(source(&options, "a,b", true), "dfs#a_b");
+        options.add_source("h:1,i:2:/a").expect("a good source");
+        assert_eq!(source(&options, "a", true), "h:1,i:2:/a");
+        assert_eq!(source(&options, "a", false), "h:1_i:2:/a");
+        let config = kernel_config(&options, "a", true);
+        assert!(config.mount_options.contains(&MountOption::FSName("h:1,i:2:/a".to_owned())));
+    }
+
+    #[test]
+    fn who_only_reads_leaves_access_times_alone() {
+        let settings = |list: &str| {
+            let mut options = Options::default();
+            options.add(&format!("masters=h:1,{list}")).expect("good options");
+            settings(&Env::real(), &options, Path::new("/mnt")).expect("good settings")
+        };
+        assert!(settings("ro").noatime && settings("noatime").noatime && !settings("rw").noatime);
+        assert!(settings("nodiratime").nodiratime && !settings("nodiratime").noatime);
+        let file = tempfile::NamedTempFile::new().expect("temporary file");
+        std::fs::write(&file, "noatime = true").expect("written");
+        let with_file = |list: &str| settings(&format!("config={}{list}", file.path().display())).noatime;
+        assert!(with_file("") && with_file(",relatime,ro") && !with_file(",relatime"));
+    }
+}

@@ -1,0 +1,71 @@
+//! Remounting (`mount -o remount`): changes the flags that the kernel enforces. The options of the dfs-mount process
+//! keep their values.
+
+use super::failure::Failure;
+use super::mountpoint;
+use super::options::Options;
+use super::unmount::{check_mounted, flush};
+use std::path::Path;
+
+/// Changes a mount. What was written before it became read-only is durable when this returns.
+///
+/// # Errors
+/// No dfs is mounted there; a file is open to write, or removed and open, and the mount is to be read-only; only root may do it.
+pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
+    let shown = named.display();
+    let place = mountpoint::resolve(named).map_err(|error| Failure::usage(format!("{shown}: {error}")))?;
+    check_mounted(&place, named)?;
+    mountpoint::remount(&place, flags(options)).map_err(|error| match error.raw_os_error() {
+        Some(libc::EBUSY) => {
+            Failure::operation(format!("{shown} is busy: files are open to write, or removed and still open"))
+        }
+        _ => Failure::operation(format!("{shown}: {error}")),
+    })?;
+    if options.read_only {
+        flush(&place).map_err(|error| {
+            Failure::operation(format!("{shown}: not everything could be written: {error}"))
+        })?;
+    }
+    Ok(())
+}
+
+/// The mount flags for the kernel. They exclude access times, which dfs-mount maintains itself.
+fn flags(options: &Options) -> libc::c_ulong {
+    let chosen = [
+        (options.read_only, libc::MS_RDONLY),
+        (options.noexec, libc::MS_NOEXEC),
+        (options.suid == Some(false), libc::MS_NOSUID),
+        (options.dev == Some(false), libc::MS_NODEV),
+        (options.sync, libc::MS_SYNCHRONOUS),
+    ];
+    chosen.into_iter().filter(|(wanted, _)| *wanted).fold(0, |flags, (_, flag)| flags | flag)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kernel_is_told_what_it_decides() {
+        let told = |list: &str| {
+            let mut options = Options::default();
+            options.add(list).expect("good options");
+            flags(&options)
+        };
+        assert_eq!(told("remount,rw,noatime,subdir=/a,timeout=5"), 0);
+        // As the mount table shows a mount.
+        assert_eq!(
+            told("remount,rw,nosuid,nodev,relatime,user_id=0,group_id=0,default_permissions,allow_other,ro"),
+            libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV
+        );
+        assert_eq!(told("remount,noexec,sync"), libc::MS_NOEXEC | libc::MS_SYNCHRONOUS);
+    }
+
+    #[test]
+    fn what_is_not_mounted_cannot_be_changed() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        for place in [dir.path().to_owned(), dir.path().join("missing"), "/proc".into()] {
+            assert_eq!(run(&place, &Options::default()).expect_err("not ours").status, 2);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Unmounting (`dfs-mount --unmount` and `umount.fuse.dfs`).
+//!
+//! The command returns when all written data is durable and the mount's process has exited, so `umount /mnt/dfs;
+//! poweroff` loses nothing.
+
+use super::daemonize::wait_for_end;
+use super::failure::Failure;
+use super::mountpoint::{self, FS_TYPE, Mount, UnmountMode};
+use crate::fuse::SERVER_PID;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How long the process may take to end once it is unmounted: what is left to do is bounded by its operation time-out.
+const END: Duration = Duration::from_secs(120);
+/// How long a lazy unmount waits for the flush. dfs-mount continues the flush afterwards.
+const LAZY_FLUSH: Duration = Duration::from_secs(10);
+/// How long a busy mount is retried, and how often. A single stat(2) or statfs(2) of another process makes it busy while the call lasts.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
+const BUSY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Flushes and unmounts; with [`UnmountMode::Abort`] only the latter.
+///
+/// # Errors
+/// Nothing of dfs is mounted there; it is busy; bytes could not be written (then it stays mounted, unless `how` says otherwise).
+pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
+    let shown = named.display();
+    // A forced unmount sends no request to the mount, which may not respond.
+    let place =
+        if how == UnmountMode::Abort { std::path::absolute(named) } else { mountpoint::resolve(named) };
+    let place = place.map_err(|error| Failure::usage(format!("{shown}: {error}")))?;
+    let mount = check_mounted(&place, named)?;
+    let unmount = |how| {
+        unmount_when_idle(&place, how).map_err(|error| match error.raw_os_error() {
+            Some(libc::EBUSY) => Failure::operation(format!("{shown} is busy")),
+            _ => Failure::operation(format!("{shown}: {error}")),
+        })
+    };
+    if how == UnmountMode::Abort {
+        return unmount(how);
+    }
+    if mountpoint::is_dead(&place) {
+        return unmount(UnmountMode::Lazy);
+    }
+    let process = match flush_within(&place, (how == UnmountMode::Lazy).then_some(LAZY_FLUSH)) {
+        Ok(process) => process,
+        Err(error) if how == UnmountMode::Lazy => {
+            eprintln!("dfs-mount: {shown}: not everything could be written: {error}");
+            return unmount(how);
+        }
+        Err(error) => {
+            return Err(Failure::operation(format!("{shown}: not everything could be written: {error}")));
+        }
+    };
+    let times_mounted =
+        || mountpoint::times_mounted(&mount).map_err(|error| Failure::operation(format!("/proc: {error}")));
+    // Asked before, too: afterwards another file system may have its number.
+    let is_bound = times_mounted()? > 1;
+    unmount(how)?;
+    // Where directories above it are bound (`mount --rbind`), the other mounts have gone with this one.
+    let stays = is_bound && times_mounted()? > 0;
+    // A lazy unmount lives as long as files are open, and the process serves what a bind mount was made of.
+    if how == UnmountMode::Lazy || stays {
+        return Ok(());
+    }
+    match wait_for_end(process, END) {
+        Ok(true) => Ok(()),
+        Ok(false) => {
+            Err(Failure::operation(format!("{shown}: process {process} has not ended after {END:?}")))
+        }
+        Err(error) => Err(Failure::operation(format!("{shown}: process {process}: {error}"))),
+    }
+}
+
+fn unmount_when_idle(place: &Path, how: UnmountMode) -> io::Result<()> {
+    let deadline = Instant::now() + BUSY_TIMEOUT;
+    loop {
+        match mountpoint::unmount(place, how) {
+            Err(error) if error.raw_os_error() == Some(libc::EBUSY) && Instant::now() < deadline => {
+                std::thread::sleep(BUSY_INTERVAL);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// What is mounted on a place. Refuses it if that is no dfs; `named`: how the user calls it.
+///
+/// # Errors
+/// That, or `/proc` cannot be read.
+pub fn check_mounted(place: &Path, named: &Path) -> Result<Mount, Failure> {
+    let mounted =
+        mountpoint::mounted_on(place).map_err(|error| Failure::operation(format!("/proc: {error}")))?;
+    mounted
+        .filter(|mount| mount.fs_type == FS_TYPE)
+        .ok_or_else(|| Failure::usage(format!("{}: no dfs is mounted there", named.display())))
+}
+
+/// As [`flush`], but for so long at most: what hangs then ends with this process.
+fn flush_within(place: &Path, bound: Option<Duration>) -> io::Result<u32> {
+    let Some(bound) = bound else { return flush(place) };
+    let (sender, flushed) = std::sync::mpsc::channel();
+    let place = place.to_owned();
+    std::thread::Builder::new().name("flush".to_owned()).spawn(move || {
+        // Nobody listens any more when it took too long.
+        let _late = sender.send(flush(&place));
+    })?;
+    flushed.recv_timeout(bound).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+/// Makes everything durable that was written through a mount, and answers the process that serves it.
+pub fn flush(place: &Path) -> io::Result<u32> {
+    let root = File::open(place)?;
+    // SAFETY: the descriptor is open. Dirty pages of shared mappings go to the process.
+    if unsafe { libc::syncfs(root.as_raw_fd()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    root.sync_all()?;
+    let mut process = 0_u32;
+    // SAFETY: the ioctl writes four bytes (its number says so), which `process` has room for.
+    if unsafe { libc::ioctl(root.as_raw_fd(), libc::Ioctl::from(SERVER_PID), &raw mut process) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(process)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_mounted_cannot_be_unmounted() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        for place in [dir.path().to_owned(), dir.path().join("missing"), "/proc".into()] {
+            let failure = run(&place, UnmountMode::Now).expect_err("not ours");
+            assert_eq!(failure.status, 2, "{failure}");
+            assert_eq!(run(&place, UnmountMode::Abort).expect_err("not ours").status, 2);
+        }
+    }
+}

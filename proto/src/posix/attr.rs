@@ -1,0 +1,239 @@
+//! Attribute update rules: how namespace operations change inode attributes.
+//!
+//! The state machine applies these rules. A client that holds the leases applies them too, when it acknowledges an
+//! asynchronous metadata operation before the masters have seen it. Sharing the rules keeps both results identical.
+
+use super::credentials::{GROUP_EXEC, PRIVILEGED, SET_GID};
+use crate::limits::XATTR_NAME_MAX;
+use crate::v1::{Attr, Create, Cred, Kind, Timestamp, TouchItem};
+
+/// Inode numbers are never used again, so one generation is enough for every handle.
+pub const GENERATION: u64 = 1;
+/// The extended attribute that holds an executable's capabilities.
+pub const CAPABILITY: &[u8] = b"security.capability";
+/// How the names of extended attributes begin that say how many replicas and how large chunks something has.
+pub const POLICY_PREFIX: &[u8] = b"user.dfs.";
+/// `FS_IMMUTABLE_FL` of linux/fs.h: nothing about it changes.
+pub const FLAG_IMMUTABLE: u32 = 0x10;
+/// `FS_APPEND_FL`: a file grows only at its end, a directory loses no entry.
+pub const FLAG_APPEND: u32 = 0x20;
+/// Only owners remove what is in a directory with this bit.
+pub const STICKY: u32 = 0o1000;
+
+impl crate::v1::SetAttr {
+    /// Whether it changes the storage policy: the replication factor, the write quorum or the chunk size.
+    #[must_use]
+    pub const fn sets_policy(&self) -> bool {
+        self.replicas.is_some() || self.min_replicas.is_some() || self.chunk_size.is_some()
+    }
+}
+
+impl Attr {
+    /// Whether running the file grants privileges. A write by another user removes them.
+    #[must_use]
+    pub fn is_privileged(&self) -> bool {
+        self.mode & PRIVILEGED != 0 || self.has_capability
+    }
+
+    /// Something about the inode changed, its content did not.
+    pub fn changed(&mut self, now: Timestamp) {
+        self.ctime = Some(self.not_before_ctime(now));
+        self.version += 1;
+    }
+
+    /// The inode's content changed: a file's bytes, a directory's entries.
+    pub fn modified(&mut self, now: Timestamp) {
+        self.mtime = Some(self.not_before_ctime(now));
+        self.changed(now);
+    }
+
+    /// A change that was lost with its session is made later than it was done: others have seen later times by then.
+    fn not_before_ctime(&self, now: Timestamp) -> Timestamp {
+        self.ctime.filter(|ctime| ctime.key() > now.key()).unwrap_or(now)
+    }
+
+    /// Somebody has read the inode, and the word of it comes late: the latest read counts. But if the inode was changed
+    /// after the read and has another access time than the read found, a program has set that one, and it stays.
+    /// Answers whether the read counts.
+    pub fn was_read(&mut self, read: &TouchItem) -> bool {
+        let key = |time: Option<Timestamp>| time.map(|time| time.key());
+        let is_later = |time| key(read.atime) > key(time);
+        let nothing_set = read.found.is_none() || read.found == self.atime || is_later(self.ctime);
+        let counts = is_later(self.atime) && nothing_set;
+        if counts {
+            self.atime = read.atime;
+        }
+        counts
+    }
+
+    /// A directory has one entry more, which may be a directory.
+    pub fn gains_entry(&mut self, is_dir: bool, now: Timestamp) {
+        self.size += 1;
+        self.nlink += u32::from(is_dir);
+        self.modified(now);
+    }
+
+    /// A directory has one entry less.
+    pub fn loses_entry(&mut self, is_dir: bool, now: Timestamp) {
+        self.size -= 1;
+        self.nlink -= u32::from(is_dir);
+        self.modified(now);
+    }
+
+    /// One name of the inode is gone. A directory has one only; its other links are "." and its children's "..".
+    pub fn loses_name(&mut self, now: Timestamp) {
+        self.nlink = if self.kind() == Kind::Dir { 0 } else { self.nlink - 1 };
+        self.changed(now);
+    }
+
+    /// What is made in this directory, if the directory has no default ACL; `ino` is its number.
+    #[must_use]
+    pub fn newborn(&self, cred: &Cred, what: &Create, ino: u64, now: Timestamp) -> Self {
+        let kind = what.kind();
+        let mask = if kind == Kind::Symlink { 0 } else { what.umask & 0o777 };
+        let now = Some(now);
+        Self {
+            ino,
+            generation: GENERATION,
+            kind: what.kind,
+            mode: self.mode_of_newborn(cred, what) & !mask,
+            uid: cred.uid,
+            gid: if self.mode & SET_GID != 0 { self.gid } else { cred.gid },
+            nlink: if what.anonymous { 0 } else { 1 + u32::from(kind == Kind::Dir) },
+            rdev: if matches!(kind, Kind::Char | Kind::Block) { what.rdev } else { 0 },
+            size: if kind == Kind::Symlink { what.target.len() as u64 } else { 0 },
+            blocks: 0,
+            atime: now,
+            mtime: now,
+            ctime: now,
+            btime: now,
+            version: 1,
+            flags: 0,
+            replicas: self.replicas,
+            min_replicas: self.min_replicas,
+            chunk_size: self.chunk_size,
+            parent: if kind == Kind::Dir { self.ino } else { 0 },
+            has_acl: false,
+            has_default_acl: false,
+            has_capability: false,
+            bare: true,
+        }
+    }
+
+    /// The mode that is asked for, as the directory's set-group-id bit lets it be, before umask or default ACL:
+    /// inode_init_owner() and mode_strip_sgid() of the kernel.
+    #[must_use]
+    pub fn mode_of_newborn(&self, cred: &Cred, what: &Create) -> u32 {
+        let inherits = self.mode & SET_GID != 0;
+        match what.kind() {
+            Kind::Symlink => 0o777,
+            Kind::Dir => what.mode & 0o1777 | if inherits { SET_GID } else { 0 },
+            _ => {
+                let mode = what.mode & 0o7777;
+                let both = SET_GID | GROUP_EXEC;
+                let foreign = !cred.is_root() && !cred.in_group(self.gid);
+                if mode & both == both && inherits && foreign { mode & !SET_GID } else { mode }
+            }
+        }
+    }
+
+    /// Whether the caller may certainly change the names in this directory, whatever they stand for. False: only the master can
+    /// say, by ACLs, flags and owners.
+    #[must_use]
+    pub fn surely_lets_change_names(&self, cred: &Cred) -> bool {
+        let plain = self.kind() == Kind::Dir && self.nlink > 0 && self.flags == 0 && !self.has_default_acl;
+        let owns = cred.is_root() || cred.uid == self.uid;
+        plain && self.sure_bits(cred) & 3 == 3 && (self.mode & STICKY == 0 || owns)
+    }
+
+    /// Whether the caller may certainly read this file. False: only the master can say.
+    #[must_use]
+    pub fn surely_lets_read(&self, cred: &Cred) -> bool {
+        self.kind() == Kind::File && self.sure_bits(cred) & 4 != 0
+    }
+
+    /// Whether the caller may certainly set and remove an extended attribute of this name, of which nothing else follows. False: only the
+    /// master can say.
+    #[must_use]
+    pub fn surely_lets_label(&self, cred: &Cred, name: &[u8]) -> bool {
+        let is_plain = self.flags == 0 && name.len() <= XATTR_NAME_MAX && !name.contains(&0);
+        let Some(dot) = name.iter().position(|byte| *byte == b'.').filter(|dot| dot + 1 < name.len()) else {
+            return false;
+        };
+        let owns = cred.is_root() || cred.uid == self.uid;
+        let allowed = match (&name[..dot], self.kind()) {
+            (b"user", Kind::File) => self.sure_bits(cred) & 2 != 0,
+            (b"user", Kind::Dir) => self.sure_bits(cred) & 2 != 0 && (owns || self.mode & STICKY == 0),
+            (b"trusted" | b"security", _) => cred.is_root(),
+            _ => false,
+        };
+        // Capabilities end with the next write, and `user.dfs.` is about chunks.
+        is_plain && allowed && name != CAPABILITY && !name.starts_with(POLICY_PREFIX)
+    }
+
+    /// What the caller may do without a doubt: read 4, write 2, execute or search 1.
+    fn sure_bits(&self, cred: &Cred) -> u32 {
+        let bits = match cred {
+            cred if cred.is_root() => 7,
+            cred if cred.uid == self.uid => self.mode >> 6,
+            // A named user or group may have less than the bits say.
+            _ if self.has_acl => 0,
+            cred if cred.in_group(self.gid) => self.mode >> 3,
+            _ => self.mode,
+        };
+        bits & 7
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_may_surely_change_names_is_told_by_bits_alone() {
+        let dir = Attr { kind: Kind::Dir.into(), nlink: 2, mode: 0o750, uid: 5, gid: 6, ..Attr::default() };
+        let cred = |uid, gid| Cred { uid, gid, groups: vec![] };
+        let may = |dir: &Attr, uid, gid| dir.surely_lets_change_names(&cred(uid, gid));
+        assert!(may(&dir, 0, 0) && may(&dir, 5, 9));
+        assert!(!may(&dir, 7, 6), "the group may not write");
+        let shared = Attr { mode: 0o1777, ..dir };
+        assert!(may(&shared, 5, 9) && !may(&shared, 7, 6), "sticky");
+        let open = Attr { mode: 0o770, ..dir };
+        assert!(may(&open, 7, 6) && !may(&Attr { has_acl: true, ..open }, 7, 6));
+        for special in [
+            Attr { flags: 0x10, ..dir },
+            Attr { has_default_acl: true, ..dir },
+            Attr { nlink: 0, ..dir },
+            Attr { kind: Kind::File.into(), ..dir },
+        ] {
+            assert!(!may(&special, 0, 0), "{special:?}");
+        }
+    }
+
+    #[test]
+    fn who_may_surely_set_an_extended_attribute_is_told_by_its_name_and_the_bits() {
+        let file = Attr { kind: Kind::File.into(), nlink: 1, mode: 0o640, uid: 5, gid: 6, ..Attr::default() };
+        let may = |attr: &Attr, uid, name: &str| {
+            attr.surely_lets_label(&Cred { uid, gid: 6, groups: vec![] }, name.as_bytes())
+        };
+        assert!(may(&file, 5, "user.a") && may(&file, 0, "user.a") && !may(&file, 7, "user.a"));
+        for (name, root) in [
+            ("trusted.a", true),
+            ("security.selinux", true),
+            ("security.capability", false),
+            ("system.posix_acl_access", false),
+            ("user.dfs.replication", false),
+            ("user.", false),
+            ("user", false),
+            ("unknown.a", false),
+        ] {
+            assert_eq!((may(&file, 0, name), may(&file, 5, name)), (root, false), "{name}");
+        }
+        assert!(!may(&file, 5, &format!("user.{}", "n".repeat(XATTR_NAME_MAX))));
+        let link = Attr { kind: Kind::Symlink.into(), ..file };
+        assert!(!may(&link, 0, "user.a") && may(&link, 0, "trusted.a"));
+        let shared = Attr { kind: Kind::Dir.into(), mode: 0o1777, ..file };
+        assert!(may(&shared, 5, "user.a") && !may(&shared, 7, "user.a"));
+        assert!(!may(&Attr { flags: 0x10, ..file }, 0, "user.a"));
+    }
+}
