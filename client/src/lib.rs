@@ -4,6 +4,7 @@
 //! Metadata goes through `session/` to the leading master, bytes through `data/`, `write/` and `read/` to the chunk
 //! daemons, and what was learned lately is kept in `cache/`.
 
+mod async_meta;
 pub mod cache;
 pub mod config;
 pub mod data;

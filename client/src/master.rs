@@ -1,6 +1,6 @@
 //! What the data plane and the file system operations need of a master: one session that reconnects by itself.
 
-use crate::session::Place;
+use crate::async_meta::ordered_queue::Place;
 use async_trait::async_trait;
 use dfs_proto::v1::{self, Cred, Timestamp};
 use dfs_proto::{FsResult, InodeNo, SessionId};

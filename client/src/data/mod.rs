@@ -5,11 +5,11 @@ pub(crate) mod links;
 #[cfg(test)]
 mod tests;
 
+use crate::async_meta::ordered_queue::Place;
 use crate::leases::Leases;
 use crate::master::Master;
 use crate::read::layout::Asked;
 use crate::read::{ReadState, Reader};
-use crate::session::Place;
 pub use crate::write::Under;
 use crate::write::driver::{Hooks, Writer};
 use crate::write::{PoolPolicy, Settings};

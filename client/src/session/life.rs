@@ -3,12 +3,12 @@
 //! A new stream says what the session holds, and sends everything again that was not answered. A session that was silent for too long is
 //! lost with its locks and leases; what it had asked for goes on in the next one.
 
-use super::behind::Behind;
+use super::async_meta::replay::Rewind;
 use super::kinds::{gives_up_locks, harmless_twice, is_bare_commit, is_cancel, is_wait, lock_in, opens_file};
-use super::lane::Place;
 use super::quiet::Opens;
 use super::requests::{Completion, Heard, Outcome, Pending, State};
-use super::rewind::Rewind;
+use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::tracker::Behind;
 use crate::leases::Seen;
 use dfs_proto::v1::{self, EarlierSession, ErrorCode, Hello};
 use dfs_proto::{FeatureLevel, FsError, Versions, limits};

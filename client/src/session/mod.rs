@@ -10,29 +10,26 @@
 //! and repeated by the data plane).
 
 mod alone;
-mod behind;
+mod async_meta;
 mod held;
 mod kinds;
-mod lane;
 mod life;
 mod link;
 mod quiet;
 mod requests;
-mod rewind;
 mod route;
 mod shared;
 mod time;
-mod told;
-mod untold;
 
+pub use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::tracker::After;
 use crate::leases::{Kind, Leases, Term, Unclean};
 use crate::{ClientConfig, Defaults, Master};
+pub use async_meta::submit::{Promise, Undone};
 use async_trait::async_trait;
-use behind::After;
 use dfs_env::{Env, runtime};
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp, answer, hold, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId, limits};
-pub use lane::Place;
 pub use requests::{Heard, Leaving, Wanted};
 use requests::{Outcome, State};
 use shared::Shared;
@@ -42,7 +39,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
-pub use told::{Promise, Undone};
 
 /// A session. Dropping it ends the connection; the master expires the session later. See [`Session::goodbye`].
 pub struct Session {

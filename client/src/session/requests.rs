@@ -15,13 +15,13 @@
 //! hours must not make it keep the answers of everything since.
 
 use super::alone::Alone;
-use super::behind::{After, Behind};
+use super::async_meta::replay::Rewind;
+use super::async_meta::submit::{Promise, Undone};
 use super::held::{Held, beside, overlap};
 use super::kinds::{attr_in, lock_in, locks_of, parents_of};
-use super::lane::{Lane, Place};
 use super::quiet::{Opens, Quiet};
-use super::rewind::Rewind;
-use super::told::{Promise, Undone};
+use crate::async_meta::ordered_queue::{Lane, Place};
+use crate::async_meta::tracker::{After, Behind};
 use crate::leases::{Kind, Leases, Seen, Term, Unclean};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{

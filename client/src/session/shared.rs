@@ -1,8 +1,8 @@
 //! What the session's calls share with its stream: which requests wait for what, what the masters have said, the time.
 
-use super::behind::After;
 use super::requests::{Answered, Outcome, State, Wanted};
 use super::time::Time;
+use crate::async_meta::tracker::After;
 use crate::leases::Leases;
 use crate::{ClientConfig, settings};
 use dfs_env::Env;

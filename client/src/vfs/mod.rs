@@ -5,20 +5,17 @@
 //! copy by reference) first flushes the bytes this client holds of it.
 
 mod alloc;
+mod async_meta;
 mod atime;
 mod attr;
 mod background;
-mod behind;
 mod change;
 mod dir;
 mod file;
 mod files;
-mod kept;
-mod labels;
 mod leaving;
 mod locks;
 mod namespace;
-mod numbers;
 mod observer;
 mod remains;
 mod resolve;
@@ -32,20 +29,20 @@ pub use leaving::Kernel;
 pub use locks::Closing;
 pub use namespace::Entry;
 
+use crate::async_meta::xattrs::Labels;
 use crate::cache::Cache;
 use crate::data::{DataConfig, DataPlane};
 use crate::session::Session;
 use crate::{ClientConfig, Master, settings};
+use async_meta::Behind;
 use atime::Atimes;
 use background::Background;
-use behind::Behind;
 use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use files::Files;
 use futures::future::BoxFuture;
-use labels::Labels;
 use locks::Closings;
 use observer::Observer;
 use remains::Remains;

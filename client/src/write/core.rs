@@ -8,7 +8,7 @@ use super::inode::{Committing, Inode, Record};
 use super::prepared::{Ahead, Fate, Prepared};
 use super::weather::{SMALL, Weather};
 use super::{Action, CommitId, PoolPolicy, RunNo, Settings, Waiter};
-use crate::session::Place;
+use crate::async_meta::ordered_queue::Place;
 use bytes::Bytes;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX};

@@ -4,7 +4,7 @@ use super::attrs::{AttrSet, Pending};
 use super::extents::{Extents, Run};
 use super::prepared::{Ahead, Fate, Prepared};
 use super::{CommitId, PoolPolicy, RunNo, Waiter};
-use crate::session::Place;
+use crate::async_meta::ordered_queue::Place;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Timestamp};
 use dfs_proto::{ChunkId, Epoch, FsError};

@@ -39,8 +39,8 @@ mod tests;
 pub mod unheard;
 mod weather;
 
+use crate::async_meta::ordered_queue::Place;
 use crate::leases::Leases;
-use crate::session::Place;
 use dfs_proto::v1;
 use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 mod world;
 
 use super::attrs::AttrSet;
-use crate::session::Place;
+use crate::async_meta::ordered_queue::Place;
 use dfs_proto::InodeNo;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{FULL_MS, ROOMY_BYTES};

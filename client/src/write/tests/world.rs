@@ -1,6 +1,6 @@
 //! A model of masters, daemons and programs around the core.
 
-use crate::session::Place;
+use crate::async_meta::ordered_queue::Place;
 use crate::write::attrs::AttrSet;
 use crate::write::core::Core;
 use crate::write::{Action, CommitId, PoolPolicy, Settings, Waiter};

@@ -9,7 +9,7 @@ const MAX: usize = 65_536;
 const WORTH: usize = MAX / 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(crate) struct Kept {
     by_dir: HashMap<InodeNo, HashSet<InodeNo>>,
     /// The other way round; of what is in several directories the last.
     homes: HashMap<InodeNo, InodeNo>,

@@ -4,16 +4,16 @@
 //! so if a commit is not made, nothing is that was sent after it. All of that comes back, and then to the front of the lane, where names wait
 //! for their bytes, under new numbers. Until then nothing that was told later is sent.
 
-use super::behind;
-use super::kinds::change_in;
-use super::lane::Place;
-use super::requests::{Outcome, Pending, State};
+use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::tracker;
+use crate::session::kinds::change_in;
+use crate::session::requests::{Outcome, Pending, State};
 use dfs_proto::v1::{Attr, mutation};
 use dfs_proto::{FsError, FsResult, limits};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 #[derive(Debug, Default)]
-pub(super) struct Rewind {
+pub(in crate::session) struct Rewind {
     /// Commits that lead changes and are not answered.
     leaders: BTreeSet<u64>,
     /// What is needed, and by which unanswered request.
@@ -165,7 +165,7 @@ impl State {
             let pending = pending.again();
             let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
             let (touched, born) =
-                told.map(|(change, made)| behind::touched(change, made)).unwrap_or_default();
+                told.map(|(change, made)| tracker::touched(change, made)).unwrap_or_default();
             match pending.place {
                 Some(place) => {
                     self.rewind.awaiting.remove(&place);

@@ -11,7 +11,7 @@ use std::num::NonZeroUsize;
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 #[derive(Debug)]
-pub(super) struct Untold {
+pub(crate) struct Untold {
     changes: LruCache<u64, FsError>,
     syncs: LruCache<u64, FsError>,
     sync_of_all: Option<FsError>,

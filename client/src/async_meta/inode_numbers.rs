@@ -10,7 +10,7 @@ use std::ops::Range;
 const FEW: u64 = 256;
 
 #[derive(Debug, Default)]
-pub(super) struct Numbers {
+pub(crate) struct Numbers {
     ranges: VecDeque<Range<u64>>,
     session: Option<SessionId>,
     /// How many buckets are asked for, or were last.

@@ -29,7 +29,7 @@ struct Held<T> {
 
 /// What is held back, in the order in which it is to be sent.
 #[derive(Debug)]
-pub(super) struct Lane<T> {
+pub(crate) struct Lane<T> {
     held: VecDeque<Held<T>>,
 }
 

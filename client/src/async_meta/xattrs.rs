@@ -20,7 +20,7 @@ const VALUE_MAX: usize = 4096;
 /// The names, since the lease was got in this term.
 type Names = (Term, BTreeSet<Bytes>);
 
-pub(super) struct Labels(Mutex<LruCache<InodeNo, Names>>);
+pub(crate) struct Labels(Mutex<LruCache<InodeNo, Names>>);
 
 impl Default for Labels {
     fn default() -> Self {

@@ -1,10 +1,11 @@
 //! Changes that a program is told of before the masters have made them: on their way into the stream, and what becomes of them.
 
-use super::behind::{self, After};
-use super::kinds::change_in;
-use super::lane::Place;
-use super::quiet::Opens;
-use super::requests::{Heard, Leaving, Outcome, Pending, State};
+use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::tracker;
+use crate::async_meta::tracker::After;
+use crate::session::kinds::change_in;
+use crate::session::quiet::Opens;
+use crate::session::requests::{Heard, Leaving, Outcome, Pending, State};
 use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, hold, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use tokio::sync::oneshot;
@@ -15,7 +16,7 @@ const AWAITING_MAX: usize = 1024;
 
 /// A program cannot be told of a change before the master has made it.
 #[derive(Debug)]
-pub(super) struct MustWait;
+pub(in crate::session) struct MustWait;
 
 /// A change that a program was told of, and that was not made.
 #[derive(Clone, Debug, PartialEq)]
@@ -109,7 +110,7 @@ impl State {
         promise: Promise,
     ) -> Result<(Place, Option<Leaving>), MustWait> {
         let since = Instant::now();
-        let (touched, born) = behind::touched(&change, &made);
+        let (touched, born) = tracker::touched(&change, &made);
         // Leases end under the same lock as this runs under: from here on they end after the answer.
         let leased = touched.iter().all(|ino| self.leases.may_write(InodeNo(*ino)));
         // Who removes the last name of an open file tells the master before that it is open.
@@ -277,7 +278,7 @@ impl State {
         if let (Some(made), Some(change)) = (request.behind, change_in(request))
             && !matches!(change, mutation::Op::Commit(_))
         {
-            let (touched, born) = behind::touched(change, &made);
+            let (touched, born) = tracker::touched(change, &made);
             self.behind.refused(&touched, born, error, Instant::now());
             let touched = touched.into_iter().chain(born).map(InodeNo).collect();
             outcome.undone.push(Undone { change: change.clone(), made, touched, error: error.clone() });
@@ -293,7 +294,7 @@ fn loses_name(change: &mutation::Op, made: &v1::Behind) -> Option<u64> {
 /// The inodes that a change touches which was told early.
 fn touched_by(pending: &Pending) -> Vec<u64> {
     let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
-    told.map_or_else(Vec::new, |(change, made)| behind::touched(change, made).0)
+    told.map_or_else(Vec::new, |(change, made)| tracker::touched(change, made).0)
 }
 
 /// A request that is carried out after those that were sent before it.

@@ -3,8 +3,8 @@
 //! They are sent in their order (`lane.rs`), and the master carries them out in that order. Whatever else names an inode that one of them
 //! touches is sent after its answer: it is to find what the program has been told.
 
-use super::lane::Place;
-use super::untold::Untold;
+use super::deferred_errors::Untold;
+use super::ordered_queue::Place;
 use dfs_proto::FsError;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::BEHIND_MAX;
@@ -26,7 +26,7 @@ const STALE_MAX: usize = 4 * BEHIND_MAX;
 
 /// What has to be answered before something else may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum After {
+pub(crate) enum After {
     Nothing,
     /// All of this session up to this place.
     Own(Place),
@@ -42,7 +42,7 @@ impl After {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Behind {
+pub(crate) struct Behind {
     unanswered: BTreeSet<Place>,
     /// Those before this place programs were told of in sessions that are over. They rely on no lease, and keep nobody waiting for one.
     own_from: Place,
@@ -272,7 +272,7 @@ impl Needs {
 }
 
 /// The inodes that a change touches which a program was told of already, and the one that it makes.
-pub(super) fn touched(op: &mutation::Op, made: &Made) -> (Vec<u64>, Option<u64>) {
+pub(crate) fn touched(op: &mutation::Op, made: &Made) -> (Vec<u64>, Option<u64>) {
     let description = op.describe();
     if description.write_path {
         // A commit is ordered with these operations, but the write path tracks its outcome.

@@ -14,11 +14,11 @@
 //! directory, waits for all of them.
 
 use super::files::FileState;
-use super::kept::Kept;
 use super::leaving::let_go;
 use super::namespace::is_dir;
-use super::numbers::Numbers;
 use super::{Client, Inner, own_cred};
+use crate::async_meta::idle_leases::Kept;
+use crate::async_meta::inode_numbers::Numbers;
 use crate::cache::ENTRIES_LEARNED_MAX;
 use crate::data::AttrSet;
 use crate::leases::Term;

@@ -1,0 +1,4 @@
+//! session/async_meta
+
+pub(super) mod replay;
+pub(super) mod submit;
