@@ -9,17 +9,16 @@
 //! and not answered is sent again under the old session's name: it gets the answer of then, or is made now (commits are fenced
 //! and repeated by the data plane).
 
-mod alone;
 mod async_meta;
-mod held;
-mod kinds;
-mod life;
-mod link;
-mod quiet;
+mod classify;
+mod connection;
+mod delegation;
+mod leader_discovery;
+mod master_clock;
+mod reclaim;
+mod reconnect;
 mod requests;
-mod route;
 mod shared;
-mod time;
 
 pub use crate::async_meta::ordered_queue::Place;
 use crate::async_meta::tracker::After;
@@ -63,7 +62,7 @@ impl Session {
         let (wanted, wants) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared::new(env, config, wanted));
         let (connected, swept) = (Arc::clone(&shared), Arc::downgrade(&shared));
-        tokio::spawn(runtime::lasting(move || link::run(Arc::clone(&connected))));
+        tokio::spawn(runtime::lasting(move || connection::run(Arc::clone(&connected))));
         tokio::spawn(runtime::lasting(move || shared::sweep(swept.clone())));
         // From here dropping the session stops both tasks.
         let session = Arc::new(Self { shared: Arc::clone(&shared) });
@@ -485,7 +484,7 @@ impl Session {
             _ => None,
         };
         let deadline = shared.deadline();
-        if kinds::gives_up_locks(&op) {
+        if classify::gives_up_locks(&op) {
             // Nobody else does, and others may wait for the lock and have taken all places: it is sent sooner or later, whatever its program
             // is told.
             let (reply, answer) = oneshot::channel();
@@ -501,19 +500,19 @@ impl Session {
                 return Err(error.clone());
             }
             // It may rely on what was not made meanwhile: what it takes away may be all that is left.
-            if kinds::takes_away(&op) {
+            if classify::takes_away(&op) {
                 state.behind.untold.since(untold)?;
             }
         }
         // What is urgent has places of its own, whatever programs wait for.
-        let reserved = if kinds::is_urgent(&op) {
+        let reserved = if classify::is_urgent(&op) {
             Some(shared.place(&shared.reserve, deadline).await?)
         } else {
             shared.place(&shared.window, deadline).await?.forget();
             None
         };
         if waits == Some(true) && shared.window.available_permits() < limits::SESSION_WINDOW_FREE {
-            kinds::take_out_wait(&mut op);
+            classify::take_out_wait(&mut op);
             waits = Some(false);
         }
         let (reply, answer) = oneshot::channel();

@@ -14,12 +14,12 @@
 //! `lowest_unanswered` speaks of mutations only: the master keeps no answers of anything else, and a lock that waits for
 //! hours must not make it keep the answers of everything since.
 
-use super::alone::Alone;
 use super::async_meta::replay::Rewind;
 use super::async_meta::submit::{Promise, Undone};
-use super::held::{Held, beside, overlap};
-use super::kinds::{attr_in, lock_in, locks_of, parents_of};
-use super::quiet::{Opens, Quiet};
+use super::classify::{attr_in, lock_in, locks_of, parents_of};
+use super::delegation::locks::Alone;
+use super::delegation::opens::{Opens, Quiet};
+use super::reclaim::{Held, beside, overlap};
 use crate::async_meta::ordered_queue::{Lane, Place};
 use crate::async_meta::tracker::{After, Behind};
 use crate::leases::{Kind, Leases, Seen, Term, Unclean};
@@ -791,5 +791,4 @@ pub(super) fn named_leader(frame: &MasterFrame) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "requests_tests.rs"]
 mod tests;

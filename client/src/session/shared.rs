@@ -1,7 +1,7 @@
 //! What the session's calls share with its stream: which requests wait for what, what the masters have said, the time.
 
+use super::master_clock::Time;
 use super::requests::{Answered, Outcome, State, Wanted};
-use super::time::Time;
 use crate::async_meta::tracker::After;
 use crate::leases::Leases;
 use crate::{ClientConfig, settings};

@@ -6,7 +6,7 @@
 
 use crate::async_meta::ordered_queue::Place;
 use crate::async_meta::tracker;
-use crate::session::kinds::change_in;
+use crate::session::classify::change_in;
 use crate::session::requests::{Outcome, Pending, State};
 use dfs_proto::v1::{Attr, mutation};
 use dfs_proto::{FsError, FsResult, limits};

@@ -3,8 +3,8 @@
 use crate::async_meta::ordered_queue::Place;
 use crate::async_meta::tracker;
 use crate::async_meta::tracker::After;
-use crate::session::kinds::change_in;
-use crate::session::quiet::Opens;
+use crate::session::classify::change_in;
+use crate::session::delegation::opens::Opens;
 use crate::session::requests::{Heard, Leaving, Outcome, Pending, State};
 use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, hold, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};

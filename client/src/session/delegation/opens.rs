@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 /// By inode: on whose behalf, and how many times.
 #[derive(Debug, Default)]
-pub(super) struct Quiet(BTreeMap<u64, (Cred, u32)>);
+pub(in crate::session) struct Quiet(BTreeMap<u64, (Cred, u32)>);
 
 /// Of which inodes the master has to know that they are open before it gets a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Opens {
+pub(in crate::session) enum Opens {
     None,
     Of(u64),
     /// The request says the name of what it removes, not its number.

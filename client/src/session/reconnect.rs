@@ -4,8 +4,10 @@
 //! lost with its locks and leases; what it had asked for goes on in the next one.
 
 use super::async_meta::replay::Rewind;
-use super::kinds::{gives_up_locks, harmless_twice, is_bare_commit, is_cancel, is_wait, lock_in, opens_file};
-use super::quiet::Opens;
+use super::classify::{
+    gives_up_locks, harmless_twice, is_bare_commit, is_cancel, is_wait, lock_in, opens_file,
+};
+use super::delegation::opens::Opens;
 use super::requests::{Completion, Heard, Outcome, Pending, State};
 use crate::async_meta::ordered_queue::Place;
 use crate::async_meta::tracker::Behind;

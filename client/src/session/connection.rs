@@ -1,7 +1,7 @@
 //! The session's stream: connects to the leader, sends what waits, hands out answers, and does so again when it breaks.
 
+use super::leader_discovery::Route;
 use super::requests::named_leader;
-use super::route::Route;
 use super::shared::Shared;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::session_client::SessionClient;

@@ -4,10 +4,10 @@
 //! gives, and has the lease back before it gives anybody else one, or tells of one. With the lease, or ahead of the next question about
 //! the file's locks, it is told which there are. So a database that one machine uses costs no message for its locks.
 
-use super::kinds::locks_of;
-use super::quiet::Opens;
-use super::requests::State;
+use super::opens::Opens;
 use crate::leases::{Kind, Leases, Term};
+use crate::session::classify::locks_of;
+use crate::session::requests::State;
 use dfs_proto::v1::{ErrorCode, FileLocks, Lock, LockState, request};
 use dfs_proto::{FsResult, InodeNo};
 use std::collections::HashMap;
@@ -20,7 +20,7 @@ const LOCKS_MAX: usize = 4096;
 
 /// The files, each with the term of the lease under which that is so, and what the master is to be told of others.
 #[derive(Debug, Default)]
-pub(super) struct Alone {
+pub(in crate::session) struct Alone {
     files: HashMap<u64, Term>,
     pub news: Vec<FileLocks>,
     /// How many locks were taken or given up without asking.

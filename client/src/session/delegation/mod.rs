@@ -1,0 +1,4 @@
+//! session/delegation
+
+pub(super) mod locks;
+pub(super) mod opens;
