@@ -13,9 +13,9 @@
 //! What a crash leaves is what was done up to a moment: the master carries them out one after the other. `fsync`, of whatever file or
 //! directory, waits for all of them.
 
-use super::files::FileState;
-use super::leaving::let_go;
-use super::namespace::is_dir;
+use super::lease_recall::let_go;
+use super::open_files::FileState;
+use super::ops::namespace::is_dir;
 use super::{Client, Inner, own_cred};
 use crate::async_meta::idle_leases::Kept;
 use crate::async_meta::inode_numbers::Numbers;

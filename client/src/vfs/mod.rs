@@ -4,30 +4,22 @@
 //! are kept here: whatever names an inode in a way that shows after a crash (a new size or time, a rename, a link, a
 //! copy by reference) first flushes the bytes this client holds of it.
 
-mod alloc;
 mod async_meta;
 mod atime;
-mod attr;
 mod background;
-mod change;
-mod dir;
-mod file;
-mod files;
-mod leaving;
-mod locks;
-mod namespace;
-mod observer;
-mod remains;
-mod resolve;
-mod statfs;
-mod walk;
-mod xattr;
+mod commit_observer;
+mod lease_recall;
+mod open_files;
+mod ops;
+mod removed_inodes;
+mod statahead;
+mod sync_mutation;
 
-pub use alloc::SeekKind;
-pub use files::{OpenFile, OpenFlags, Privileges};
-pub use leaving::Kernel;
-pub use locks::Closing;
-pub use namespace::Entry;
+pub use lease_recall::Kernel;
+pub use open_files::{OpenFile, OpenFlags, Privileges};
+pub use ops::locks::Closing;
+pub use ops::namespace::Entry;
+pub use ops::ranges::SeekKind;
 
 use crate::async_meta::xattrs::Labels;
 use crate::cache::Cache;
@@ -37,18 +29,18 @@ use crate::{ClientConfig, Master, settings};
 use async_meta::Behind;
 use atime::Atimes;
 use background::Background;
+use commit_observer::Observer;
 use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
-use files::Files;
 use futures::future::BoxFuture;
-use locks::Closings;
-use observer::Observer;
-use remains::Remains;
+use open_files::Files;
+use ops::locks::Closings;
+use removed_inodes::Remains;
+use statahead::Walk;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use walk::Walk;
 
 /// How often access times go to the master, in one batch.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(3);
@@ -132,7 +124,7 @@ impl Client {
                 kernel: OnceLock::new(),
             }),
         };
-        tokio::spawn(leaving::run(Arc::downgrade(&client.inner), wanted));
+        tokio::spawn(lease_recall::run(Arc::downgrade(&client.inner), wanted));
         client.start_touching();
         Ok(client)
     }

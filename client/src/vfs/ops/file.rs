@@ -1,12 +1,12 @@
 //! open, read, write, append, flush, fsync, release.
 
 use super::attr::{check_end, is_dense};
-use super::files::{FileState, Remains};
-use super::leaving::surrender;
-use super::{Client, Inner, OpenFile, OpenFlags, Privileges, attr_of, unexpected};
 use crate::data::{Loss, Under};
 use crate::leases::Term;
 use crate::read::ANY_VERSION;
+use crate::vfs::lease_recall::surrender;
+use crate::vfs::open_files::{FileState, Remains};
+use crate::vfs::{Client, Inner, OpenFile, OpenFlags, Privileges, attr_of, unexpected};
 use bytes::Bytes;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{self, Cred, ErrorCode, answer, hold};

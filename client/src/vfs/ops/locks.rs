@@ -1,7 +1,7 @@
 //! Advisory locks: fcntl and flock, held at the master, or by the session as long as nobody else uses the file (`session/alone.rs`).
 //! The session asserts them again after a failover.
 
-use super::{Client, Inner, own_cred, unexpected};
+use crate::vfs::{Client, Inner, own_cred, unexpected};
 use dfs_proto::v1::{self, ErrorCode, answer, hold};
 use dfs_proto::{FsResult, InodeNo};
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ const ATTEMPTS: u32 = 10;
 /// Closes that give up locks. The kernel waits for none of them, but whoever closed a file and then asks for its lock
 /// must find it free.
 #[derive(Default)]
-pub(super) struct Closings {
+pub(in crate::vfs) struct Closings {
     state: Mutex<ClosingState>,
     ended: Notify,
 }

@@ -1,7 +1,7 @@
 //! Reading directories.
 
-use super::{Client, Inner, unexpected};
 use crate::cache::Edition;
+use crate::vfs::{Client, Inner, unexpected};
 use dfs_proto::v1::{self, Cred, answer, query};
 use dfs_proto::{FsResult, InodeNo, limits};
 use std::sync::Arc;

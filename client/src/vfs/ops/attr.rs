@@ -1,9 +1,9 @@
 //! lookup, getattr, setattr, access.
 
-use super::{Client, Inner, attr_of, check_name, entry, own_cred};
 use crate::cache::Touched;
 use crate::data::AttrSet;
 use crate::leases::Term;
+use crate::vfs::{Client, Inner, attr_of, check_name, entry, own_cred};
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -253,7 +253,7 @@ impl Inner {
 
     /// Keeps a change of a file with bytes that are not committed, to be committed together with them, if the master
     /// will certainly take it. Answers the attributes then.
-    pub(super) fn set_with_bytes(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
+    pub(in crate::vfs) fn set_with_bytes(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let ino = InodeNo(change.ino);
         let set = AttrSet::of(change, self.master.now())?;
         if cred.uid == 0 && self.session.squashes_root() {
@@ -380,7 +380,7 @@ impl Inner {
                 self.cache.put_attr(&ticket.at(heard.seen), &attr);
                 Ok(self.overlaid(attr))
             }
-            other => Err(super::unexpected(&other)),
+            other => Err(crate::vfs::unexpected(&other)),
         }
     }
 
@@ -394,12 +394,12 @@ impl Inner {
 }
 
 /// Whether every byte of a file is allocated, as far as its blocks tell.
-pub(super) fn is_dense(attr: &Attr) -> bool {
+pub(in crate::vfs) fn is_dense(attr: &Attr) -> bool {
     attr.blocks.saturating_mul(512) >= attr.size
 }
 
 /// A size that a file may not have.
-pub(super) fn check_end(offset: u64, len: u64) -> FsResult<u64> {
+pub(in crate::vfs) fn check_end(offset: u64, len: u64) -> FsResult<u64> {
     match offset.checked_add(len) {
         Some(end) if end <= dfs_proto::limits::FILE_SIZE_MAX => Ok(end),
         _ => Err(FsError::new(ErrorCode::ErrorFileTooBig, format!("{len} bytes at offset {offset}"))),

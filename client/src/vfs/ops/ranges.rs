@@ -1,8 +1,8 @@
 //! fallocate, lseek for data and holes, copy_file_range.
 
 use super::attr::check_end;
-use super::{Client, OpenFile, Privileges, entry, own_cred, unexpected};
 use crate::cache::Touched;
+use crate::vfs::{Client, OpenFile, Privileges, entry, own_cred, unexpected};
 use dfs_proto::v1::{self, Cred, ErrorCode, answer, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! create, mkdir, symlink, mknod, unlink, rmdir, rename, link, readlink.
 
-use super::{Client, Inner, OpenFile, OpenFlags, attr_of, check_name, entry, own_cred, unexpected};
 use crate::cache::{Ticket, Touched};
+use crate::vfs::{Client, Inner, OpenFile, OpenFlags, attr_of, check_name, entry, own_cred, unexpected};
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Cred, answer, mutation, query};
 use dfs_proto::{FsResult, InodeNo};
@@ -385,7 +385,7 @@ impl Inner {
     }
 
     /// The same of one that is leased to write, and was this before; `after_bytes`: see [`Cache::did_beside_bytes`].
-    pub(super) fn did_lose_name(&self, before: &Attr, after_bytes: bool, now: v1::Timestamp) {
+    pub(in crate::vfs) fn did_lose_name(&self, before: &Attr, after_bytes: bool, now: v1::Timestamp) {
         let attr = self.cache.did_beside_bytes(before, after_bytes, |attr| attr.loses_name(now));
         self.lost_name(&attr);
     }
@@ -407,7 +407,7 @@ impl Inner {
 
     /// A file has no name any more, and nobody here has it open: what is not stored of it need not be, unless others may have it open. If
     /// there is no room for it, it goes all the same: to remove files is how room is made.
-    pub(super) fn abandon(&self, ino: InodeNo) {
+    pub(in crate::vfs) fn abandon(&self, ino: InodeNo) {
         let alone = self.session.leases().is_ours_alone(ino);
         if alone || self.data.dirty(ino).is_none() || self.data.lacks_room(ino) {
             self.data.abandon(ino);
@@ -449,6 +449,6 @@ fn ends_of(change: &v1::Rename) -> [(InodeNo, &[u8]); 2] {
     [(InodeNo(change.parent), &change.name[..]), (InodeNo(change.new_parent), &change.new_name[..])]
 }
 
-pub(super) fn is_dir(attr: &Attr) -> bool {
+pub(in crate::vfs) fn is_dir(attr: &Attr) -> bool {
     attr.kind == v1::Kind::Dir as i32
 }

@@ -1,7 +1,7 @@
 //! Extended attributes.
 
-use super::{Client, Inner, entry, unexpected};
 use crate::cache::Touched;
+use crate::vfs::{Client, Inner, entry, unexpected};
 use bytes::Bytes;
 use dfs_proto::acl::Acl;
 use dfs_proto::attr::CAPABILITY;

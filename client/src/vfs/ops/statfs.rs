@@ -1,6 +1,6 @@
 //! Space and numbers of files.
 
-use super::{Client, own_cred, unexpected};
+use crate::vfs::{Client, own_cred, unexpected};
 use dfs_proto::FsResult;
 use dfs_proto::v1::{self, answer, query};
 

@@ -1,6 +1,6 @@
 //! Paths, for callers without a kernel in front of them.
 
-use super::{Client, entry};
+use crate::vfs::{Client, entry};
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, query};
 use dfs_proto::{FsError, FsResult, limits};

@@ -1,0 +1,11 @@
+//! vfs/ops
+
+pub(super) mod attr;
+pub(super) mod dir;
+pub(super) mod file;
+pub(super) mod locks;
+pub(super) mod namespace;
+pub(super) mod ranges;
+pub(super) mod resolve;
+pub(super) mod statfs;
+pub(super) mod xattr;
