@@ -9,17 +9,17 @@
 //! * An answer is believed under a lease only if the master looked no earlier than when it gave the lease ([`Ticket::at`]).
 //! * What a change by this client touches is not believed before that is answered (`doubts.rs`).
 
-mod doubts;
-mod entries;
+mod dir_entries;
+mod in_flight_mutations;
 
 use crate::leases::{Leases, Seen, Term};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, DirPage, Timestamp, TouchItem};
-use doubts::Doubts;
-pub use doubts::Touched;
-pub use entries::ENTRIES_LEARNED_MAX;
-use entries::Entries;
+pub use dir_entries::ENTRIES_LEARNED_MAX;
+use dir_entries::Entries;
+use in_flight_mutations::Doubts;
+pub use in_flight_mutations::Touched;
 use lru::LruCache;
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
