@@ -10,16 +10,14 @@ pub mod config;
 pub mod data;
 pub mod leases;
 pub mod master;
-pub mod read;
 pub mod session;
 pub mod settings;
 pub mod vfs;
-pub mod write;
 
 pub use cache::Edition;
 pub use config::ClientConfig;
+pub use data::read::ReadsHere;
 pub use dfs_proto::v1::{self, Attr, Cred};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 pub use master::{Defaults, Master};
-pub use read::ReadsHere;
 pub use vfs::{Client, Closing, Entry, Kernel, OpenFile, OpenFlags, Privileges, SeekKind};

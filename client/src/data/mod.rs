@@ -1,29 +1,31 @@
 //! The data plane: file bytes in and out. Writes wait in memory and go to chunks behind the program's back
-//! ([`crate::write`]); reads come from chunks, caches, and what is not committed yet ([`crate::read`]).
+//! ([`crate::data::write`]); reads come from chunks, caches, and what is not committed yet ([`crate::data::read`]).
 
-pub(crate) mod links;
+pub mod read;
+pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
+pub mod write;
 
 use crate::async_meta::ordered_queue::Place;
 use crate::leases::Leases;
 use crate::master::Master;
-use crate::read::layout::Asked;
-use crate::read::{ReadState, Reader};
-pub use crate::write::Under;
-use crate::write::driver::{Hooks, Writer};
-use crate::write::{PoolPolicy, Settings};
 use bytes::{Bytes, BytesMut};
 use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_proto::v1::{self, Attr};
 use dfs_proto::{ChunkId, FsResult, InodeNo};
+use read::layout::Asked;
+use read::{ReadState, Reader};
 use std::sync::Arc;
 use std::time::Duration;
+pub use write::Under;
+use write::driver::{Hooks, Writer};
+use write::{PoolPolicy, Settings};
 
-pub use crate::write::attrs::AttrSet;
-pub use crate::write::core::Dirty;
-pub use crate::write::unheard::Loss;
+pub use write::attrs::AttrSet;
+pub use write::core::Dirty;
+pub use write::errors::Loss;
 
 /// The data plane's settings.
 #[derive(Clone, Copy, Debug)]

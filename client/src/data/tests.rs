@@ -1,11 +1,11 @@
 //! The data plane against real chunk daemons and a master that keeps its books in memory.
 
+use super::read::ReadState;
+use super::read::layout::Layouts;
+use super::write::Under;
 use super::{DataConfig, DataPlane};
 use crate::async_meta::ordered_queue::Place;
 use crate::master::{Defaults, Master};
-use crate::read::ReadState;
-use crate::read::layout::Layouts;
-use crate::write::Under;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dfs_chunkd::Daemon;

@@ -1,6 +1,6 @@
 //! What this client has open: one [`OpenFile`] an open, one [`FileState`] an inode.
 
-use crate::read::ReadState;
+use crate::data::read::ReadState;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Cred;
 use std::collections::HashMap;

@@ -2,7 +2,7 @@
 //! else knows that a program still has one: its attributes live on here, for `fstat`, `fchmod` and the like of this
 //! client's programs, and nothing else of it does.
 
-use crate::write::attrs::AttrSet;
+use crate::data::write::attrs::AttrSet;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Cred, Kind, SetAttr, Timestamp};
 use lru::LruCache;

@@ -1,9 +1,9 @@
 //! open, read, write, append, flush, fsync, release.
 
 use super::attr::{check_end, is_dense};
+use crate::data::read::ANY_VERSION;
 use crate::data::{Loss, Under};
 use crate::leases::Term;
-use crate::read::ANY_VERSION;
 use crate::vfs::lease_recall::surrender;
 use crate::vfs::open_files::{FileState, Remains};
 use crate::vfs::{Client, Inner, OpenFile, OpenFlags, Privileges, attr_of, unexpected};

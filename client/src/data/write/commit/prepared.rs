@@ -9,11 +9,11 @@
 //!
 //! Until it is made the bytes stay here as if they were not committed: reads find them, and the lease is not given back.
 
-use super::RunNo;
-use super::Waiter;
-use super::chunk::OpenChunk;
-use super::core::{COMMIT_RECORDS, Core};
-use super::inode::{Inode, Record};
+use crate::data::write::RunNo;
+use crate::data::write::Waiter;
+use crate::data::write::chunk::OpenChunk;
+use crate::data::write::core::{COMMIT_RECORDS, Core};
+use crate::data::write::inode::{Inode, Record};
 use dfs_proto::v1::{self, CommitSlice};
 use dfs_proto::{ChunkId, FsResult, InodeNo, SessionId};
 use std::collections::HashMap;
@@ -76,7 +76,7 @@ impl Inode {
     }
 
     /// Whether the masters are to be told what becomes of the prepared commit although nothing else is to be committed.
-    pub(super) fn must_confirm(&self, now: Duration) -> bool {
+    pub(in crate::data::write) fn must_confirm(&self, now: Duration) -> bool {
         let Some(prepared) = &self.prepared else { return false };
         let waited_for = self.waiters.iter().any(|(_, waiter)| !matches!(waiter, Waiter::Sync(_)));
         match prepared.ahead.fate {
@@ -120,7 +120,7 @@ impl Inode {
 
     /// What has become of prepared commits of this chunk's bytes, up to `synced` of which are on every disk. True: something is durable
     /// that was not.
-    pub(super) fn synced(&mut self, chunk: ChunkId, synced: u64) -> bool {
+    pub(in crate::data::write) fn synced(&mut self, chunk: ChunkId, synced: u64) -> bool {
         let committing = self.committing.as_mut().and_then(|commit| commit.ahead.as_mut());
         let mut more = false;
         for ahead in committing.into_iter().chain(self.prepared.as_mut().map(|prepared| &mut prepared.ahead))
@@ -135,7 +135,7 @@ impl Inode {
     }
 
     /// A chunk was given up. The records of the prepared commit that are to be sent again.
-    pub(super) fn gave_up(&mut self, chunk: ChunkId) -> Vec<Record> {
+    pub(in crate::data::write) fn gave_up(&mut self, chunk: ChunkId) -> Vec<Record> {
         let lost = |ahead: &Ahead| {
             ahead.fate == Fate::Awaited && ahead.slices.iter().any(|slice| slice.chunk == chunk.get())
         };
@@ -202,7 +202,7 @@ impl Core {
     }
 
     /// Prepares the commits that somebody waits for, as far as their bytes are sent.
-    pub(super) fn prepare_commits(&mut self, now: Duration) {
+    pub(in crate::data::write) fn prepare_commits(&mut self, now: Duration) {
         for ino in std::mem::take(&mut self.hasty) {
             if self.inodes.get(&ino).is_some_and(|inode| !inode.target_is_sent()) {
                 // They wait for a chunk.
@@ -214,7 +214,7 @@ impl Core {
     }
 
     /// The masters have noted a commit in this session.
-    pub(super) fn prepared(
+    pub(in crate::data::write) fn prepared(
         &mut self,
         ino: InodeNo,
         records: Vec<Record>,
@@ -235,7 +235,7 @@ impl Core {
     }
 
     /// Another session has begun: sealing decides what becomes of what was prepared before. What is on every disk is made.
-    pub(super) fn leave_to_sealing(&mut self, session: SessionId) {
+    pub(in crate::data::write) fn leave_to_sealing(&mut self, session: SessionId) {
         self.session = session;
         let old = |inode: &Inode| inode.prepared.as_ref().is_some_and(|prepared| prepared.session < session);
         let inos = self.inodes.iter().filter(|(_, inode)| old(inode)).map(|(ino, _)| *ino);

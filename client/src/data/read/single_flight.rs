@@ -1,6 +1,6 @@
 //! Fetches that are under way: who needs the same bytes waits for the same fetch.
 
-use super::cache::Run;
+use super::block_cache::Run;
 use bytes::Bytes;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{ChunkId, FsError, FsResult};

@@ -1,8 +1,8 @@
 //! One inode's way from unsent bytes to a commit. Pure.
 
 use super::attrs::{AttrSet, Pending};
+use super::commit::prepared::{Ahead, Fate, Prepared};
 use super::extents::{Extents, Run};
-use super::prepared::{Ahead, Fate, Prepared};
 use super::{CommitId, PoolPolicy, RunNo, Waiter};
 use crate::async_meta::ordered_queue::Place;
 use bytes::Bytes;

@@ -1,5 +1,7 @@
 //! Turns the synced records of an inode into the slices of one commit. Pure.
 
+pub(super) mod prepared;
+
 use super::inode::Record;
 use dfs_proto::v1::CommitSlice;
 use std::collections::BTreeMap;
@@ -87,7 +89,7 @@ fn clear(parts: &mut BTreeMap<u64, Part>, from: u64, to: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::write::RunNo;
+    use crate::data::write::RunNo;
     use bytes::Bytes;
     use dfs_proto::{ChunkId, Epoch};
     use proptest::prelude::*;

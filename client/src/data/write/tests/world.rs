@@ -1,9 +1,9 @@
 //! A model of masters, daemons and programs around the core.
 
 use crate::async_meta::ordered_queue::Place;
-use crate::write::attrs::AttrSet;
-use crate::write::core::Core;
-use crate::write::{Action, CommitId, PoolPolicy, Settings, Waiter};
+use crate::data::write::attrs::AttrSet;
+use crate::data::write::core::Core;
+use crate::data::write::{Action, CommitId, PoolPolicy, Settings, Waiter};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{RECORD_MAX, ROOMY_BYTES};
 use dfs_proto::v1::{self, AppendReply, ChunkAccess, Failure, Replica, Timestamp};

@@ -1,8 +1,8 @@
 //! The chunks that this session appends to, and the pools that they are taken from. Pure.
 
 use super::PoolPolicy;
-use super::burst::{BURST_BYTES, Burst, Held};
-use super::room::Full;
+use super::backpressure::Full;
+use super::fan_out::{BURST_BYTES, Burst, Held};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{AppendReply, ChunkAccess, Replica};
 use dfs_proto::{ChunkId, Epoch, FsError, InodeNo};

@@ -3,10 +3,10 @@
 
 use super::attrs::{AttrSet, Pending};
 use super::chunk::{OpenChunk, Pool};
+use super::close_policy::{SMALL, Weather};
 use super::commit;
+use super::commit::prepared::{Ahead, Fate, Prepared};
 use super::inode::{Committing, Inode, Record};
-use super::prepared::{Ahead, Fate, Prepared};
-use super::weather::{SMALL, Weather};
 use super::{Action, CommitId, PoolPolicy, RunNo, Settings, Waiter};
 use crate::async_meta::ordered_queue::Place;
 use bytes::Bytes;

@@ -2,12 +2,12 @@
 
 use super::Under;
 use super::attrs::AttrSet;
-use super::awake::Awake;
 use super::core::{Core, Dirty};
-use super::unheard::{Loss, Unheard};
+use super::errors::{Loss, Unheard};
+use super::running_clock::Awake;
 use super::{Action, CommitId, PoolPolicy, Settings, Waiter};
 use crate::async_meta::ordered_queue::Place;
-use crate::data::links::{AppendEvent, AppendLink, Task};
+use crate::data::streams::{AppendEvent, AppendLink, Task};
 use crate::master::{Defaults, Master};
 use bytes::Bytes;
 use dfs_env::Env;

@@ -1,9 +1,9 @@
 //! Gets verified bytes of a chunk from whichever replica has them, soonest.
 
-use super::access::{Accesses, Place};
-use super::cache::Run;
-use super::here::Whereabouts;
-use super::peers::{Peer, Peers};
+use super::block_cache::Run;
+use super::chunk_locations::{Accesses, Place};
+use super::replica_selection::{Peer, Peers};
+use super::short_circuit::Whereabouts;
 use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{ChunkAccess, ReadReply, ReadRequest};

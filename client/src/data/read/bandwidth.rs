@@ -3,7 +3,7 @@
 //! Where its own link is slow all answers are late, and that is no daemon's fault. To ask another one, or to ask
 //! again, makes them later still: every answer crosses the link, also when nobody waits for it any more.
 
-use super::ahead::BLOCK;
+use super::readahead::BLOCK;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 

@@ -22,22 +22,21 @@
 //! * memory is bounded: unsent bytes + every run and record that is not committed.
 
 pub mod attrs;
-mod awake;
-mod burst;
+mod backpressure;
 pub mod chunk;
+mod close_policy;
 pub mod commit;
 pub mod core;
 mod dispatch;
 pub(crate) mod driver;
+pub mod errors;
 pub mod extents;
+mod fan_out;
 pub mod inode;
 mod pack;
-mod prepared;
-mod room;
+mod running_clock;
 #[cfg(test)]
 mod tests;
-pub mod unheard;
-mod weather;
 
 use crate::async_meta::ordered_queue::Place;
 use crate::leases::Leases;

@@ -9,29 +9,28 @@
 //! Sequential reads are fetched in blocks of a megabyte of the file, so that a read that lies in one block is a slice
 //! of what came from the network; random ones as they are.
 
-pub(crate) mod access;
-pub mod ahead;
-pub mod cache;
+pub(crate) mod bandwidth;
+pub mod block_cache;
+pub(crate) mod chunk_locations;
 pub(crate) mod fetch;
-pub(crate) mod flights;
-pub(crate) mod here;
+mod hot_chunks;
 pub mod layout;
-pub(crate) mod neighbours;
-pub(crate) mod pace;
-pub(crate) mod peers;
-mod prefetch;
-pub(crate) mod rows;
+pub(crate) mod layout_prefetch;
+pub mod readahead;
+pub(crate) mod replica_selection;
+pub(crate) mod short_circuit;
+pub(crate) mod single_flight;
+pub(crate) mod small_file_readahead;
 
-pub use ahead::ReadState;
-pub use here::ReadsHere;
+pub use readahead::ReadState;
+pub use short_circuit::ReadsHere;
 
-use crate::data::DataConfig;
+use super::DataConfig;
 use crate::leases::Leases;
 use crate::master::Master;
-use access::{Accesses, Place};
-use ahead::BLOCK;
+use block_cache::{Blocks, Run};
 use bytes::{Bytes, BytesMut};
-use cache::{Blocks, Run};
+use chunk_locations::{Accesses, Place};
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{CHECKSUM_UNIT, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
@@ -39,12 +38,13 @@ use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{CommitSlice, Cred, GetSlices, Layout, Slice, query};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use fetch::Fetcher;
-use flights::{Flight, Flights, Ticket};
 use futures::StreamExt;
 use layout::{Asked, Layouts, Segment};
-use neighbours::{Neighbours, Wide};
-use peers::Peers;
-use rows::Rows;
+use layout_prefetch::Rows;
+use readahead::BLOCK;
+use replica_selection::Peers;
+use single_flight::{Flight, Flights, Ticket};
+use small_file_readahead::{Neighbours, Wide};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -151,7 +151,7 @@ impl Reader {
     }
 
     pub(crate) fn reads_here(&self) -> ReadsHere {
-        self.fetcher.peers().here.as_ref().map(here::Here::reads).unwrap_or_default()
+        self.fetcher.peers().here.as_ref().map(short_circuit::Here::reads).unwrap_or_default()
     }
 
     pub(crate) fn reads_asked(&self) -> u64 {

@@ -1,8 +1,8 @@
 //! Chunk daemons as this client knows them: streams, how quickly they answer, and which ones to ask first.
 
-use super::here::{Files, Here, Whereabouts};
-use super::pace::Pace;
-use crate::data::links::ReadLink;
+use super::bandwidth::Pace;
+use super::short_circuit::{Files, Here, Whereabouts};
+use crate::data::streams::ReadLink;
 use dfs_env::Env;
 use dfs_proto::v1::{ReadReply, ReadRequest, Replica};
 use dfs_proto::{ChunkId, FsResult};

@@ -4,8 +4,8 @@
 //! chunk that is gone or not sealed yet, a disk that is slow. So it is asked as if nothing were here.
 
 use super::SHORT;
-use super::cache::Run;
-use super::prefetch::Prefetches;
+use super::block_cache::Run;
+use super::hot_chunks::Prefetches;
 use dfs_chunkfile::format::chunk_length;
 use dfs_chunkfile::read::covering;
 use dfs_chunkfile::{ChunkFile, Entry, Indexes, path_in};
