@@ -6,6 +6,7 @@
 
 mod async_meta;
 pub mod cache;
+mod compat;
 pub mod config;
 pub mod data;
 pub mod leases;
@@ -16,8 +17,11 @@ pub mod vfs;
 
 pub use cache::Edition;
 pub use config::ClientConfig;
-pub use data::read::ReadsHere;
+pub use data::read::ShortCircuitReads;
 pub use dfs_proto::v1::{self, Attr, Cred};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 pub use master::{Defaults, Master};
 pub use vfs::{Client, Closing, Entry, Kernel, OpenFile, OpenFlags, Privileges, SeekKind};
+
+#[doc(hidden)]
+pub use compat::{ReadsHere, read, write};

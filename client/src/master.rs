@@ -1,6 +1,6 @@
 //! What the data plane and the file system operations need of a master: one session that reconnects by itself.
 
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use async_trait::async_trait;
 use dfs_proto::v1::{self, Cred, Timestamp};
 use dfs_proto::{FsResult, InodeNo, SessionId};
@@ -24,12 +24,16 @@ pub trait Master: Send + Sync + 'static {
 
     /// Makes stored bytes part of a file. `last_for`: changes that come after them, of which programs were told, and for which nothing else
     /// of the file has to be committed: they may be sent with this.
-    async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[Place])
-    -> FsResult<v1::answer::Body>;
+    async fn commit(
+        &self,
+        cred: &Cred,
+        commit: v1::Commit,
+        last_for: &[QueuePosition],
+    ) -> FsResult<v1::answer::Body>;
 
     /// The bytes of an inode that a change comes after of which its program was told are committed, and it is like this since; or they
     /// are lost: then the change is not to be made.
-    fn followed(&self, ino: InodeNo, place: Place, committed: FsResult<Option<v1::Attr>>);
+    fn followed(&self, ino: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>);
 
     /// Asks a question. The answer is never `Body::Failure`.
     async fn query(&self, cred: &Cred, question: v1::query::Op) -> FsResult<v1::answer::Body>;

@@ -11,7 +11,7 @@ use std::num::NonZeroUsize;
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 #[derive(Debug)]
-pub(crate) struct Untold {
+pub(crate) struct DeferredErrors {
     changes: LruCache<u64, FsError>,
     syncs: LruCache<u64, FsError>,
     sync_of_all: Option<FsError>,
@@ -22,14 +22,14 @@ pub(crate) struct Untold {
     last: Option<FsError>,
 }
 
-impl Default for Untold {
+impl Default for DeferredErrors {
     fn default() -> Self {
         let (changes, syncs) = (LruCache::sparse(INODES_MAX), LruCache::sparse(INODES_MAX));
         Self { changes, syncs, sync_of_all: None, unheard: Vec::new(), count: 0, last: None }
     }
 }
 
-impl Untold {
+impl DeferredErrors {
     /// Something was not done to these inodes.
     pub fn add(&mut self, inos: &[u64], error: &FsError) {
         self.is_to_hear(inos, error);
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn whoever_syncs_is_told_whoever_else_was() {
-        let mut untold = Untold::default();
+        let mut untold = DeferredErrors::default();
         let before = untold.count();
         assert!(untold.since(before).is_ok() && untold.lets_change(3));
         untold.add(&[3, 4], &ErrorCode::ErrorNoSpace.into());
@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn the_end_tells_of_what_nobody_has_heard_of() {
-        let mut untold = Untold::default();
-        let mut ends = |tell: &dyn Fn(&mut Untold) -> FsResult<()>| {
+        let mut untold = DeferredErrors::default();
+        let mut ends = |tell: &dyn Fn(&mut DeferredErrors) -> FsResult<()>| {
             untold.add(&[3, 4], &ErrorCode::ErrorNoSpace.into());
             let told = tell(&mut untold).is_err();
             (told, untold.tell_end().is_err())
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn there_is_a_bound_on_what_is_remembered_and_what_came_last_is_told() {
-        let (mut untold, most) = (Untold::default(), INODES_MAX.get());
+        let (mut untold, most) = (DeferredErrors::default(), INODES_MAX.get());
         // Files that were not made in one directory after another.
         for ino in 0..2 * most as u64 {
             untold.add(&[1_000_000 + ino / 1000, ino], &ErrorCode::ErrorIo.into());

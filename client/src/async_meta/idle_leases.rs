@@ -9,7 +9,7 @@ const MAX: usize = 65_536;
 const WORTH: usize = MAX / 8;
 
 #[derive(Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct IdleLeases {
     by_dir: HashMap<InodeNo, HashSet<InodeNo>>,
     /// The other way round; of what is in several directories the last.
     homes: HashMap<InodeNo, InodeNo>,
@@ -18,7 +18,7 @@ pub(crate) struct Kept {
     full_for: usize,
 }
 
-impl Kept {
+impl IdleLeases {
     /// Something in a directory stays leased. False: there are too many of these, even without those that are leased no more.
     pub fn add(&mut self, dir: InodeNo, ino: InodeNo, is_leased: impl Fn(InodeNo) -> bool) -> bool {
         if self.count >= MAX && !self.make_room(is_leased) {
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn what_is_gone_leaves_room_for_what_comes() {
-        let mut kept = Kept::default();
+        let mut kept = IdleLeases::default();
         for made in 0..4 * MAX as u64 {
             // Each is removed soon after it was made.
             let is_leased = |ino: InodeNo| ino.get() + 100 > made;
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn there_are_never_too_many_and_looking_for_room_is_rare() {
-        let (mut kept, looked) = (Kept::default(), std::cell::Cell::new(0_usize));
+        let (mut kept, looked) = (IdleLeases::default(), std::cell::Cell::new(0_usize));
         let is_leased = |_| {
             looked.set(looked.get() + 1);
             true

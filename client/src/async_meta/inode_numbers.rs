@@ -10,7 +10,7 @@ use std::ops::Range;
 const FEW: u64 = 256;
 
 #[derive(Debug, Default)]
-pub(crate) struct Numbers {
+pub(crate) struct InodeNumbers {
     ranges: VecDeque<Range<u64>>,
     session: Option<SessionId>,
     /// How many buckets are asked for, or were last.
@@ -19,8 +19,8 @@ pub(crate) struct Numbers {
     came_last: u64,
 }
 
-impl Numbers {
-    /// The next number, which is used when [`Numbers::used`] is called, and how many buckets to ask for now.
+impl InodeNumbers {
+    /// The next number, which is used when [`InodeNumbers::used`] is called, and how many buckets to ask for now.
     pub fn next(&mut self, session: SessionId) -> (Option<u64>, Option<u32>) {
         if self.session != Some(session) {
             self.ranges.clear();
@@ -34,7 +34,7 @@ impl Numbers {
         (self.ranges.front().map(|range| range.start), ask.then_some(self.buckets))
     }
 
-    /// What [`Numbers::next`] said last is somebody's now.
+    /// What [`InodeNumbers::next`] said last is somebody's now.
     pub fn used(&mut self) {
         if let Some(range) = self.ranges.front_mut() {
             range.start += 1;
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn whoever_makes_thousands_while_more_are_asked_for_does_not_run_out() {
-        let (mut numbers, mut end) = (Numbers::default(), 0);
+        let (mut numbers, mut end) = (InodeNumbers::default(), 0);
         let (none, mut wanted) = numbers.next(SESSION);
         assert_eq!((none, wanted), (None, Some(1)));
         // The answer comes when there is but a quarter left of what there was when they were asked for.
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn another_session_does_not_get_them() {
-        let mut numbers = Numbers::default();
+        let mut numbers = InodeNumbers::default();
         numbers.next(SESSION);
         numbers.answered(SESSION, Some(0..256));
         assert_eq!(numbers.next(SESSION).0, Some(0));

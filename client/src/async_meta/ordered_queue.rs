@@ -15,12 +15,12 @@ use std::collections::VecDeque;
 
 /// The place of a change among those that others wait for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place(pub u64);
+pub struct QueuePosition(pub u64);
 
 #[derive(Debug)]
-struct Held<T> {
+struct Queued<T> {
     /// None: a commit, or whatever else a file needs that is not made yet.
-    place: Option<Place>,
+    place: Option<QueuePosition>,
     touches: Vec<u64>,
     /// The inode whose bytes have to be committed first.
     awaits: Option<u64>,
@@ -29,36 +29,36 @@ struct Held<T> {
 
 /// What is held back, in the order in which it is to be sent.
 #[derive(Debug)]
-pub(crate) struct Lane<T> {
-    held: VecDeque<Held<T>>,
+pub(crate) struct OrderedQueue<T> {
+    held: VecDeque<Queued<T>>,
 }
 
-impl<T> Default for Lane<T> {
+impl<T> Default for OrderedQueue<T> {
     fn default() -> Self {
         Self { held: VecDeque::new() }
     }
 }
 
-impl<T> Lane<T> {
+impl<T> OrderedQueue<T> {
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 
     /// Takes a change of these inodes; `awaits`: one whose bytes have to be committed before.
-    pub fn push(&mut self, place: Place, touches: Vec<u64>, awaits: Option<u64>, request: T) {
-        self.held.push_back(Held { place: Some(place), touches, awaits, request });
+    pub fn push(&mut self, place: QueuePosition, touches: Vec<u64>, awaits: Option<u64>, request: T) {
+        self.held.push_back(Queued { place: Some(place), touches, awaits, request });
     }
 
     /// Takes one back that comes before all others.
-    pub fn push_first(&mut self, place: Place, touches: Vec<u64>, awaits: Option<u64>, request: T) {
-        self.held.push_front(Held { place: Some(place), touches, awaits, request });
+    pub fn push_first(&mut self, place: QueuePosition, touches: Vec<u64>, awaits: Option<u64>, request: T) {
+        self.held.push_front(Queued { place: Some(place), touches, awaits, request });
     }
 
     /// Takes what is done to a file regardless of its names: a commit of its bytes.
     pub fn push_for(&mut self, ino: u64, request: T) {
         let end = self.first_after_bytes(ino).unwrap_or(self.held.len());
         let last = self.held.range(..end).rposition(|held| held.touches.contains(&ino));
-        let held = Held { place: None, touches: vec![ino], awaits: None, request };
+        let held = Queued { place: None, touches: vec![ino], awaits: None, request };
         self.held.insert(last.map_or(0, |last| last + 1), held);
     }
 
@@ -67,12 +67,12 @@ impl<T> Lane<T> {
     }
 
     /// The first change that waits for the bytes of an inode.
-    pub fn after_bytes_of(&self, ino: u64) -> Option<Place> {
+    pub fn after_bytes_of(&self, ino: u64) -> Option<QueuePosition> {
         self.held.get(self.first_after_bytes(ino)?)?.place
     }
 
     /// What a change waited for is committed. None: it is not held.
-    pub fn committed(&mut self, place: Place) -> Option<&mut T> {
+    pub fn committed(&mut self, place: QueuePosition) -> Option<&mut T> {
         let held = self.held.iter_mut().find(|held| held.place == Some(place))?;
         held.awaits = None;
         Some(&mut held.request)
@@ -90,17 +90,17 @@ impl<T> Lane<T> {
         self.held.iter().filter(|held| held.awaits.is_some()).count()
     }
 
-    pub fn get(&self, place: Place) -> Option<&T> {
+    pub fn get(&self, place: QueuePosition) -> Option<&T> {
         self.held.iter().find(|held| held.place == Some(place)).map(|held| &held.request)
     }
 
     /// Takes out a change, and those that were told after it, as far as they rely on it.
-    pub fn give_up(&mut self, place: Place, relies: impl Fn(&T) -> bool) -> Vec<(Place, T)> {
+    pub fn give_up(&mut self, place: QueuePosition, relies: impl Fn(&T) -> bool) -> Vec<(QueuePosition, T)> {
         let Some(at) = self.held.iter().position(|held| held.place == Some(place)) else { return Vec::new() };
         let given_up =
-            |held: &Held<T>| held.place == Some(place) || (held.place.is_some() && relies(&held.request));
+            |held: &Queued<T>| held.place == Some(place) || (held.place.is_some() && relies(&held.request));
         let later = self.held.split_off(at);
-        let (lost, kept): (Vec<Held<T>>, Vec<Held<T>>) = later.into_iter().partition(given_up);
+        let (lost, kept): (Vec<Queued<T>>, Vec<Queued<T>>) = later.into_iter().partition(given_up);
         self.held.extend(kept);
         lost.into_iter().filter_map(|held| Some((held.place?, held.request))).collect()
     }
@@ -110,7 +110,7 @@ impl<T> Lane<T> {
         let held = std::mem::take(&mut self.held).into_iter();
         let (taken, kept) = held.partition(|held| wanted(&held.request));
         self.held = kept;
-        let taken: VecDeque<Held<T>> = taken;
+        let taken: VecDeque<Queued<T>> = taken;
         taken.into_iter().map(|held| held.request).collect()
     }
 
@@ -132,12 +132,12 @@ mod tests {
     const C: u64 = 11;
     const DIR: u64 = 1;
 
-    fn sent(lane: &mut Lane<&'static str>) -> Vec<&'static str> {
+    fn sent(lane: &mut OrderedQueue<&'static str>) -> Vec<&'static str> {
         std::iter::from_fn(|| lane.next()).collect()
     }
 
-    fn lane() -> Lane<&'static str> {
-        let mut lane = Lane::default();
+    fn lane() -> OrderedQueue<&'static str> {
+        let mut lane = OrderedQueue::default();
         for (place, ino, awaits, what) in [
             (1, A, None, "create a"),
             (2, A, Some(A), "link a b"),
@@ -145,7 +145,7 @@ mod tests {
             (4, C, None, "create c"),
             (5, C, Some(C), "link c d"),
         ] {
-            lane.push(Place(place), vec![DIR, ino], awaits, what);
+            lane.push(QueuePosition(place), vec![DIR, ino], awaits, what);
         }
         lane
     }
@@ -158,35 +158,35 @@ mod tests {
         assert_eq!(sent(&mut lane), [""; 0], "c is not made yet");
         lane.push_for(A, "commit a");
         assert_eq!(sent(&mut lane), ["commit a"]);
-        assert_eq!((lane.after_bytes_of(A), lane.after_bytes_of(DIR)), (Some(Place(2)), None));
-        assert!(lane.committed(Place(2)).is_some());
+        assert_eq!((lane.after_bytes_of(A), lane.after_bytes_of(DIR)), (Some(QueuePosition(2)), None));
+        assert!(lane.committed(QueuePosition(2)).is_some());
         assert_eq!(sent(&mut lane), ["link a b"]);
         lane.push_for(A, "commit more of a");
         assert_eq!(sent(&mut lane), ["commit more of a"]);
-        assert!(lane.committed(Place(3)).is_some());
+        assert!(lane.committed(QueuePosition(3)).is_some());
         assert_eq!(sent(&mut lane), ["unlink a", "create c", "commit c"]);
-        assert_eq!((lane.awaiting(), lane.get(Place(5))), (1, Some(&"link c d")));
-        assert_eq!(lane.give_up(Place(5), |_| false), [(Place(5), "link c d")]);
-        assert!(lane.is_empty() && lane.committed(Place(5)).is_none());
+        assert_eq!((lane.awaiting(), lane.get(QueuePosition(5))), (1, Some(&"link c d")));
+        assert_eq!(lane.give_up(QueuePosition(5), |_| false), [(QueuePosition(5), "link c d")]);
+        assert!(lane.is_empty() && lane.committed(QueuePosition(5)).is_none());
     }
 
     #[test]
     fn what_is_given_up_takes_along_what_relies_on_it_and_was_told_later() {
         let mut lane = lane();
         lane.push_for(A, "unlink, they say");
-        let lost = lane.give_up(Place(2), |what| what.starts_with("unlink"));
-        assert_eq!(lost, [(Place(2), "link a b"), (Place(3), "unlink a")]);
+        let lost = lane.give_up(QueuePosition(2), |what| what.starts_with("unlink"));
+        assert_eq!(lost, [(QueuePosition(2), "link a b"), (QueuePosition(3), "unlink a")]);
         assert_eq!(sent(&mut lane), ["create a", "unlink, they say", "create c"]);
-        assert!(lane.give_up(Place(2), |_| true).is_empty());
+        assert!(lane.give_up(QueuePosition(2), |_| true).is_empty());
     }
 
     #[test]
     fn a_commit_comes_after_what_was_done_to_its_file_without_waiting_for_its_bytes() {
         let mut lane = lane();
-        assert!(lane.committed(Place(5)).is_some());
+        assert!(lane.committed(QueuePosition(5)).is_some());
         lane.push_for(C, "commit c");
         lane.push_for(C, "commit more of c");
-        assert!(lane.committed(Place(2)).is_some() && lane.committed(Place(3)).is_some());
+        assert!(lane.committed(QueuePosition(2)).is_some() && lane.committed(QueuePosition(3)).is_some());
         let last = ["create c", "link c d", "commit c", "commit more of c"];
         assert_eq!(sent(&mut lane), [["create a", "link a b", "unlink a"].as_slice(), &last].concat());
         let mut lane = self::lane();

@@ -3,8 +3,8 @@
 //! They are sent in their order (`lane.rs`), and the master carries them out in that order. Whatever else names an inode that one of them
 //! touches is sent after its answer: it is to find what the program has been told.
 
-use super::deferred_errors::Untold;
-use super::ordered_queue::Place;
+use super::deferred_errors::DeferredErrors;
+use super::ordered_queue::QueuePosition;
 use dfs_proto::FsError;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::BEHIND_MAX;
@@ -26,38 +26,38 @@ const STALE_MAX: usize = 4 * BEHIND_MAX;
 
 /// What has to be answered before something else may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum After {
+pub(crate) enum Barrier {
     Nothing,
     /// All of this session up to this place.
-    Own(Place),
+    Own(QueuePosition),
     /// All up to this place.
-    All(Place),
+    All(QueuePosition),
 }
 
-impl After {
+impl Barrier {
     /// All that come before this place.
-    pub fn before(Place(place): Place) -> Self {
-        place.checked_sub(1).map_or(Self::Nothing, |last| Self::All(Place(last)))
+    pub fn before(QueuePosition(place): QueuePosition) -> Self {
+        place.checked_sub(1).map_or(Self::Nothing, |last| Self::All(QueuePosition(last)))
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Behind {
-    unanswered: BTreeSet<Place>,
+pub(crate) struct OpTracker {
+    unanswered: BTreeSet<QueuePosition>,
     /// Those before this place programs were told of in sessions that are over. They rely on no lease, and keep nobody waiting for one.
-    own_from: Place,
+    own_from: QueuePosition,
     /// The last one that touches an inode, the one that makes it, and the last that tells of an open.
-    touched: HashMap<u64, Place>,
-    born: HashMap<u64, Place>,
-    opened: HashMap<u64, Place>,
+    touched: HashMap<u64, QueuePosition>,
+    born: HashMap<u64, QueuePosition>,
+    opened: HashMap<u64, QueuePosition>,
     heard: Option<Instant>,
     refused: Option<Instant>,
-    pub untold: Untold,
+    pub untold: DeferredErrors,
     /// What was never made, and why.
     unborn: HashMap<u64, FsError>,
 }
 
-impl Behind {
+impl OpTracker {
     /// The master has said something.
     pub fn heard(&mut self, now: Instant) {
         self.heard = Some(now);
@@ -76,32 +76,32 @@ impl Behind {
     }
 
     /// The session is over, and this is the next place.
-    pub fn session_ended(&mut self, next: Place) {
+    pub fn session_ended(&mut self, next: QueuePosition) {
         self.own_from = next;
     }
 
     /// What is to be answered before programs are told of more; nothing, if there is room.
-    pub fn crowd(&self) -> After {
+    pub fn crowd(&self) -> Barrier {
         if self.unanswered.len() < BEHIND_MAX {
-            return After::Nothing;
+            return Barrier::Nothing;
         }
-        self.unanswered.iter().nth(ROOM).map_or(After::Nothing, |place| After::All(*place))
+        self.unanswered.iter().nth(ROOM).map_or(Barrier::Nothing, |place| Barrier::All(*place))
     }
 
     /// A change is about to be sent that touches these inodes.
-    pub fn add(&mut self, place: Place, touched: impl IntoIterator<Item = u64>, born: Option<u64>) {
+    pub fn add(&mut self, place: QueuePosition, touched: impl IntoIterator<Item = u64>, born: Option<u64>) {
         self.unanswered.insert(place);
         self.touched.extend(touched.into_iter().chain(born).map(|ino| (ino, place)));
         self.born.extend(born.map(|ino| (ino, place)));
     }
 
     /// One tells the master that a file is open.
-    pub fn opens(&mut self, place: Place, ino: u64) {
+    pub fn opens(&mut self, place: QueuePosition, ino: u64) {
         self.opened.insert(ino, place);
     }
 
     /// One was answered, or never will be.
-    pub fn ended(&mut self, place: Place) {
+    pub fn ended(&mut self, place: QueuePosition) {
         if !self.unanswered.remove(&place) {
             return;
         }
@@ -116,7 +116,7 @@ impl Behind {
         }
     }
 
-    fn places(&mut self) -> impl Iterator<Item = &mut HashMap<u64, Place>> {
+    fn places(&mut self) -> impl Iterator<Item = &mut HashMap<u64, QueuePosition>> {
         [&mut self.touched, &mut self.born, &mut self.opened].into_iter()
     }
 
@@ -131,19 +131,19 @@ impl Behind {
         self.untold.add(&all, error);
     }
 
-    pub fn is_over(&self, after: After) -> bool {
+    pub fn is_over(&self, after: Barrier) -> bool {
         match after {
-            After::Nothing => true,
-            After::Own(place) => {
+            Barrier::Nothing => true,
+            Barrier::Own(place) => {
                 self.unanswered.range(self.own_from..).next().is_none_or(|oldest| *oldest > place)
             }
-            After::All(place) => self.unanswered.first().is_none_or(|oldest| *oldest > place),
+            Barrier::All(place) => self.unanswered.first().is_none_or(|oldest| *oldest > place),
         }
     }
 
     /// All that there are.
-    pub fn all(&self) -> After {
-        self.unanswered.last().map_or(After::Nothing, |place| After::All(*place))
+    pub fn all(&self) -> Barrier {
+        self.unanswered.last().map_or(Barrier::Nothing, |place| Barrier::All(*place))
     }
 
     /// Whether one touches an inode.
@@ -152,20 +152,20 @@ impl Behind {
     }
 
     /// Those that touch an inode.
-    pub fn of(&self, ino: u64) -> After {
+    pub fn of(&self, ino: u64) -> Barrier {
         self.last(&self.touched, [ino])
     }
 
     /// Those that touch an inode and rely on a lease: it is given back after them.
-    pub fn leased(&self, ino: u64) -> After {
+    pub fn leased(&self, ino: u64) -> Barrier {
         match self.of(ino) {
-            After::All(place) => After::Own(place),
+            Barrier::All(place) => Barrier::Own(place),
             others => others,
         }
     }
 
     /// What makes an inode.
-    pub fn birth(&self, ino: u64) -> After {
+    pub fn birth(&self, ino: u64) -> Barrier {
         self.last(&self.born, [ino])
     }
 
@@ -175,12 +175,12 @@ impl Behind {
     }
 
     /// What has to be answered before a request may be sent.
-    pub fn before(&self, op: &request::Op) -> After {
+    pub fn before(&self, op: &request::Op) -> Barrier {
         if self.unanswered.is_empty() {
-            return After::Nothing;
+            return Barrier::Nothing;
         }
         match Needs::of(op) {
-            Needs::Nothing => After::Nothing,
+            Needs::Nothing => Barrier::Nothing,
             Needs::Born(ino) => self.birth(ino),
             // Whoever makes a file has it open.
             Needs::Opened(ino) => self.birth(ino).max(self.last(&self.opened, [ino])),
@@ -199,9 +199,9 @@ impl Behind {
         }
     }
 
-    fn last<const N: usize>(&self, of: &HashMap<u64, Place>, inos: [u64; N]) -> After {
+    fn last<const N: usize>(&self, of: &HashMap<u64, QueuePosition>, inos: [u64; N]) -> Barrier {
         let last = inos.iter().filter_map(|ino| of.get(ino).copied()).max();
-        last.filter(|place| self.unanswered.first() <= Some(place)).map_or(After::Nothing, After::All)
+        last.filter(|place| self.unanswered.first() <= Some(place)).map_or(Barrier::Nothing, Barrier::All)
     }
 }
 
@@ -299,67 +299,71 @@ mod tests {
 
     #[test]
     fn whoever_asks_for_what_was_touched_waits_and_bytes_wait_for_their_file_alone() {
-        let mut behind = Behind::default();
-        assert_eq!((behind.before(&get_attr(1)), behind.all()), (After::Nothing, After::Nothing));
-        behind.add(Place(5), [1], Some(7));
-        behind.add(Place(6), [1], Some(8));
-        behind.add(Place(9), [1, 7], None);
+        let mut behind = OpTracker::default();
+        assert_eq!((behind.before(&get_attr(1)), behind.all()), (Barrier::Nothing, Barrier::Nothing));
+        behind.add(QueuePosition(5), [1], Some(7));
+        behind.add(QueuePosition(6), [1], Some(8));
+        behind.add(QueuePosition(9), [1, 7], None);
         assert_eq!(
             [7, 8, 9].map(|ino| behind.before(&get_attr(ino))),
-            [After::All(Place(9)), After::All(Place(6)), After::Nothing]
+            [Barrier::All(QueuePosition(9)), Barrier::All(QueuePosition(6)), Barrier::Nothing]
         );
         assert_eq!(
             [7, 8, 1].map(|ino| behind.before(&commit(ino))),
-            [After::All(Place(5)), After::All(Place(6)), After::Nothing]
+            [Barrier::All(QueuePosition(5)), Barrier::All(QueuePosition(6)), Barrier::Nothing]
         );
         // Answers may come in any order.
-        behind.ended(Place(6));
+        behind.ended(QueuePosition(6));
         assert!(
-            !behind.is_over(After::All(Place(5)))
-                && !behind.is_over(After::All(Place(6)))
-                && behind.is_over(After::All(Place(4)))
+            !behind.is_over(Barrier::All(QueuePosition(5)))
+                && !behind.is_over(Barrier::All(QueuePosition(6)))
+                && behind.is_over(Barrier::All(QueuePosition(4)))
         );
-        behind.ended(Place(5));
-        assert!(behind.is_over(After::All(Place(6))) && !behind.is_over(behind.all()));
+        behind.ended(QueuePosition(5));
+        assert!(behind.is_over(Barrier::All(QueuePosition(6))) && !behind.is_over(behind.all()));
         assert_eq!(
             (behind.before(&commit(7)), behind.before(&get_attr(8))),
-            (After::Nothing, After::Nothing)
+            (Barrier::Nothing, Barrier::Nothing)
         );
-        behind.ended(Place(9));
-        assert!(behind.touched.is_empty() && behind.born.is_empty() && behind.is_over(After::All(Place(9))));
+        behind.ended(QueuePosition(9));
+        assert!(
+            behind.touched.is_empty()
+                && behind.born.is_empty()
+                && behind.is_over(Barrier::All(QueuePosition(9)))
+        );
     }
 
     #[test]
     fn what_is_left_of_a_lost_session_keeps_no_lease_and_tells_nobody_early() {
-        let (mut behind, now) = (Behind::default(), Instant::now());
+        let (mut behind, now) = (OpTracker::default(), Instant::now());
         behind.heard(now);
-        behind.add(Place(5), [1], None);
+        behind.add(QueuePosition(5), [1], None);
         assert!(behind.is_allowed(now) && !behind.is_over(behind.leased(1)));
-        behind.session_ended(Place(6));
+        behind.session_ended(QueuePosition(6));
         assert!(!behind.is_allowed(now) && behind.is_over(behind.leased(1)) && !behind.is_over(behind.of(1)));
-        behind.add(Place(6), [1], None);
+        behind.add(QueuePosition(6), [1], None);
         assert!(!behind.is_over(behind.leased(1)));
-        behind.ended(Place(6));
+        behind.ended(QueuePosition(6));
         assert!(behind.is_over(behind.leased(1)) && !behind.is_allowed(now));
-        behind.ended(Place(5));
+        behind.ended(QueuePosition(5));
         assert!(behind.is_allowed(now));
     }
 
     #[test]
     fn no_change_is_made_without_those_that_programs_were_told_of_before_it() {
-        let mut behind = Behind::default();
-        behind.add(Place(5), [1], Some(7));
+        let mut behind = OpTracker::default();
+        behind.add(QueuePosition(5), [1], Some(7));
         let truncate = mutation::Op::SetAttr(v1::SetAttr { ino: 9, size: Some(0), ..v1::SetAttr::default() });
         let create = mutation::Op::Create(v1::Create { parent: 8, ..v1::Create::default() });
         for change in [truncate, create] {
             let op = request::Op::Mutation(v1::Mutation { op: Some(change) });
-            assert_eq!(behind.before(&op), After::All(Place(5)));
+            assert_eq!(behind.before(&op), Barrier::All(QueuePosition(5)));
         }
     }
 
     #[test]
     fn nobody_is_told_early_while_the_master_is_silent_or_refuses_or_has_much_to_do() {
-        let (mut behind, now) = (Behind::default(), Instant::now());
+        let (mut behind, now) = (OpTracker::default(), Instant::now());
         assert!(!behind.is_allowed(now));
         behind.heard(now);
         assert!(behind.is_allowed(now) && !behind.is_allowed(now + HEARD));
@@ -372,14 +376,14 @@ mod tests {
         behind.heard(now + CAREFUL);
         assert!(behind.is_allowed(now + CAREFUL));
         for seq in 0..BEHIND_MAX as u64 {
-            behind.add(Place(seq), [seq], None);
+            behind.add(QueuePosition(seq), [seq], None);
         }
         assert!(!behind.is_allowed(now + CAREFUL));
         let crowd = behind.crowd();
-        assert_eq!(crowd, After::All(Place(ROOM as u64)));
-        behind.ended(Place(3));
+        assert_eq!(crowd, Barrier::All(QueuePosition(ROOM as u64)));
+        behind.ended(QueuePosition(3));
         assert!(
-            behind.is_allowed(now + CAREFUL) && behind.crowd() == After::Nothing && !behind.is_over(crowd)
+            behind.is_allowed(now + CAREFUL) && behind.crowd() == Barrier::Nothing && !behind.is_over(crowd)
         );
     }
 }

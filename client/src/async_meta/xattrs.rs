@@ -1,7 +1,7 @@
 //! Which extended attributes something has, as far as this client set them all itself under its write lease: what comes of the next change is
 //! known here then. Pure.
 
-use crate::leases::Term;
+use crate::leases::LeaseTerm;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, mutation};
@@ -18,22 +18,22 @@ const NAMES_MAX: usize = 1024;
 const VALUE_MAX: usize = 4096;
 
 /// The names, since the lease was got in this term.
-type Names = (Term, BTreeSet<Bytes>);
+type Names = (LeaseTerm, BTreeSet<Bytes>);
 
-pub(crate) struct Labels(Mutex<LruCache<InodeNo, Names>>);
+pub(crate) struct KnownXattrs(Mutex<LruCache<InodeNo, Names>>);
 
-impl Default for Labels {
+impl Default for KnownXattrs {
     fn default() -> Self {
         Self(Mutex::new(LruCache::new(INODES)))
     }
 }
 
-impl Labels {
+impl KnownXattrs {
     /// Sets or removes an attribute of this inode if that is certain to be done, and `tell` takes it. `term`: of its write lease.
     pub fn change<T>(
         &self,
         attr: &Attr,
-        term: Term,
+        term: LeaseTerm,
         change: &mutation::Op,
         tell: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
@@ -80,7 +80,7 @@ mod tests {
         let (leases, ino) = (leases().0, InodeNo(7));
         let term = || leases.term(ino).expect("leased");
         leases.granted(ino, Kind::Write, 1, SEEN);
-        let labels = Labels::default();
+        let labels = KnownXattrs::default();
         let bare = Attr { ino: ino.get(), bare: true, ..Attr::default() };
         let changed = Attr { bare: false, ..bare };
         let named = |name: &str| SetXattr { name: name.to_owned().into(), ..SetXattr::default() };

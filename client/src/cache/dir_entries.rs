@@ -5,7 +5,7 @@
 //! A directory's version tells whether that still holds. One more than the version known before, after a change by this client, means
 //! that nobody else changed anything in between.
 
-use crate::leases::Term;
+use crate::leases::LeaseTerm;
 use bytes::Bytes;
 use dfs_proto::limits::NAME_MAX;
 use dfs_proto::v1::{Attr, DirEntry, DirPage, Kind};
@@ -27,12 +27,12 @@ const END: u64 = u64::MAX;
 
 /// What a name stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Named {
+pub struct EntryTarget {
     ino: InodeNo,
     kind: Kind,
 }
 
-impl From<&Attr> for Named {
+impl From<&Attr> for EntryTarget {
     fn from(attr: &Attr) -> Self {
         Self { ino: InodeNo(attr.ino), kind: attr.kind() }
     }
@@ -40,15 +40,15 @@ impl From<&Attr> for Named {
 
 struct Directory {
     version: u64,
-    term: Term,
+    term: LeaseTerm,
     /// None is missing up to this cookie. Those behind it are right, but there may be more.
     upto: u64,
-    entries: BTreeMap<(u64, Bytes), Named>,
+    entries: BTreeMap<(u64, Bytes), EntryTarget>,
 }
 
 impl Directory {
     /// Those from a cookie on.
-    fn from(&self, cookie: u64) -> impl Iterator<Item = (&(u64, Bytes), &Named)> {
+    fn from(&self, cookie: u64) -> impl Iterator<Item = (&(u64, Bytes), &EntryTarget)> {
         self.entries.range((cookie, Bytes::new())..)
     }
 
@@ -64,14 +64,14 @@ impl Directory {
 }
 
 /// The directories that were used last.
-pub struct Entries {
+pub struct DirEntries {
     /// What the cluster makes cookies with. Who is not told lists nothing from here, and any other key will do.
     hash_key: Option<[u8; 16]>,
     dirs: LruCache<InodeNo, Directory>,
     weight: usize,
 }
 
-impl Entries {
+impl DirEntries {
     #[must_use]
     pub fn new(hash_key: Option<[u8; 16]>) -> Self {
         Self { hash_key, dirs: LruCache::unbounded(), weight: 0 }
@@ -82,12 +82,12 @@ impl Entries {
     }
 
     /// This client made a directory, which has this version and is empty.
-    pub fn made(&mut self, dir: InodeNo, version: u64, term: Term) {
+    pub fn made(&mut self, dir: InodeNo, version: u64, term: LeaseTerm) {
         self.listed(dir, (version, term), 0, &DirPage { entries: Vec::new(), end: true });
     }
 
     /// This page follows a cookie in a directory of this version.
-    pub fn listed(&mut self, dir: InodeNo, (version, term): (u64, Term), after: u64, page: &DirPage) {
+    pub fn listed(&mut self, dir: InodeNo, (version, term): (u64, LeaseTerm), after: u64, page: &DirPage) {
         if self.dirs.peek(&dir).is_some_and(|known| (known.version, known.term) != (version, term)) {
             self.forget(dir);
         }
@@ -103,7 +103,7 @@ impl Entries {
         let last = page.entries.last().map_or(after, |entry| entry.cookie);
         known.upto = known.upto.max(if page.end { END } else { last });
         for (entry, cookie) in page.entries.iter().zip(cookies) {
-            let named = Named { ino: InodeNo(entry.ino), kind: entry.kind() };
+            let named = EntryTarget { ino: InodeNo(entry.ino), kind: entry.kind() };
             // A copy: one name that is left does not keep the memory of its page.
             let before = known.entries.insert((cookie, Bytes::copy_from_slice(&entry.name)), named);
             self.weight += usize::from(before.is_none());
@@ -121,7 +121,7 @@ impl Entries {
 
     /// The cookie behind which something of a directory is not known; None: all of it is.
     #[must_use]
-    pub fn unknown_after(&self, dir: InodeNo, term: Term) -> Option<u64> {
+    pub fn unknown_after(&self, dir: InodeNo, term: LeaseTerm) -> Option<u64> {
         let known = self.dirs.peek(&dir).filter(|known| known.term == term);
         known.map_or(Some(0), |known| (known.upto != END).then_some(known.upto))
     }
@@ -131,7 +131,7 @@ impl Entries {
         &mut self,
         dir: InodeNo,
         removed: Option<&[u8]>,
-        made: Option<(&Bytes, Named)>,
+        made: Option<(&Bytes, EntryTarget)>,
         version: u64,
     ) {
         let removed = removed.map(|name| (self.cookie(name), name));
@@ -160,7 +160,7 @@ impl Entries {
     /// is the master's to refuse, and what every directory has without listing it is his to find: whoever comes with a
     /// directory's file handle asks for `..`.
     #[must_use]
-    pub fn lacks(&mut self, dir: InodeNo, name: &[u8]) -> Option<Term> {
+    pub fn lacks(&mut self, dir: InodeNo, name: &[u8]) -> Option<LeaseTerm> {
         if name.len() > NAME_MAX || matches!(name, b"." | b"..") {
             return None;
         }
@@ -180,7 +180,7 @@ impl Entries {
     /// The entries that follow a cookie, as the master would list them, without their attributes, and in which term that may be believed. At
     /// most `max`, but never only some of those that share a cookie.
     #[must_use]
-    pub fn page(&mut self, dir: InodeNo, after: u64, max: usize) -> Option<(DirPage, Term)> {
+    pub fn page(&mut self, dir: InodeNo, after: u64, max: usize) -> Option<(DirPage, LeaseTerm)> {
         self.hash_key?;
         let known = self.dirs.get(&dir).filter(|known| after < known.upto)?;
         let room = Vec::with_capacity(max.min(known.entries.len()));
@@ -207,8 +207,8 @@ mod tests {
     const DIR: InodeNo = InodeNo(7);
     const KEY: [u8; 16] = *b"0123456789abcdef";
 
-    fn file(ino: u64) -> Named {
-        Named { ino: InodeNo(ino), kind: Kind::File }
+    fn file(ino: u64) -> EntryTarget {
+        EntryTarget { ino: InodeNo(ino), kind: Kind::File }
     }
 
     fn name(number: u64) -> Bytes {
@@ -219,7 +219,7 @@ mod tests {
     #[derive(Default)]
     struct Model {
         version: u64,
-        entries: BTreeMap<(u64, Bytes), Named>,
+        entries: BTreeMap<(u64, Bytes), EntryTarget>,
     }
 
     impl Model {
@@ -231,7 +231,7 @@ mod tests {
         }
     }
 
-    fn entry((cookie, name): &(u64, Bytes), named: &Named) -> DirEntry {
+    fn entry((cookie, name): &(u64, Bytes), named: &EntryTarget) -> DirEntry {
         let (ino, kind) = (named.ino.get(), named.kind.into());
         DirEntry { name: name.clone(), ino, kind, cookie: *cookie, attr: None }
     }
@@ -265,7 +265,7 @@ mod tests {
         #[test]
         fn what_is_known_is_what_the_master_would_list(steps in prop::collection::vec(step(), 1..60), told: bool) {
             let (mut model, mut term) = (Model::default(), 1);
-            let mut known = Entries::new(told.then_some(KEY));
+            let mut known = DirEntries::new(told.then_some(KEY));
             let key = |number| (cookie::of_name(&KEY, &name(number)), name(number));
             for (at, step) in (100..).zip(steps) {
                 match step {
@@ -286,11 +286,11 @@ mod tests {
                     },
                     Step::List(after, max) => {
                         let after = after.map_or(0, |number| key(number).0);
-                        known.listed(DIR, (model.version, Term::new(term)), after, &model.page(after, max));
+                        known.listed(DIR, (model.version, LeaseTerm::new(term)), after, &model.page(after, max));
                     }
-                    Step::Learn(max) => if let Some(after) = known.unknown_after(DIR, Term::new(term)) {
-                        known.listed(DIR, (model.version, Term::new(term)), after, &model.page(after, max));
-                        prop_assert!(known.unknown_after(DIR, Term::new(term)).is_none_or(|next| next > after));
+                    Step::Learn(max) => if let Some(after) = known.unknown_after(DIR, LeaseTerm::new(term)) {
+                        known.listed(DIR, (model.version, LeaseTerm::new(term)), after, &model.page(after, max));
+                        prop_assert!(known.unknown_after(DIR, LeaseTerm::new(term)).is_none_or(|next| next > after));
                     },
                     Step::Others(number) => {
                         model.entries.insert(key(number), file(at));
@@ -298,12 +298,12 @@ mod tests {
                     }
                 }
                 for number in 0..12 {
-                    let lacks = known.lacks(DIR, &name(number)) == Some(Term::new(term));
+                    let lacks = known.lacks(DIR, &name(number)) == Some(LeaseTerm::new(term));
                     prop_assert!(!lacks || !model.entries.contains_key(&key(number)));
-                    let all = known.unknown_after(DIR, Term::new(term)).is_none();
+                    let all = known.unknown_after(DIR, LeaseTerm::new(term)).is_none();
                     prop_assert!(!all || lacks != model.entries.contains_key(&key(number)));
                     for after in [0, key(number).0] {
-                        let page = known.page(DIR, after, 3).filter(|(_, of)| *of == Term::new(term));
+                        let page = known.page(DIR, after, 3).filter(|(_, of)| *of == LeaseTerm::new(term));
                         prop_assert!(told || page.is_none());
                         prop_assert!(!(told && all) || page.is_some());
                         if let Some((page, _)) = page {
@@ -320,8 +320,8 @@ mod tests {
 
     #[test]
     fn entries_that_share_a_cookie_are_on_one_page() {
-        let term = Term::new(1);
-        let mut known = Entries::new(Some(KEY));
+        let term = LeaseTerm::new(1);
+        let mut known = DirEntries::new(Some(KEY));
         known.made(DIR, 1, term);
         let same = [b"a", b"b", b"c"].map(|name| ((5, Bytes::from_static(name)), file(1)));
         known.dirs.get_mut(&DIR).expect("made").entries.extend(same);
@@ -332,7 +332,7 @@ mod tests {
 
     #[test]
     fn an_inode_is_found_in_a_directory_that_was_used_lately() {
-        let (term, mut known) = (Term::new(1), Entries::new(Some(KEY)));
+        let (term, mut known) = (LeaseTerm::new(1), DirEntries::new(Some(KEY)));
         for dir in 1..=LATELY as u64 + 1 {
             known.made(InodeNo(dir), 0, term);
             known.changed(InodeNo(dir), None, Some((&name(dir), file(100 + dir))), 1);
@@ -343,7 +343,7 @@ mod tests {
 
     #[test]
     fn no_directory_lacks_its_dots() {
-        let (term, mut known) = (Term::new(1), Entries::new(Some(KEY)));
+        let (term, mut known) = (LeaseTerm::new(1), DirEntries::new(Some(KEY)));
         known.made(DIR, 1, term);
         let lacks = [&b"a"[..], b".", b"..", b"..."].map(|name| known.lacks(DIR, name));
         assert_eq!(lacks, [Some(term), None, None, Some(term)]);
@@ -351,7 +351,7 @@ mod tests {
 
     #[test]
     fn the_number_of_entries_is_bounded() {
-        let (term, mut known) = (Term::new(1), Entries::new(Some(KEY)));
+        let (term, mut known) = (LeaseTerm::new(1), DirEntries::new(Some(KEY)));
         known.made(DIR, 0, term);
         for count in 1..=ENTRIES_OF_ONE_MAX as u64 + 1 {
             known.changed(DIR, None, Some((&name(count), file(count))), count);

@@ -41,7 +41,7 @@ impl Touched {
     }
 }
 
-struct Doubt {
+struct Mutation {
     id: u64,
     touched: Touched,
     /// Nobody waits for its answer: until when it counts.
@@ -49,21 +49,21 @@ struct Doubt {
 }
 
 #[derive(Default)]
-struct All {
+struct MutationList {
     next: u64,
-    doubts: Vec<Doubt>,
+    doubts: Vec<Mutation>,
 }
 
 /// All of them.
 #[derive(Default)]
-pub struct Doubts {
+pub struct InFlightMutations {
     count: AtomicUsize,
-    all: Mutex<All>,
+    all: Mutex<MutationList>,
 }
 
-impl Doubts {
+impl InFlightMutations {
     // Every change is a single step: a poisoned list is whole.
-    fn lock(&self) -> MutexGuard<'_, All> {
+    fn lock(&self) -> MutexGuard<'_, MutationList> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -72,7 +72,7 @@ impl Doubts {
         let mut all = self.lock();
         all.next += 1;
         let id = all.next;
-        all.doubts.push(Doubt { id, touched, until: None });
+        all.doubts.push(Mutation { id, touched, until: None });
         self.count.store(all.doubts.len(), Ordering::SeqCst);
         id
     }
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn what_a_change_touches_is_doubted_until_it_is_answered_or_long_over() {
-        let (doubts, dir, ino) = (Doubts::default(), InodeNo(1), InodeNo(2));
+        let (doubts, dir, ino) = (InFlightMutations::default(), InodeNo(1), InodeNo(2));
         let now = Duration::from_secs(1_000);
         assert!(!doubts.touches(dir, now));
         let first = doubts.begin(Touched::name(dir, b"a").and(Some(ino)));

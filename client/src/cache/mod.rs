@@ -12,13 +12,15 @@
 mod dir_entries;
 mod in_flight_mutations;
 
-use crate::leases::{Leases, Seen, Term};
+#[doc(hidden)]
+pub use crate::compat::cache::*;
+use crate::leases::{LeaseTerm, Leases, Seen};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, DirPage, Timestamp, TouchItem};
+use dir_entries::DirEntries;
 pub use dir_entries::ENTRIES_LEARNED_MAX;
-use dir_entries::Entries;
-use in_flight_mutations::Doubts;
+use in_flight_mutations::InFlightMutations;
 pub use in_flight_mutations::Touched;
 use lru::LruCache;
 use std::collections::HashMap;
@@ -56,34 +58,34 @@ pub struct Cache {
     clock: AtomicU64,
     /// When an own change of the inodes that share a stamp ended last.
     stamps: Vec<AtomicU64>,
-    doubts: Doubts,
-    attrs: Vec<Mutex<LruCache<u64, Known>>>,
-    ahead: Ahead,
+    doubts: InFlightMutations,
+    attrs: Vec<Mutex<LruCache<u64, CachedAttr>>>,
+    ahead: PendingNameChanges,
     /// Told of all attributes that are learned.
-    learned: Learned,
-    names: Vec<Mutex<LruCache<(u64, Bytes), Named>>>,
-    entries: Mutex<Entries>,
+    learned: AttrWaiters,
+    names: Vec<Mutex<LruCache<(u64, Bytes), CachedName>>>,
+    entries: Mutex<DirEntries>,
 }
 
 /// Wakes those who wait for an attribute; costs who learns one a load when nobody does.
 #[derive(Default)]
-struct Learned {
+struct AttrWaiters {
     notify: Notify,
     waiting: AtomicUsize,
 }
 
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-impl Learned {
-    fn begin(&self) -> Waiting<'_> {
+impl AttrWaiters {
+    fn begin(&self) -> WaiterGuard<'_> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        Waiting(&self.waiting)
+        WaiterGuard(&self.waiting)
     }
 
     fn tell(&self) {
@@ -94,22 +96,22 @@ impl Learned {
 }
 
 #[derive(Clone, Copy)]
-struct Known {
+struct CachedAttr {
     attr: Attr,
     /// Under which it is believed.
-    term: Option<Term>,
+    term: Option<LeaseTerm>,
 }
 
 /// How many changes of an inode's names wait until bytes of it are committed. What is known of the inode has these changes already, and
 /// the answers to the commits do not.
 #[derive(Default)]
-struct Ahead {
+struct PendingNameChanges {
     of: Mutex<HashMap<InodeNo, u64>>,
     /// So that nobody looks for nothing.
     inodes: AtomicUsize,
 }
 
-impl Ahead {
+impl PendingNameChanges {
     fn of(&self, ino: InodeNo) -> u64 {
         if self.inodes.load(Ordering::SeqCst) == 0 {
             return 0;
@@ -141,28 +143,28 @@ impl Ahead {
 }
 
 #[derive(Clone, Copy)]
-struct Named {
+struct CachedName {
     /// `None`: there is nothing of that name.
     ino: Option<InodeNo>,
-    term: Option<Term>,
+    term: Option<LeaseTerm>,
 }
 
 /// What a directory's names are as of: the lease, and how many changes by this client there were.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Edition {
-    pub term: Term,
+    pub term: LeaseTerm,
     pub changes: u64,
 }
 
 /// A change by this client: nothing that it touches is believed before this is dropped, after its answer was learned; and for
 /// a while longer if it was not answered.
-pub struct Underway {
+pub struct MutationGuard {
     cache: Arc<Cache>,
     doubt: u64,
     pub answered: bool,
 }
 
-impl Underway {
+impl MutationGuard {
     /// It is about to be sent.
     #[must_use]
     pub fn begin(cache: &Arc<Cache>, touched: Touched) -> Self {
@@ -170,7 +172,7 @@ impl Underway {
     }
 }
 
-impl Drop for Underway {
+impl Drop for MutationGuard {
     fn drop(&mut self) {
         if self.answered {
             self.cache.doubts.end(self.doubt);
@@ -189,12 +191,12 @@ impl Cache {
             leases,
             clock: AtomicU64::new(1),
             stamps: (0..STAMPS).map(|_| AtomicU64::new(0)).collect(),
-            doubts: Doubts::default(),
+            doubts: InFlightMutations::default(),
             attrs: (0..SHARDS).map(|_| Mutex::new(LruCache::new(shard))).collect(),
-            ahead: Ahead::default(),
-            learned: Learned::default(),
+            ahead: PendingNameChanges::default(),
+            learned: AttrWaiters::default(),
             names: (0..SHARDS).map(|_| Mutex::new(LruCache::new(shard))).collect(),
-            entries: Mutex::new(Entries::new(hash_key)),
+            entries: Mutex::new(DirEntries::new(hash_key)),
         }
     }
 
@@ -229,10 +231,10 @@ impl Cache {
         }
         // Looked at under the lock: a change that ends after this finds what is kept, and replaces it.
         if !self.overtaken(ticket.taken, ino) {
-            self.replace_attr(shard, Known { attr: *attr, term });
+            self.replace_attr(shard, CachedAttr { attr: *attr, term });
         } else if shard.peek(&attr.ino).is_some_and(|known| known.attr.version < attr.version) {
             // Not to be believed, but later than what is known: that never goes back.
-            self.replace_attr(shard, Known { attr: *attr, term: None });
+            self.replace_attr(shard, CachedAttr { attr: *attr, term: None });
         }
     }
 
@@ -264,7 +266,7 @@ impl Cache {
         // The answer to a commit may have come since.
         let mut attr = shard.peek(&before.ino).map_or(*before, |known| known.attr);
         change(&mut attr);
-        shard.put(before.ino, Known { attr, term });
+        shard.put(before.ino, CachedAttr { attr, term });
         drop(shard);
         self.seen(&attr, term);
         attr
@@ -276,7 +278,7 @@ impl Cache {
         self.ahead.remove(ino);
         let known = shard.peek(&ino.get()).copied();
         drop(shard);
-        if let Some(Known { attr, term }) = known.filter(|_| follows) {
+        if let Some(CachedAttr { attr, term }) = known.filter(|_| follows) {
             self.seen(&attr, term);
         }
     }
@@ -291,16 +293,16 @@ impl Cache {
         let mut shard = self.attr_shard(ino);
         let known = match (self.ahead.of(ino), shard.peek(&attr.ino).copied()) {
             (0, Some(later)) if later.attr.version > attr.version => later,
-            (0, _) => Known { attr: *attr, term },
+            (0, _) => CachedAttr { attr: *attr, term },
             // Whoever forgot what programs were told knows only this, and nobody believes it.
-            (_, None) => Known { attr: *attr, term: None },
+            (_, None) => CachedAttr { attr: *attr, term: None },
             (ahead, Some(told)) => {
                 let ctime = [told.attr.ctime, attr.ctime].into_iter().flatten().max_by_key(Timestamp::key);
                 let (nlink, version) = (told.attr.nlink, attr.version + ahead);
                 let bare = attr.bare && told.attr.bare;
                 let attr = Attr { nlink, ctime, version, bare, ..*attr };
                 // What nobody believes any more is asked for again.
-                Known { attr, term: term.filter(|_| told.term.is_some()) }
+                CachedAttr { attr, term: term.filter(|_| told.term.is_some()) }
             }
         };
         shard.put(attr.ino, known);
@@ -310,7 +312,7 @@ impl Cache {
     }
 
     /// What is kept of an inode counts from this version on, less the changes that come after what is kept.
-    fn seen(&self, attr: &Attr, term: Option<Term>) {
+    fn seen(&self, attr: &Attr, term: Option<LeaseTerm>) {
         if let Some(term) = term {
             let ino = InodeNo(attr.ino);
             self.leases.seen(ino, term, attr.version.saturating_sub(self.ahead.of(ino)));
@@ -330,7 +332,7 @@ impl Cache {
         let removed_name = removed.map(|name| (Bytes::copy_from_slice(name), None));
         let made_name = made.map(|(name, attr)| (name.clone(), Some(InodeNo(attr.ino))));
         for (name, ino) in removed_name.into_iter().chain(made_name) {
-            self.name_shard(dir, &name).put((dir.get(), name), Named { ino, term });
+            self.name_shard(dir, &name).put((dir.get(), name), CachedName { ino, term });
         }
         self.entries().changed(dir, removed, made.map(|(name, attr)| (name, attr.into())), version);
     }
@@ -429,7 +431,7 @@ impl Cache {
 
     /// Keeps the answer to the question what a name stands for; `None`: nothing.
     pub fn put_name(&self, ticket: &Ticket, parent: InodeNo, name: &[u8], ino: Option<InodeNo>) {
-        let named = Named { ino, term: self.term_of(ticket, parent) };
+        let named = CachedName { ino, term: self.term_of(ticket, parent) };
         let mut shard = self.name_shard(parent, name);
         // Looked at under the lock: a change that ends after this replaces what is kept.
         if !self.overtaken(ticket.taken, parent) {
@@ -440,7 +442,7 @@ impl Cache {
     /// What a name stands for after this client's own change.
     pub fn set_name(&self, ticket: &Ticket, parent: InodeNo, name: &[u8], ino: Option<InodeNo>) {
         self.changed(parent);
-        let named = Named { ino, term: self.term_of(ticket, parent) };
+        let named = CachedName { ino, term: self.term_of(ticket, parent) };
         self.name_shard(parent, name).put((parent.get(), Bytes::copy_from_slice(name)), named);
     }
 
@@ -525,17 +527,17 @@ impl Cache {
         is_now.then_some(edition)
     }
 
-    fn entries(&self) -> MutexGuard<'_, Entries> {
+    fn entries(&self) -> MutexGuard<'_, DirEntries> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn insert_attr(&self, attr: &Attr, term: Option<Term>) {
+    fn insert_attr(&self, attr: &Attr, term: Option<LeaseTerm>) {
         self.seen(attr, term);
-        self.replace_attr(self.attr_shard(InodeNo(attr.ino)), Known { attr: *attr, term });
+        self.replace_attr(self.attr_shard(InodeNo(attr.ino)), CachedAttr { attr: *attr, term });
     }
 
     /// Keeps attributes, unless later ones are known.
-    fn replace_attr(&self, mut shard: MutexGuard<'_, LruCache<u64, Known>>, known: Known) {
+    fn replace_attr(&self, mut shard: MutexGuard<'_, LruCache<u64, CachedAttr>>, known: CachedAttr) {
         match shard.get_mut(&known.attr.ino) {
             Some(before) if before.attr.version > known.attr.version => {}
             Some(before) => *before = known,
@@ -546,7 +548,7 @@ impl Cache {
     }
 
     /// For how long what was learned of an inode in a term may still be believed.
-    fn left(&self, ino: InodeNo, term: Option<Term>) -> Option<Duration> {
+    fn left(&self, ino: InodeNo, term: Option<LeaseTerm>) -> Option<Duration> {
         self.leases.left_in(ino, term?)
     }
 
@@ -555,16 +557,16 @@ impl Cache {
     }
 
     /// The term in which an answer may be believed: nobody else has changed the inode since the master looked.
-    fn term_of(&self, ticket: &Ticket, ino: InodeNo) -> Option<Term> {
+    fn term_of(&self, ticket: &Ticket, ino: InodeNo) -> Option<LeaseTerm> {
         self.leases.term_at(ino, ticket.seen?)
     }
 
-    fn attr_shard(&self, ino: InodeNo) -> MutexGuard<'_, LruCache<u64, Known>> {
+    fn attr_shard(&self, ino: InodeNo) -> MutexGuard<'_, LruCache<u64, CachedAttr>> {
         // Nothing can panic half way through a change of a shard, so a poisoned one is whole.
         self.attrs[spread(ino.get()) % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn name_shard(&self, parent: InodeNo, name: &[u8]) -> MutexGuard<'_, LruCache<(u64, Bytes), Named>> {
+    fn name_shard(&self, parent: InodeNo, name: &[u8]) -> MutexGuard<'_, LruCache<(u64, Bytes), CachedName>> {
         let hash = name.iter().fold(parent.get(), |hash, byte| hash.wrapping_mul(31) ^ u64::from(*byte));
         self.names[spread(hash) % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -714,7 +716,7 @@ mod tests {
         cache.changed_names(dir);
         assert!(cache.page(dir, 0, 10).is_none() && !keep(&before), "an own change");
         assert!(keep(&fresh(&cache)));
-        let mut change = Underway::begin(&cache, Touched::name(dir, b"a"));
+        let mut change = MutationGuard::begin(&cache, Touched::name(dir, b"a"));
         assert!(cache.page(dir, 0, 10).is_none());
         change.answered = true;
         drop(change);
@@ -733,13 +735,13 @@ mod tests {
         for name in [b"a", b"b"] {
             cache.put_name(&fresh(&cache), dir, name, Some(ino));
         }
-        let mut change = Underway::begin(&cache, Touched::name(dir, b"a").and(Some(ino)));
+        let mut change = MutationGuard::begin(&cache, Touched::name(dir, b"a").and(Some(ino)));
         assert!(cache.attr(dir).is_none() && cache.attr(ino).is_none() && cache.name(dir, b"a").is_none());
         assert!(cache.name(dir, b"b").is_some(), "others in the directory are what they were");
         change.answered = true;
         drop(change);
         assert!(cache.attr(dir).is_some() && cache.name(dir, b"a").is_some());
-        drop(Underway::begin(&cache, Touched::inode(ino)));
+        drop(MutationGuard::begin(&cache, Touched::inode(ino)));
         clock.pass(Duration::from_secs(5));
         assert!(cache.attr(ino).is_none(), "it may still happen");
     }

@@ -7,7 +7,9 @@ pub(crate) mod streams;
 mod tests;
 pub mod write;
 
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
+#[doc(hidden)]
+pub use crate::compat::data::*;
 use crate::leases::Leases;
 use crate::master::Master;
 use bytes::{Bytes, BytesMut};
@@ -15,7 +17,7 @@ use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_proto::v1::{self, Attr};
 use dfs_proto::{ChunkId, FsResult, InodeNo};
-use read::layout::Asked;
+use read::layout::LayoutTicket;
 use read::{ReadState, Reader};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +27,7 @@ use write::{PoolPolicy, Settings};
 
 pub use write::attrs::AttrSet;
 pub use write::core::Dirty;
-pub use write::errors::Loss;
+pub use write::errors::WriteBackError;
 
 /// The data plane's settings.
 #[derive(Clone, Copy, Debug)]
@@ -143,7 +145,7 @@ impl DataPlane {
     ///
     /// # Errors
     /// As [`DataPlane::flush`].
-    pub async fn sync(&self, ino: InodeNo, plain: Option<u64>) -> Result<(), Loss> {
+    pub async fn sync(&self, ino: InodeNo, plain: Option<u64>) -> Result<(), WriteBackError> {
         self.writer.sync(ino, plain).await
     }
 
@@ -161,7 +163,7 @@ impl DataPlane {
     ///
     /// # Errors
     /// An earlier error of the inode, once.
-    pub fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, Loss> {
+    pub fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, WriteBackError> {
         self.writer.leave(ino, size)
     }
 
@@ -231,7 +233,7 @@ impl DataPlane {
     }
 
     /// This change comes after everything that was written to the inode so far, which is stored soon: [`Master::followed`] is told then.
-    pub fn follow(&self, ino: InodeNo, place: Place) {
+    pub fn follow(&self, ino: InodeNo, place: QueuePosition) {
         self.writer.follow(ino, place);
     }
 
@@ -304,7 +306,7 @@ impl DataPlane {
 
     /// To be called before the master is asked something that it answers with a layout, too.
     #[must_use]
-    pub fn asking(&self) -> Asked {
+    pub fn asking(&self) -> LayoutTicket {
         self.reader.asking()
     }
 
@@ -315,7 +317,7 @@ impl DataPlane {
     }
 
     /// Takes note of an answer of the master about the file from its beginning ([`v1::Opened`]).
-    pub fn learn_layout(&self, ino: InodeNo, layout: &v1::Layout, asked: Asked) {
+    pub fn learn_layout(&self, ino: InodeNo, layout: &v1::Layout, asked: LayoutTicket) {
         self.reader.learn_layout(ino, layout, asked);
     }
 
@@ -349,7 +351,7 @@ impl DataPlane {
 
     /// How often bytes were read from this machine's disks, without a daemon.
     #[must_use]
-    pub fn reads_here(&self) -> crate::ReadsHere {
+    pub fn reads_here(&self) -> crate::ShortCircuitReads {
         self.reader.reads_here()
     }
 

@@ -4,7 +4,7 @@ use super::read::ReadState;
 use super::read::layout::Layouts;
 use super::write::Under;
 use super::{DataConfig, DataPlane};
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use crate::master::{Defaults, Master};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -106,7 +106,7 @@ impl Master for FakeMaster {
         }
     }
 
-    async fn commit(&self, _: &Cred, commit: v1::Commit, _: &[Place]) -> FsResult<Body> {
+    async fn commit(&self, _: &Cred, commit: v1::Commit, _: &[QueuePosition]) -> FsResult<Body> {
         let mut books = self.books.lock().unwrap();
         if commit.slices.iter().any(|slice| books.fenced.contains(&slice.chunk)) {
             return Err(ErrorCode::ErrorStaleEpoch.into());
@@ -125,7 +125,7 @@ impl Master for FakeMaster {
         Ok(Body::Entry(v1::Entry { attr: Some(attr), ..v1::Entry::default() }))
     }
 
-    fn followed(&self, _: InodeNo, _: Place, _: FsResult<Option<v1::Attr>>) {}
+    fn followed(&self, _: InodeNo, _: QueuePosition, _: FsResult<Option<v1::Attr>>) {}
 
     async fn query(&self, _: &Cred, question: v1::query::Op) -> FsResult<Body> {
         match question {

@@ -12,6 +12,8 @@
 //!
 //! Nothing here does I/O. The session tells of grants and recalls in the order in which they came.
 
+#[doc(hidden)]
+pub use crate::compat::leases::*;
 use dfs_env::Clock;
 use dfs_proto::v1::LeaseKind;
 use dfs_proto::{InodeNo, limits};
@@ -60,9 +62,9 @@ impl Kind {
 
 /// Numbers the times that an inode was leased: what was learned in one is not believed in another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Term(u64);
+pub struct LeaseTerm(u64);
 
-impl Term {
+impl LeaseTerm {
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self(number)
@@ -84,13 +86,13 @@ impl Seen {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct HeldLease {
     kind: Kind,
     /// The number of its last grant.
     grant: u64,
     /// Nobody else has changed the inode since then.
     since: Seen,
-    term: Term,
+    term: LeaseTerm,
     /// The inode's version when it was last seen under it.
     version: u64,
     /// Somebody here has waited for it and has not used it yet: so long it is not given up, if that is wanted (and how far).
@@ -105,14 +107,14 @@ struct Held {
     alone: bool,
 }
 
-impl Held {
-    const fn new(kind: Kind, grant: u64, since: Seen, term: Term) -> Self {
+impl HeldLease {
+    const fn new(kind: Kind, grant: u64, since: Seen, term: LeaseTerm) -> Self {
         let (reserved, kept, alone) = (false, false, false);
         Self { kind, grant, since, term, version: 0, reserved, wanted: None, leaving: None, kept, alone }
     }
 
     /// Whether what was learned in a term is as good as the lease.
-    fn is_believed_in(&self, term: Term) -> bool {
+    fn is_believed_in(&self, term: LeaseTerm) -> bool {
         self.leaving != Some(None) && self.term == term
     }
 
@@ -136,7 +138,7 @@ pub struct Asserted {
 /// All of them.
 pub struct Leases {
     clock: Arc<dyn Clock>,
-    shards: Vec<Mutex<LruCache<InodeNo, Held>>>,
+    shards: Vec<Mutex<LruCache<InodeNo, HeldLease>>>,
     /// Of one shard.
     most: usize,
     next_term: AtomicU64,
@@ -166,7 +168,7 @@ impl Leases {
         }
     }
 
-    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, LruCache<InodeNo, Held>> {
+    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, LruCache<InodeNo, HeldLease>> {
         // Every change is a single step: a poisoned shard is whole.
         self.shards[usize::try_from(ino.get() % SHARDS as u64).expect("below SHARDS")]
             .lock()
@@ -190,12 +192,12 @@ impl Leases {
     /// A lease was granted with an answer that was seen then. Answers one that is to be given up for it, if there are too
     /// many.
     pub fn granted(&self, ino: InodeNo, kind: Kind, grant: u64, since: Seen) -> Option<(InodeNo, Kind)> {
-        let term = Term(self.next_term.fetch_add(1, Ordering::Relaxed));
+        let term = LeaseTerm(self.next_term.fetch_add(1, Ordering::Relaxed));
         let mut shard = self.shard(ino);
         match shard.get_mut(&ino) {
             // One lease goes on as another: what was learned under it is as good as before.
             Some(held) => (held.kind, held.grant) = (kind, grant),
-            None => drop(shard.put(ino, Held::new(kind, grant, since, term))),
+            None => drop(shard.put(ino, HeldLease::new(kind, grant, since, term))),
         }
         if shard.len() <= self.most {
             return None;
@@ -208,19 +210,19 @@ impl Leases {
 
     /// The term under which something that is learned of an inode now may be kept, and believed until it ends.
     #[must_use]
-    pub fn term(&self, ino: InodeNo) -> Option<Term> {
+    pub fn term(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.believed(ino).map(|held| held.term)
     }
 
     /// The lease under which what is known of an inode may be believed now.
-    fn believed(&self, ino: InodeNo) -> Option<Held> {
+    fn believed(&self, ino: InodeNo) -> Option<HeldLease> {
         let held = self.shard(ino).get(&ino).copied().filter(|held| held.leaving != Some(None))?;
         (!self.left().is_zero()).then_some(held)
     }
 
     /// The term under which what the master saw then may be kept.
     #[must_use]
-    pub fn term_at(&self, ino: InodeNo, seen: Seen) -> Option<Term> {
+    pub fn term_at(&self, ino: InodeNo, seen: Seen) -> Option<LeaseTerm> {
         self.believed(ino).filter(|held| seen.is_under(held.since)).map(|held| held.term)
     }
 
@@ -231,7 +233,7 @@ impl Leases {
     }
 
     /// The inode was seen in this version under its lease.
-    pub fn seen(&self, ino: InodeNo, term: Term, version: u64) {
+    pub fn seen(&self, ino: InodeNo, term: LeaseTerm, version: u64) {
         if let Some(held) = self.shard(ino).peek_mut(&ino).filter(|held| held.term == term) {
             held.version = held.version.max(version);
         }
@@ -278,20 +280,20 @@ impl Leases {
 
     /// Whether what was learned in a term may be believed.
     #[must_use]
-    pub fn is_current(&self, ino: InodeNo, term: Term) -> bool {
+    pub fn is_current(&self, ino: InodeNo, term: LeaseTerm) -> bool {
         self.term(ino) == Some(term)
     }
 
     /// For how long what was learned of an inode in a term may still be believed; None: not any more.
     #[must_use]
-    pub fn left_in(&self, ino: InodeNo, term: Term) -> Option<Duration> {
+    pub fn left_in(&self, ino: InodeNo, term: LeaseTerm) -> Option<Duration> {
         let is_current = self.shard(ino).get(&ino).is_some_and(|held| held.is_believed_in(term));
         is_current.then(|| self.left()).filter(|left| !left.is_zero())
     }
 
     /// Whether it may be believed, for whoever does not use the lease by asking.
     #[must_use]
-    pub fn lasts(&self, ino: InodeNo, term: Term) -> bool {
+    pub fn lasts(&self, ino: InodeNo, term: LeaseTerm) -> bool {
         let is_current = self.shard(ino).peek(&ino).is_some_and(|held| held.is_believed_in(term));
         is_current && !self.left().is_zero()
     }
@@ -333,7 +335,7 @@ impl Leases {
 
     /// Does something that takes a write lease, if there is one, and in this term if one is given. While it is being done,
     /// the lease does not end; it must not look at leases itself.
-    pub fn writing<T>(&self, ino: InodeNo, term: Option<Term>, act: impl FnOnce() -> T) -> Option<T> {
+    pub fn writing<T>(&self, ino: InodeNo, term: Option<LeaseTerm>, act: impl FnOnce() -> T) -> Option<T> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
         let another = term.is_some_and(|term| term != held.term);
@@ -361,7 +363,7 @@ impl Leases {
         }
     }
 
-    fn spend(&self, held: &mut Held) {
+    fn spend(&self, held: &mut HeldLease) {
         if std::mem::take(&mut held.reserved) && held.wanted.is_some() {
             self.used.notify_waiters();
         }
@@ -419,7 +421,7 @@ impl Leases {
 
     /// In which term the inode is leased, be the lease given up or not: what was kept under it is shown until it is gone.
     #[must_use]
-    pub fn tenure(&self, ino: InodeNo) -> Option<Term> {
+    pub fn tenure(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.shard(ino).peek(&ino).map(|held| held.term)
     }
 
@@ -455,7 +457,7 @@ impl Leases {
 
     /// A lease that nobody asks for is to be given up: the one of this term. None: there is none, or it is being given up
     /// already.
-    pub fn surrender(&self, ino: InodeNo) -> Option<Term> {
+    pub fn surrender(&self, ino: InodeNo) -> Option<LeaseTerm> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino).filter(|held| held.leaving.is_none())?;
         held.leaving = Some(None);
@@ -479,7 +481,7 @@ impl Leases {
     pub fn left_behind(
         &self,
         ino: InodeNo,
-        term: Option<Term>,
+        term: Option<LeaseTerm>,
         keep: Option<Kind>,
         clean: impl FnOnce() -> bool,
     ) -> Result<Option<u64>, Unclean> {

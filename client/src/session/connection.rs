@@ -1,6 +1,6 @@
 //! The session's stream: connects to the leader, sends what waits, hands out answers, and does so again when it breaks.
 
-use super::leader_discovery::Route;
+use super::leader_discovery::LeaderDiscovery;
 use super::requests::named_leader;
 use super::shared::Shared;
 use dfs_env::rpc::{self, Tuning};
@@ -52,7 +52,7 @@ impl fmt::Display for End {
 
 /// Keeps the session connected until it is closed or hopeless.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut route = Route::new(shared.masters.clone());
+    let mut route = LeaderDiscovery::new(shared.masters.clone());
     loop {
         let (address, pause) = route.next(shared.env.random());
         let mut closed = shared.closed.subscribe();
@@ -99,7 +99,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 async fn dial(
     shared: &Arc<Shared>,
     first: String,
-    route: &mut Route,
+    route: &mut LeaderDiscovery,
 ) -> Result<(String, Channel), (String, String)> {
     let connect = |address: String| async move {
         let connected = rpc::connect(&shared.env, &address, Tuning::default()).await;
@@ -126,7 +126,7 @@ async fn dial(
 }
 
 /// One connection, from its first frame to its end.
-async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &mut Route) -> End {
+async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &mut LeaderDiscovery) -> End {
     let mut client = SessionClient::new(channel)
         .max_decoding_message_size(limits::MESSAGE_MAX)
         .max_encoding_message_size(limits::SESSION_MESSAGE_MAX);
@@ -197,7 +197,7 @@ fn refusal(frame: &MasterFrame) -> Result<(), End> {
 }
 
 /// A welcomed stream, until it ends.
-async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: &mut Route) -> End {
+async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: &mut LeaderDiscovery) -> End {
     let mut heard = Instant::now();
     let mut asked = heard;
     let mut tick = tokio::time::interval(TICK);

@@ -24,7 +24,7 @@ enum Tried {
 }
 
 /// The masters' addresses and what came of trying them since the last success.
-pub(super) struct Route {
+pub(super) struct LeaderDiscovery {
     /// Those of the settings, which are tried whatever the cluster says.
     settings: Vec<String>,
     /// All that are tried, in turn: what the cluster said last comes first.
@@ -41,7 +41,7 @@ pub(super) struct Route {
     had_session: bool,
 }
 
-impl Route {
+impl LeaderDiscovery {
     pub fn new(masters: Vec<String>) -> Self {
         Self {
             settings: masters.clone(),
@@ -188,8 +188,8 @@ impl Route {
 mod tests {
     use super::*;
 
-    fn route() -> Route {
-        Route::new(["a:1", "b:1", "c:1"].map(str::to_owned).to_vec())
+    fn route() -> LeaderDiscovery {
+        LeaderDiscovery::new(["a:1", "b:1", "c:1"].map(str::to_owned).to_vec())
     }
 
     fn not_leader() -> FsError {

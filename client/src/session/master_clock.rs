@@ -8,7 +8,7 @@ const LONG: Duration = Duration::from_secs(5);
 
 /// It never runs backwards, and it is never before a time that the master has told. Whoever is ahead runs at half speed until he is not.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Time {
+pub(super) struct MasterClock {
     then: Timestamp,
     /// When that was, on the boot clock.
     at: Duration,
@@ -18,7 +18,7 @@ pub(super) struct Time {
     since: Duration,
 }
 
-impl Time {
+impl MasterClock {
     /// It is `then` at `boot` of the boot clock.
     pub const fn at(then: Timestamp, boot: Duration) -> Self {
         Self { then, at: boot, ahead: Duration::ZERO, least: Duration::MAX, since: boot }
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn frames_that_are_late_do_not_hold_it_back() {
-        let mut time = Time::at(stamp(1000), ms(0));
+        let mut time = MasterClock::at(stamp(1000), ms(0));
         for (sent, late) in
             [(10, 0), (20, 30), (100, 45), (200, 0), (4000, 80), (6000, 1), (9000, 40), (12_000, 2)]
         {
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_set_back_is_followed_without_running_backwards() {
-        let mut time = Time::at(stamp(11_000), ms(0));
+        let mut time = MasterClock::at(stamp(11_000), ms(0));
         let mut before = time.now(ms(0));
         for at in (0..60_000).step_by(500) {
             time.heard(stamp(1000 + at), ms(at));
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn it_is_never_before_what_the_master_has_told() {
-        let mut time = Time::at(stamp(1000), ms(0));
+        let mut time = MasterClock::at(stamp(1000), ms(0));
         time.heard(stamp(1700), ms(100));
         assert_eq!(time.now(ms(100)), stamp(1700));
         assert_eq!(time.now(ms(150)), stamp(1750));

@@ -1,6 +1,6 @@
 //! The session with the cluster: one long-lived stream to the leading master, for all calls of this client.
 //!
-//! A call puts its request where the stream picks it up (`requests::State`), wakes the stream and waits for its answer.
+//! A call puts its request where the stream picks it up (`requests::SessionState`), wakes the stream and waits for its answer.
 //! `link` keeps the stream alive, `route` knows which master to try next. A lost stream, a lost leader, a restarted
 //! cluster are pauses: requests are kept and sent again until the operation time-out.
 //!
@@ -20,17 +20,19 @@ mod reconnect;
 mod requests;
 mod shared;
 
-pub use crate::async_meta::ordered_queue::Place;
-use crate::async_meta::tracker::After;
-use crate::leases::{Kind, Leases, Term, Unclean};
+pub use crate::async_meta::ordered_queue::QueuePosition;
+use crate::async_meta::tracker::Barrier;
+#[doc(hidden)]
+pub use crate::compat::session::*;
+use crate::leases::{Kind, LeaseTerm, Leases, Unclean};
 use crate::{ClientConfig, Defaults, Master};
-pub use async_meta::submit::{Promise, Undone};
+pub use async_meta::submit::{FailedOp, PendingOp};
 use async_trait::async_trait;
 use dfs_env::{Env, runtime};
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp, answer, hold, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId, limits};
-pub use requests::{Heard, Leaving, Wanted};
-use requests::{Outcome, State};
+pub use requests::{LeaseRecall, Response, SessionEvent};
+use requests::{Outcome, SessionState};
 use shared::Shared;
 use std::pin::pin;
 use std::sync::Arc;
@@ -55,7 +57,7 @@ impl Session {
     pub async fn connect(
         env: Env,
         config: &ClientConfig,
-    ) -> FsResult<(Arc<Self>, mpsc::UnboundedReceiver<Wanted>)> {
+    ) -> FsResult<(Arc<Self>, mpsc::UnboundedReceiver<SessionEvent>)> {
         if config.masters.is_empty() {
             return Err(FsError::new(ErrorCode::ErrorInvalid, "no masters are configured"));
         }
@@ -201,7 +203,7 @@ impl Session {
     pub fn give_back(
         &self,
         ino: InodeNo,
-        term: Option<Term>,
+        term: Option<LeaseTerm>,
         keep: Option<Kind>,
         clean: impl FnOnce() -> bool,
     ) -> Result<(), Unclean> {
@@ -255,7 +257,7 @@ impl Session {
     /// When the session is broken.
     pub async fn hold_later(&self, cred: &Cred, hold: hold::Op) -> FsResult<()> {
         let op = request::Op::Hold(v1::Hold { op: Some(hold) });
-        if self.shared.state().before(&op) == After::Nothing {
+        if self.shared.state().before(&op) == Barrier::Nothing {
             match self.shared.window.try_acquire() {
                 Ok(place) => return self.shared.send_in(place, cred, op),
                 Err(TryAcquireError::Closed) => return Err(self.shared.gone()),
@@ -285,8 +287,8 @@ impl Session {
         cred: &Cred,
         change: v1::mutation::Op,
         made: v1::Behind,
-        promise: Promise,
-    ) -> Option<Place> {
+        promise: PendingOp,
+    ) -> Option<QueuePosition> {
         let submitted = self.shared.state().submit_behind(cred, change, made, promise);
         let (place, surplus) = submitted.ok()?;
         self.shared.wake_soon();
@@ -297,7 +299,7 @@ impl Session {
     }
 
     /// Makes stored bytes part of a file, before the changes that were told to come after them.
-    pub async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[Place]) -> Heard {
+    pub async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[QueuePosition]) -> Response {
         let (shared, ino) = (&self.shared, commit.ino);
         let deadline = shared.deadline();
         let ordered = {
@@ -318,11 +320,11 @@ impl Session {
                 self.try_call(cred, op, |state, op| state.before_commit(op, ino)).await
             }
         };
-        answer.unwrap_or_else(Heard::nothing)
+        answer.unwrap_or_else(Response::nothing)
     }
 
     /// The bytes that a change was told to come after are committed, and the inode is like this since; or they are lost.
-    pub fn followed(&self, place: Place, committed: FsResult<Option<v1::Attr>>) {
+    pub fn followed(&self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
         let outcome = self.shared.state().followed(place, committed);
         self.shared.settle(outcome);
     }
@@ -348,7 +350,7 @@ impl Session {
             dirs.iter().try_for_each(|dir| state.behind.untold.tell_change(dir.get()))?;
             (state.behind.crowd(), state.behind.untold.count())
         };
-        if crowd == After::Nothing {
+        if crowd == Barrier::Nothing {
             return Ok(());
         }
         self.shared.catch_up(|_| crowd, self.shared.deadline()).await?;
@@ -359,7 +361,7 @@ impl Session {
     #[must_use]
     pub fn lets_change(&self, dir: InodeNo) -> bool {
         let state = self.shared.state();
-        state.behind.untold.lets_change(dir.get()) && state.behind.crowd() == After::Nothing
+        state.behind.untold.lets_change(dir.get()) && state.behind.crowd() == Barrier::Nothing
     }
 
     /// Tells whoever syncs an inode, or everything, of a change that was not made although a program was told so, once.
@@ -405,7 +407,7 @@ impl Session {
     }
 
     /// As [`Master::mutate`], and what may be cached of the answer.
-    pub async fn change(&self, cred: &Cred, change: v1::mutation::Op) -> Heard {
+    pub async fn change(&self, cred: &Cred, change: v1::mutation::Op) -> Response {
         self.call(cred, request::Op::Mutation(v1::Mutation { op: Some(change) })).await
     }
 
@@ -416,11 +418,11 @@ impl Session {
         change: v1::mutation::Op,
         bound: Duration,
         overdue: impl FnOnce(),
-    ) -> Heard {
+    ) -> Response {
         let op = request::Op::Mutation(v1::Mutation { op: Some(change) });
-        let sent = match self.send(cred, op, State::before).await {
+        let sent = match self.send(cred, op, SessionState::before).await {
             Ok(sent) => sent,
-            Err(error) => return Heard::nothing(error),
+            Err(error) => return Response::nothing(error),
         };
         let mut answer = pin!(sent.answer());
         let answer = match timeout(bound, answer.as_mut()).await {
@@ -430,23 +432,23 @@ impl Session {
                 answer.await
             }
         };
-        answer.unwrap_or_else(Heard::nothing)
+        answer.unwrap_or_else(Response::nothing)
     }
 
     /// As [`Master::query`], and what may be cached of the answer.
-    pub async fn ask(&self, cred: &Cred, question: v1::query::Op) -> Heard {
+    pub async fn ask(&self, cred: &Cred, question: v1::query::Op) -> Response {
         self.call(cred, request::Op::Query(v1::Query { op: Some(question) })).await
     }
 
     /// As [`Master::hold`], and what may be cached of the answer.
-    pub async fn get(&self, cred: &Cred, hold: hold::Op) -> Heard {
+    pub async fn get(&self, cred: &Cred, hold: hold::Op) -> Response {
         self.call(cred, request::Op::Hold(v1::Hold { op: Some(hold) })).await
     }
 
     /// Asks how an inode is whose bytes are about to be committed. Does not wait for the changes that wait for these bytes.
-    pub async fn ask_before_commit(&self, cred: &Cred, op: request::Op, ino: InodeNo) -> Heard {
-        let after = |state: &mut State, op: &request::Op| state.before_commit(op, ino.get());
-        self.try_call(cred, op, after).await.unwrap_or_else(Heard::nothing)
+    pub async fn ask_before_commit(&self, cred: &Cred, op: request::Op, ino: InodeNo) -> Response {
+        let after = |state: &mut SessionState, op: &request::Op| state.before_commit(op, ino.get());
+        self.try_call(cred, op, after).await.unwrap_or_else(Response::nothing)
     }
 
     /// Waits until it is known which of the changes were made that were sent together with an inode's bytes.
@@ -454,20 +456,20 @@ impl Session {
     /// # Errors
     /// As [`Session::change`].
     pub async fn names_are_settled(&self, ino: InodeNo) -> FsResult<()> {
-        let settled = |state: &State| state.sent_after_bytes_of(ino.get()).is_none();
+        let settled = |state: &SessionState| state.sent_after_bytes_of(ino.get()).is_none();
         self.shared.until(settled, self.shared.deadline()).await
     }
 
-    async fn call(&self, cred: &Cred, op: request::Op) -> Heard {
-        self.try_call(cred, op, State::before).await.unwrap_or_else(Heard::nothing)
+    async fn call(&self, cred: &Cred, op: request::Op) -> Response {
+        self.try_call(cred, op, SessionState::before).await.unwrap_or_else(Response::nothing)
     }
 
     async fn try_call(
         &self,
         cred: &Cred,
         op: request::Op,
-        after: impl FnOnce(&mut State, &request::Op) -> After,
-    ) -> FsResult<Heard> {
+        after: impl FnOnce(&mut SessionState, &request::Op) -> Barrier,
+    ) -> FsResult<Response> {
         self.send(cred, op, after).await?.answer().await
     }
 
@@ -476,7 +478,7 @@ impl Session {
         &self,
         cred: &Cred,
         mut op: request::Op,
-        after: impl FnOnce(&mut State, &request::Op) -> After,
+        after: impl FnOnce(&mut SessionState, &request::Op) -> Barrier,
     ) -> FsResult<Sent<'_>> {
         let shared = &*self.shared;
         let mut waits = match &op {
@@ -527,7 +529,7 @@ impl Session {
 /// A request that is on its way.
 struct Sent<'s> {
     shared: &'s Shared,
-    answer: oneshot::Receiver<Heard>,
+    answer: oneshot::Receiver<Response>,
     /// Its number if it asks for a lock, and whether it waits for that.
     lock: Option<(u64, bool)>,
     /// Its place, if that is not one of the window.
@@ -535,7 +537,7 @@ struct Sent<'s> {
 }
 
 impl Sent<'_> {
-    async fn answer(mut self) -> FsResult<Heard> {
+    async fn answer(mut self) -> FsResult<Response> {
         let answer = (&mut self.answer).await;
         if let Some((seq, _)) = self.lock.take() {
             self.shared.state().held.taken(seq);
@@ -574,11 +576,16 @@ impl Master for Session {
         Self::change(self, cred, change).await.result
     }
 
-    async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[Place]) -> FsResult<answer::Body> {
+    async fn commit(
+        &self,
+        cred: &Cred,
+        commit: v1::Commit,
+        last_for: &[QueuePosition],
+    ) -> FsResult<answer::Body> {
         Self::commit(self, cred, commit, last_for).await.result
     }
 
-    fn followed(&self, _: InodeNo, place: Place, committed: FsResult<Option<v1::Attr>>) {
+    fn followed(&self, _: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
         Self::followed(self, place, committed);
     }
 

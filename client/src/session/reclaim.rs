@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// Open files and locks as the master's answers told.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct ReclaimSet {
     opens: BTreeMap<u64, OpenFile>,
     /// By inode and owner; the ranges of one owner never overlap and are in order.
     locks: BTreeMap<(u64, u64), Vec<Range>>,
@@ -45,7 +45,7 @@ impl Range {
     }
 }
 
-impl Held {
+impl ReclaimSet {
     /// One open more. `reader`, `writer`: on whose behalf, if it is to read, or to write.
     pub fn opened(&mut self, ino: u64, reader: Option<&Cred>, writer: Option<&Cred>) {
         let open = self.opens.entry(ino).or_insert_with(|| OpenFile { ino, ..OpenFile::default() });
@@ -232,13 +232,13 @@ mod tests {
         Lock { ino: 1, owner: 2, start, end, r#type: kind as i32, wait: true, pid: 3 }
     }
 
-    fn ranges(held: &Held) -> Vec<(u64, u64, i32)> {
+    fn ranges(held: &ReclaimSet) -> Vec<(u64, u64, i32)> {
         held.locks().iter().map(|lock| (lock.start, lock.end, lock.r#type)).collect()
     }
 
     #[test]
     fn a_lock_takes_the_place_of_what_its_owner_had_there() {
-        let mut held = Held::default();
+        let mut held = ReclaimSet::default();
         held.set_lock(&lock(0, u64::MAX, Type::Read));
         held.set_lock(&lock(10, 19, Type::Write));
         assert_eq!(ranges(&held), [(0, 9, 0), (10, 19, 1), (20, u64::MAX, 0)]);
@@ -251,8 +251,8 @@ mod tests {
 
     #[test]
     fn a_lock_granted_too_late_is_taken_back_to_what_was_held() {
-        let mut held = Held::default();
-        let shape = |held: &Held, wanted: &Lock| -> Vec<(u64, u64, i32)> {
+        let mut held = ReclaimSet::default();
+        let shape = |held: &ReclaimSet, wanted: &Lock| -> Vec<(u64, u64, i32)> {
             held.restore(wanted).iter().map(|lock| (lock.start, lock.end, lock.r#type)).collect()
         };
         let unlock = Type::Unlock as i32;
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn opens_are_counted() {
-        let mut held = Held::default();
+        let mut held = ReclaimSet::default();
         let (one, two) = (Cred { uid: 1, ..Cred::default() }, Cred { uid: 2, ..Cred::default() });
         held.opened(4, Some(&one), Some(&one));
         held.opened(4, None, Some(&two));

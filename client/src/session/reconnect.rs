@@ -3,21 +3,21 @@
 //! A new stream says what the session holds, and sends everything again that was not answered. A session that was silent for too long is
 //! lost with its locks and leases; what it had asked for goes on in the next one.
 
-use super::async_meta::replay::Rewind;
+use super::async_meta::replay::Replay;
 use super::classify::{
     gives_up_locks, harmless_twice, is_bare_commit, is_cancel, is_wait, lock_in, opens_file,
 };
 use super::delegation::opens::Opens;
-use super::requests::{Completion, Heard, Outcome, Pending, State};
-use crate::async_meta::ordered_queue::Place;
-use crate::async_meta::tracker::Behind;
+use super::requests::{Completion, Outcome, PendingRequest, Response, SessionState};
+use crate::async_meta::ordered_queue::QueuePosition;
+use crate::async_meta::tracker::OpTracker;
 use crate::leases::Seen;
 use dfs_proto::v1::{self, EarlierSession, ErrorCode, Hello};
 use dfs_proto::{FeatureLevel, FsError, Versions, limits};
 use std::time::Duration;
 use tokio::time::Instant;
 
-impl State {
+impl SessionState {
     /// Whether the session has ended, or is about to.
     pub fn is_over(&self) -> bool {
         self.broken.is_some() || self.goodbye.is_some()
@@ -111,7 +111,7 @@ impl State {
         for reply in callers {
             let what = if self.welcomed { "connected, but no answer came" } else { self.cause.as_str() };
             let error = FsError::new(ErrorCode::ErrorTimedOut, format!("{}: {what}", bound()));
-            outcome.completions.push(Completion { reply, heard: Heard::nothing(error), got: None });
+            outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
         }
         outcome
     }
@@ -206,7 +206,7 @@ impl State {
         self.returned.clear();
         self.alive_at.clear();
         self.alone.end();
-        self.behind.session_ended(Place(self.next_place));
+        self.behind.session_ended(QueuePosition(self.next_place));
         let lost = self.held.drop_locks();
         if lost > 0 {
             tracing::warn!(owners = lost, "the session expired: its locks are lost");
@@ -238,12 +238,12 @@ impl State {
         let ended = self.leases.end();
         outcome.leaving.extend(ended.into_iter().map(|(ino, held)| self.leaving(ino, held, None)));
         let unmade = unmade.into_iter().filter_map(|seq| self.remove(seq, &mut outcome.freed));
-        let mut unmade: Vec<Pending> = unmade.collect();
+        let mut unmade: Vec<PendingRequest> = unmade.collect();
         // Commits that were never sent: of chunks which are fenced now.
         unmade.extend(self.lane.take(|pending| pending.reply.is_some()));
         for mut pending in unmade {
             if let Some(reply) = pending.reply.take() {
-                let heard = Heard::nothing(ErrorCode::ErrorSessionExpired.into());
+                let heard = Response::nothing(ErrorCode::ErrorSessionExpired.into());
                 outcome.completions.push(Completion { reply, heard, got: None });
             }
         }
@@ -255,7 +255,7 @@ impl State {
             );
             self.undo(&pending.request, &error, &mut outcome);
             if let Some(reply) = pending.reply.take() {
-                outcome.completions.push(Completion { reply, heard: Heard::nothing(error), got: None });
+                outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
             }
         }
         // To the new session they are new.
@@ -268,7 +268,7 @@ impl State {
         self.broken.get_or_insert_with(|| error.clone());
         self.unsent.clear();
         self.deferred.clear();
-        self.rewind = Rewind::default();
+        self.rewind = Replay::default();
         let mut outcome = Outcome::default();
         let held = self.lane.take(|_| true);
         let pending = std::mem::take(&mut self.pending).into_values().map(|pending| *pending);
@@ -277,13 +277,13 @@ impl State {
             if let Some(reply) = pending.reply.take() {
                 outcome.completions.push(Completion {
                     reply,
-                    heard: Heard::nothing(error.clone()),
+                    heard: Response::nothing(error.clone()),
                     got: None,
                 });
             }
         }
         self.locks_pending = 0;
-        self.behind = Behind::default();
+        self.behind = OpTracker::default();
         outcome
     }
 }

@@ -14,15 +14,15 @@
 //! `lowest_unanswered` speaks of mutations only: the master keeps no answers of anything else, and a lock that waits for
 //! hours must not make it keep the answers of everything since.
 
-use super::async_meta::replay::Rewind;
-use super::async_meta::submit::{Promise, Undone};
+use super::async_meta::replay::Replay;
+use super::async_meta::submit::{FailedOp, PendingOp};
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
-use super::delegation::locks::Alone;
-use super::delegation::opens::{Opens, Quiet};
-use super::reclaim::{Held, beside, overlap};
-use crate::async_meta::ordered_queue::{Lane, Place};
-use crate::async_meta::tracker::{After, Behind};
-use crate::leases::{Kind, Leases, Seen, Term, Unclean};
+use super::delegation::locks::DelegatedLocks;
+use super::delegation::opens::{DelegatedOpens, Opens};
+use super::reclaim::{ReclaimSet, beside, overlap};
+use crate::async_meta::ordered_queue::{OrderedQueue, QueuePosition};
+use crate::async_meta::tracker::{Barrier, OpTracker};
+use crate::leases::{Kind, LeaseTerm, Leases, Seen, Unclean};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{
     self, Answer, CancelLock, ClientFrame, Cred, ErrorCode, Goodbye, LeaseKind, LeaseReturn, MasterFrame,
@@ -45,11 +45,11 @@ const CONTESTED_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// The master ends a stream on which more requests are not answered.
 const UNDER_WAY_MAX: usize = 2 * limits::SESSION_WINDOW;
 
-pub(super) type Answered = oneshot::Sender<Heard>;
+pub(super) type Answered = oneshot::Sender<Response>;
 
 /// What the master said.
 #[derive(Debug)]
-pub struct Heard {
+pub struct Response {
     pub result: FsResult<Body>,
     /// When it looked at what it says; None: that is not to be cached, or the master said nothing at all.
     pub seen: Option<Seen>,
@@ -57,7 +57,7 @@ pub struct Heard {
     pub answered: bool,
 }
 
-impl Heard {
+impl Response {
     /// Nothing, for this reason.
     pub fn nothing(error: FsError) -> Self {
         Self { result: Err(error), seen: None, answered: false }
@@ -67,12 +67,12 @@ impl Heard {
 /// A caller and what he is to be told, once no lock is held any more.
 pub(super) struct Completion {
     pub reply: Answered,
-    pub heard: Heard,
+    pub heard: Response,
     /// He is given a lock, by the request of this number: to be taken back if he is not there any more.
     pub got: Option<u64>,
 }
 
-/// What the caller of [`State::answered`] has to do.
+/// What the caller of [`SessionState::answered`] has to do.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub completions: Vec<Completion>,
@@ -81,23 +81,23 @@ pub(super) struct Outcome {
     /// The master no longer leads: reconnect.
     pub not_leader: bool,
     /// Leases to be given up.
-    pub leaving: Vec<Leaving>,
+    pub leaving: Vec<LeaseRecall>,
     /// Questions of the master about files that are written here.
     pub asks: Vec<v1::Ask>,
     /// Changes that were not made although their programs were told so.
-    pub undone: Vec<Undone>,
+    pub undone: Vec<FailedOp>,
     /// Inodes that are not what is known of them.
     pub mistaken: Vec<InodeNo>,
 }
 
 /// What the master wants of this client by itself.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Wanted {
-    Leave(Leaving),
+pub enum SessionEvent {
+    Leave(LeaseRecall),
     /// To know what a file looks like whose changes are kept here.
     Tell(v1::Ask),
     /// That it is known what did not happen.
-    Undo(Box<Undone>),
+    Undo(Box<FailedOp>),
     /// That bytes are stored for which changes of names wait.
     Store,
     /// That nothing known of an inode is believed.
@@ -106,16 +106,16 @@ pub enum Wanted {
 
 /// A lease is to be given up, down to `keep`. Nothing is believed beyond that any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Leaving {
+pub struct LeaseRecall {
     pub ino: InodeNo,
     /// What is held.
     pub held: Kind,
     pub keep: Option<Kind>,
     /// None: it ended with its session.
-    pub term: Option<Term>,
+    pub term: Option<LeaseTerm>,
 }
 
-pub(super) struct Pending {
+pub(super) struct PendingRequest {
     pub request: Request,
     /// `None`: nobody waits for the answer.
     pub reply: Option<Answered>,
@@ -128,18 +128,18 @@ pub(super) struct Pending {
     /// It has a place in the window.
     pub counted: bool,
     /// What its program was told of already.
-    pub promise: Option<Promise>,
-    /// Its place among those that others wait for ([`Behind`]).
-    pub place: Option<Place>,
+    pub promise: Option<PendingOp>,
+    /// Its place among those that others wait for ([`OpTracker`]).
+    pub place: Option<QueuePosition>,
     /// What makes its inode, if that was not answered when it was sent.
-    pub birth: After,
+    pub birth: Barrier,
     /// The inode after whose bytes it comes, until these are known to be committed.
     pub awaits: Option<u64>,
     /// A commit: changes that come after it may be sent with it.
     pub leads: bool,
 }
 
-impl Pending {
+impl PendingRequest {
     /// One that was sent and was not carried out, to be sent anew.
     pub fn again(self) -> Self {
         Self { sent: false, leads: false, ..self }
@@ -149,7 +149,7 @@ impl Pending {
     pub fn new(request: Request, since: Instant) -> Self {
         let (reply, deadline, promise, place) = (None, None, None, None);
         let (sent, cancelled, counted) = (false, false, false);
-        let (birth, awaits, leads) = (After::Nothing, None, false);
+        let (birth, awaits, leads) = (Barrier::Nothing, None, false);
         Self {
             request,
             reply,
@@ -167,23 +167,23 @@ impl Pending {
     }
 }
 
-pub(super) struct State {
+pub(super) struct SessionState {
     pub next_seq: u64,
     /// Each at a place of its own: one is long, and the map moves what it holds again and again.
-    pub pending: BTreeMap<u64, Box<Pending>>,
+    pub pending: BTreeMap<u64, Box<PendingRequest>>,
     pub unsent: VecDeque<u64>,
     /// What is sent in the order in which programs were told, and cannot be sent yet.
-    pub lane: Lane<Pending>,
+    pub lane: OrderedQueue<PendingRequest>,
     pub next_place: u64,
-    pub rewind: Rewind,
+    pub rewind: Replay,
     /// Answered "not now": sent again after a moment.
     pub deferred: Vec<u64>,
-    pub held: Held,
-    pub quiet: Quiet,
-    pub alone: Alone,
+    pub held: ReclaimSet,
+    pub quiet: DelegatedOpens,
+    pub alone: DelegatedLocks,
     /// Requests about locks whose answer has not come yet.
     pub locks_pending: usize,
-    pub behind: Behind,
+    pub behind: OpTracker,
     /// Inodes whose write leases others wanted lately, and when.
     contested: LruCache<u64, Instant>,
     /// The stream that may send; an older one ends itself.
@@ -226,21 +226,21 @@ pub(super) struct State {
     pub cause: String,
 }
 
-impl State {
+impl SessionState {
     pub fn new(nonce: u64, cluster_id: String, leases: Arc<Leases>) -> Self {
         Self {
             next_seq: 1,
             pending: BTreeMap::new(),
             unsent: VecDeque::new(),
-            lane: Lane::default(),
+            lane: OrderedQueue::default(),
             next_place: 1,
-            rewind: Rewind::default(),
+            rewind: Replay::default(),
             deferred: Vec::new(),
-            held: Held::default(),
-            quiet: Quiet::default(),
-            alone: Alone::default(),
+            held: ReclaimSet::default(),
+            quiet: DelegatedOpens::default(),
+            alone: DelegatedLocks::default(),
             locks_pending: 0,
-            behind: Behind::default(),
+            behind: OpTracker::default(),
             contested: LruCache::new(CONTESTED_MAX),
             stream: 0,
             welcomed: false,
@@ -287,11 +287,11 @@ impl State {
         let wants_names =
             parents_of(&op).is_some_and(|dirs| !dirs.iter().any(|dir| self.is_contested(*dir, since)));
         let request = Request { cred: Some(cred.clone()), op: Some(op), wants_names, ..Request::default() };
-        self.number(Pending { deadline, reply, counted, ..Pending::new(request, since) })
+        self.number(PendingRequest { deadline, reply, counted, ..PendingRequest::new(request, since) })
     }
 
     /// Gives a request its number, with which it is sent after all others.
-    pub fn number(&mut self, mut pending: Pending) -> u64 {
+    pub fn number(&mut self, mut pending: PendingRequest) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
         tracing::trace!(seq, op = ?pending.request.op, behind = ?pending.request.behind, "a request");
@@ -380,7 +380,8 @@ impl State {
     }
 
     pub fn lowest_unanswered(&self) -> u64 {
-        let mutation = |pending: &Pending| matches!(pending.request.op, Some(request::Op::Mutation(_)));
+        let mutation =
+            |pending: &PendingRequest| matches!(pending.request.op, Some(request::Op::Mutation(_)));
         let lowest = self.pending.iter().find(|(_, pending)| mutation(pending));
         lowest.map_or(self.next_seq, |(seq, _)| *seq).min(self.oldest_needed().unwrap_or(u64::MAX))
     }
@@ -458,8 +459,8 @@ impl State {
     }
 
     /// A lease that is given up from here on.
-    pub fn leaving(&self, ino: InodeNo, held: Kind, keep: Option<Kind>) -> Leaving {
-        Leaving { ino, held, keep, term: self.leases.tenure(ino) }
+    pub fn leaving(&self, ino: InodeNo, held: Kind, keep: Option<Kind>) -> LeaseRecall {
+        LeaseRecall { ino, held, keep, term: self.leases.tenure(ino) }
     }
 
     /// A lease is given up after a commit.
@@ -478,7 +479,7 @@ impl State {
     pub fn give_back(
         &mut self,
         ino: InodeNo,
-        term: Option<Term>,
+        term: Option<LeaseTerm>,
         keep: Option<Kind>,
         clean: impl FnOnce() -> bool,
     ) -> Result<(), Unclean> {
@@ -556,7 +557,7 @@ impl State {
                 if pending.leads && result.is_err() {
                     self.come_back(reply.seq + 1);
                 }
-                self.complete(pending, Heard { result, seen, answered: true }, outcome);
+                self.complete(pending, Response { result, seen, answered: true }, outcome);
             }
         }
         self.go_on(outcome);
@@ -565,14 +566,14 @@ impl State {
     /// Whether a request came before what it is about was made: they may go in one frame.
     fn is_too_early(&mut self, seq: u64) -> bool {
         let Some(pending) = self.pending.get_mut(&seq) else { return false };
-        let birth = std::mem::replace(&mut pending.birth, After::Nothing);
+        let birth = std::mem::replace(&mut pending.birth, Barrier::Nothing);
         if !self.behind.is_over(birth) {
             pending.birth = birth;
         }
-        birth != After::Nothing
+        birth != Barrier::Nothing
     }
 
-    fn complete(&mut self, mut pending: Pending, mut heard: Heard, outcome: &mut Outcome) {
+    fn complete(&mut self, mut pending: PendingRequest, mut heard: Response, outcome: &mut Outcome) {
         if let (Err(error), Some(op)) = (&mut heard.result, &pending.request.op)
             && let Some(cause) = self.behind.unborn(op)
         {
@@ -707,7 +708,7 @@ impl State {
     }
 
     /// Nobody will hear the answer to a request, if there is one.
-    pub fn give_up(&mut self, seq: u64, freed: &mut usize) -> Option<Pending> {
+    pub fn give_up(&mut self, seq: u64, freed: &mut usize) -> Option<PendingRequest> {
         let pending = self.remove(seq, freed)?;
         if let Some(lock) = lock_in(&pending.request) {
             self.lock_answered(lock, false);
@@ -753,7 +754,7 @@ impl State {
     }
 
     /// What has to be answered before a request may be sent; the master is told of the opens that it relies on.
-    pub fn before(&mut self, op: &request::Op) -> After {
+    pub fn before(&mut self, op: &request::Op) -> Barrier {
         self.tell_opens(Opens::needed_for(op));
         self.behind.before(op)
     }
@@ -771,7 +772,7 @@ impl State {
         self.held.has_locks(ino, owner) || (self.locks_pending > 0 && asked())
     }
 
-    pub fn remove(&mut self, seq: u64, freed: &mut usize) -> Option<Pending> {
+    pub fn remove(&mut self, seq: u64, freed: &mut usize) -> Option<PendingRequest> {
         let pending = *self.pending.remove(&seq)?;
         self.rewind.removed(seq, &pending);
         *freed += usize::from(pending.counted);

@@ -1,8 +1,8 @@
 //! What the session's calls share with its stream: which requests wait for what, what the masters have said, the time.
 
-use super::master_clock::Time;
-use super::requests::{Answered, Outcome, State, Wanted};
-use crate::async_meta::tracker::After;
+use super::master_clock::MasterClock;
+use super::requests::{Answered, Outcome, SessionEvent, SessionState};
+use crate::async_meta::tracker::Barrier;
 use crate::leases::Leases;
 use crate::{ClientConfig, settings};
 use dfs_env::Env;
@@ -33,13 +33,13 @@ pub struct Shared {
     name: String,
     host: String,
     operation_timeout: Option<Duration>,
-    state: Mutex<State>,
+    state: Mutex<SessionState>,
     /// One place for each request that is not answered; closed when the session is broken.
     pub window: Semaphore,
     /// For what is urgent; a place is given back by whoever took it.
     pub reserve: Semaphore,
     /// The master's time and this machine's boot clock at one moment.
-    time: Mutex<Time>,
+    time: Mutex<MasterClock>,
     pub session: watch::Sender<SessionId>,
     pub closed: watch::Sender<bool>,
     /// The run task has ended.
@@ -53,7 +53,7 @@ pub struct Shared {
     newest_term: AtomicU64,
     pub leases: Arc<Leases>,
     /// For whoever knows what is cached and kept under leases.
-    wanted: mpsc::UnboundedSender<Wanted>,
+    wanted: mpsc::UnboundedSender<SessionEvent>,
     /// Told when changes were answered that programs were told of before.
     caught_up: Notify,
     /// How many wait for that.
@@ -71,10 +71,10 @@ fn history_of(first: &MasterFrame) -> String {
 
 impl Shared {
     /// Before there is a connection; `wanted` hears what the masters want.
-    pub fn new(env: Env, config: &ClientConfig, wanted: mpsc::UnboundedSender<Wanted>) -> Self {
+    pub fn new(env: Env, config: &ClientConfig, wanted: mpsc::UnboundedSender<SessionEvent>) -> Self {
         let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
         let leases = Arc::new(Leases::new(Arc::clone(&env.clock), limits::LEASES_PER_CLIENT));
-        let mut state = State::new(env.random(), config.cluster_id.clone(), Arc::clone(&leases));
+        let mut state = SessionState::new(env.random(), config.cluster_id.clone(), Arc::clone(&leases));
         state.cause = format!("no answer from {}", config.masters.join(", "));
         Self {
             masters: config.masters.clone(),
@@ -84,7 +84,7 @@ impl Shared {
             state: Mutex::new(state),
             window: Semaphore::new(limits::SESSION_WINDOW),
             reserve: Semaphore::new(limits::SESSION_RESERVE),
-            time: Mutex::new(Time::at(Timestamp::from_system(env.clock.system()), env.clock.boot())),
+            time: Mutex::new(MasterClock::at(Timestamp::from_system(env.clock.system()), env.clock.boot())),
             session: watch::Sender::new(SessionId(0)),
             closed: watch::Sender::new(false),
             finished: watch::Sender::new(false),
@@ -100,7 +100,7 @@ impl Shared {
         }
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, SessionState> {
         lock(&self.state)
     }
 
@@ -116,25 +116,29 @@ impl Shared {
     /// Waits until changes are answered that programs were told of before. No deadline: as long as it takes.
     pub async fn catch_up(
         &self,
-        after: impl FnOnce(&mut State) -> After,
+        after: impl FnOnce(&mut SessionState) -> Barrier,
         deadline: Option<Instant>,
     ) -> FsResult<()> {
         let (after, held) = {
             let mut state = self.state();
             (after(&mut state), !state.lane.is_empty())
         };
-        if after == After::Nothing {
+        if after == Barrier::Nothing {
             return Ok(());
         }
         if held {
             // Nobody listens any more: the client is being shut down.
-            let _gone = self.wanted.send(Wanted::Store);
+            let _gone = self.wanted.send(SessionEvent::Store);
         }
         self.until(|state| state.behind.is_over(after), deadline).await
     }
 
     /// Waits until answers have made something true.
-    pub async fn until(&self, holds: impl Fn(&State) -> bool, deadline: Option<Instant>) -> FsResult<()> {
+    pub async fn until(
+        &self,
+        holds: impl Fn(&SessionState) -> bool,
+        deadline: Option<Instant>,
+    ) -> FsResult<()> {
         let _waits = Waits::begin(&self.waiting);
         self.wake();
         loop {
@@ -362,7 +366,7 @@ impl Shared {
         if connected {
             time.heard(now, boot);
         } else {
-            *time = Time::at(now, boot);
+            *time = MasterClock::at(now, boot);
         }
     }
 
@@ -423,10 +427,12 @@ impl Shared {
 
     pub fn settle(&self, outcome: Outcome) {
         self.window.add_permits(outcome.freed);
-        let asks = outcome.asks.into_iter().map(Wanted::Tell);
-        let undone = outcome.undone.into_iter().map(|undone| Wanted::Undo(Box::new(undone)));
-        let doubts = outcome.mistaken.into_iter().map(Wanted::Doubt);
-        for wanted in undone.chain(doubts).chain(outcome.leaving.into_iter().map(Wanted::Leave)).chain(asks) {
+        let asks = outcome.asks.into_iter().map(SessionEvent::Tell);
+        let undone = outcome.undone.into_iter().map(|undone| SessionEvent::Undo(Box::new(undone)));
+        let doubts = outcome.mistaken.into_iter().map(SessionEvent::Doubt);
+        for wanted in
+            undone.chain(doubts).chain(outcome.leaving.into_iter().map(SessionEvent::Leave)).chain(asks)
+        {
             // Nobody listens any more: the client is being shut down.
             let _gone = self.wanted.send(wanted);
         }

@@ -16,13 +16,13 @@
 use super::lease_recall::let_go;
 use super::open_files::FileState;
 use super::ops::namespace::is_dir;
-use super::{Client, Inner, own_cred};
-use crate::async_meta::idle_leases::Kept;
-use crate::async_meta::inode_numbers::Numbers;
+use super::{Client, ClientState, own_cred};
+use crate::async_meta::idle_leases::IdleLeases;
+use crate::async_meta::inode_numbers::InodeNumbers;
 use crate::cache::ENTRIES_LEARNED_MAX;
 use crate::data::AttrSet;
-use crate::leases::Term;
-use crate::session::{Place, Promise, Session, Undone};
+use crate::leases::LeaseTerm;
+use crate::session::{FailedOp, PendingOp, QueuePosition, Session};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{DIR_PAGE_MAX, LINK_MAX};
 use dfs_proto::v1::{self, Attr, Cred, Kind, Timestamp, answer, mutation, query};
@@ -42,16 +42,16 @@ const FEW_NAMES: u64 = 4 * DIR_PAGE_MAX as u64;
 const SET_MANY: u32 = 8;
 
 #[derive(Default)]
-struct State {
-    numbers: Numbers,
+struct AsyncState {
+    numbers: InodeNumbers,
     /// What can be renamed and removed without asking although nobody has it open.
-    kept: Kept,
+    kept: IdleLeases,
     /// The directory that was listed last to know all of its names, since when, and how often.
     listed: Option<(InodeNo, Duration, u32)>,
     /// When attributes of inodes without a write lease were set last, and how many one after the other.
     set_asked: Option<(Duration, u32)>,
     /// Up to where this client has write leases on what is in a directory; None: to the end.
-    taken: HashMap<InodeNo, (Term, Option<u64>)>,
+    taken: HashMap<InodeNo, (LeaseTerm, Option<u64>)>,
 }
 
 /// An inode whose names are to change.
@@ -64,16 +64,16 @@ struct Named {
 /// What there is to remember. Its lock is taken before those of the caches and the session; while it is held, no other change of
 /// names begins here.
 #[derive(Clone, Default)]
-pub(super) struct Behind {
-    state: Arc<Mutex<State>>,
+pub(super) struct AsyncMeta {
+    state: Arc<Mutex<AsyncState>>,
     /// How many changes there were.
     told: Arc<AtomicU64>,
 }
 
 /// While this lives no change of names begins here.
-pub(super) struct Order<'b>(MutexGuard<'b, State>);
+pub(super) struct Order<'b>(MutexGuard<'b, AsyncState>);
 
-impl Behind {
+impl AsyncMeta {
     pub fn order(&self) -> Order<'_> {
         // Every change is a single step: a poisoned state is whole.
         Order(self.state.lock().unwrap_or_else(PoisonError::into_inner))
@@ -120,14 +120,14 @@ impl Order<'_> {
     }
 
     /// The cookie from which on to take what is in a directory; None: there is nothing left.
-    fn next_page(&self, dir: InodeNo, term: Term) -> Option<u64> {
+    fn next_page(&self, dir: InodeNo, term: LeaseTerm) -> Option<u64> {
         match self.0.taken.get(&dir) {
             Some((of, next)) if *of == term => *next,
             _ => Some(0),
         }
     }
 
-    fn took_page(&mut self, dir: InodeNo, term: Term, next: Option<u64>) {
+    fn took_page(&mut self, dir: InodeNo, term: LeaseTerm, next: Option<u64>) {
         if self.0.taken.len() >= TAKEN_MAX {
             self.0.taken.clear();
         }
@@ -150,7 +150,7 @@ impl Client {
 
     /// How often bytes were read from this machine's disks, without a daemon.
     #[must_use]
-    pub fn reads_here(&self) -> crate::ReadsHere {
+    pub fn reads_here(&self) -> crate::ShortCircuitReads {
         self.inner.data.reads_here()
     }
 
@@ -167,7 +167,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// Makes something in a directory. None: only the master can say what comes of it.
     pub(super) fn create_behind(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
         if what.anonymous || !self.tells_early(cred) || !may_make(cred, what) || !is_plain(&what.name) {
@@ -495,8 +495,8 @@ impl Inner {
     }
 
     /// A change was not made that a program was told of: nothing that it touched is believed any more.
-    pub(super) async fn undo(&self, undone: &Undone) {
-        let Undone { change, made, touched, error } = undone;
+    pub(super) async fn undo(&self, undone: &FailedOp) {
+        let FailedOp { change, made, touched, error } = undone;
         tracing::error!(?change, %error, "a change was not made although its program was told so");
         for entry in change.describe().names() {
             self.cache.forget_name(entry.parent, entry.name);
@@ -546,7 +546,7 @@ impl Inner {
     }
 
     /// Sends a change of which its program is about to be told; `before`: what it changes, which has one version more then. `after_bytes`:
-    /// it waits until what was written to that is committed, and [`Inner::follow`] is to be called. None: the program has to wait for the
+    /// it waits until what was written to that is committed, and [`ClientState::follow`] is to be called. None: the program has to wait for the
     /// answer.
     fn tell_early(
         &self,
@@ -555,9 +555,9 @@ impl Inner {
         made: v1::Behind,
         before: &Attr,
         after_bytes: bool,
-    ) -> Option<Place> {
+    ) -> Option<QueuePosition> {
         let ino = InodeNo(before.ino);
-        let promise = Promise {
+        let promise = PendingOp {
             session: crate::Master::session(&*self.session),
             ino,
             // Almost always one commit comes before.
@@ -572,7 +572,7 @@ impl Inner {
     }
 
     /// Has a change sent when what was written to an inode is committed. By now the cache knows that it was made.
-    fn follow(&self, changed: &Attr, after_bytes: bool, place: Place) {
+    fn follow(&self, changed: &Attr, after_bytes: bool, place: QueuePosition) {
         if after_bytes {
             self.data.follow(InodeNo(changed.ino), place);
         }
@@ -625,7 +625,7 @@ impl Inner {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// Whether something could be done without asking if a name's inode were leased to write.
     pub(super) fn lacks_entry(&self, dir: InodeNo, name: &[u8]) -> bool {
         let leases = self.session.leases();

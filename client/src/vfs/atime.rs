@@ -1,6 +1,6 @@
 //! Access times: relatime (mount(8)), sent lazily and many at a time. They recall nobody and advance no version.
 
-use super::{Client, Inner, OpenFile, own_cred};
+use super::{Client, ClientState, OpenFile, own_cred};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{self, Attr, Kind, Timestamp, TouchItem, mutation};
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// Notes that an inode was read; `attr` with what is pending in it.
     pub fn accessed(&self, attr: &Attr) {
         if self.config.noatime || (self.config.nodiratime && attr.kind() == Kind::Dir) {

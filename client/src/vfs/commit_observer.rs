@@ -7,9 +7,9 @@
 //!   is told.
 
 use super::own_cred;
-use crate::cache::{Cache, Touched, Underway};
+use crate::cache::{Cache, MutationGuard, Touched};
 use crate::leases::Kind;
-use crate::session::{Place, Session};
+use crate::session::{QueuePosition, Session};
 use crate::{Defaults, Master};
 use async_trait::async_trait;
 use dfs_proto::v1::{self, Cred, ErrorCode, LeaseKind, Timestamp, answer, hold, mutation, query, request};
@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-pub(super) struct Observer {
+pub(super) struct CommitObserver {
     session: Arc<Session>,
     cache: Arc<Cache>,
     /// Commits of which it is not known whether they happened when their session is lost, as they were not answered or are only prepared:
@@ -26,7 +26,7 @@ pub(super) struct Observer {
     unsure: Mutex<HashMap<InodeNo, Vec<Option<Timestamp>>>>,
 }
 
-impl Observer {
+impl CommitObserver {
     pub fn new(session: Arc<Session>, cache: Arc<Cache>) -> Self {
         Self { session, cache, unsure: Mutex::default() }
     }
@@ -80,12 +80,17 @@ fn is_own(unsure: &[Option<Timestamp>], was: u64, attr: &v1::Attr) -> bool {
 }
 
 #[async_trait]
-impl Master for Observer {
+impl Master for CommitObserver {
     async fn mutate(&self, cred: &Cred, change: mutation::Op) -> FsResult<answer::Body> {
         Master::mutate(&*self.session, cred, change).await
     }
 
-    async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[Place]) -> FsResult<answer::Body> {
+    async fn commit(
+        &self,
+        cred: &Cred,
+        commit: v1::Commit,
+        last_for: &[QueuePosition],
+    ) -> FsResult<answer::Body> {
         let (ino, made, prepare) = (InodeNo(commit.ino), commit.ctime, commit.prepare);
         if self.session.leases().lost_at(ino).is_some() {
             // Whatever the cause, what was kept must not be committed any more: the data plane drops it and tells.
@@ -94,7 +99,7 @@ impl Master for Observer {
         }
         // Under a write lease nobody else can see it before its answer is here.
         let seen_by_others = self.session.leases().kind(ino) != Some(Kind::Write);
-        let mut doubt = seen_by_others.then(|| Underway::begin(&self.cache, Touched::inode(ino)));
+        let mut doubt = seen_by_others.then(|| MutationGuard::begin(&self.cache, Touched::inode(ino)));
         let (ticket, session) = (self.cache.ticket(), self.session.session());
         let heard = self.session.commit(cred, commit, last_for).await;
         match &heard.result {
@@ -118,7 +123,7 @@ impl Master for Observer {
         heard.result
     }
 
-    fn followed(&self, ino: InodeNo, place: Place, committed: FsResult<Option<v1::Attr>>) {
+    fn followed(&self, ino: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
         self.cache.names_follow(ino, committed.is_ok());
         self.session.followed(place, committed);
     }

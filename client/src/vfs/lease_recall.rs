@@ -1,10 +1,10 @@
 //! Giving leases up: what was kept under them is committed, what was cached is dropped, here and in the kernel; then the
 //! master is told. And taking write leases.
 
-use super::{Client, Inner, own_cred, unexpected};
+use super::{Client, ClientState, own_cred, unexpected};
 use crate::data::DataPlane;
-use crate::leases::{Kind, Term};
-use crate::session::{Leaving, Session, Wanted};
+use crate::leases::{Kind, LeaseTerm};
+use crate::session::{LeaseRecall, Session, SessionEvent};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{self, ErrorCode, LeaseKind, answer, hold};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -48,13 +48,13 @@ pub trait Kernel: Send + Sync + 'static {
 }
 
 /// An error for whoever wrote, from one who flushes for somebody else. It is kept also when he is sent home in the middle.
-struct Untold<'d> {
+struct WriterErrorGuard<'d> {
     data: &'d DataPlane,
     ino: InodeNo,
     error: Option<FsError>,
 }
 
-impl Drop for Untold<'_> {
+impl Drop for WriterErrorGuard<'_> {
     fn drop(&mut self) {
         if let Some(error) = self.error.take() {
             self.data.keep_error(self.ino, error);
@@ -71,7 +71,7 @@ impl Client {
 }
 
 /// Gives up leases and answers questions as long as the client lives.
-pub(super) async fn run(inner: Weak<Inner>, mut wanted: mpsc::UnboundedReceiver<Wanted>) {
+pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedReceiver<SessionEvent>) {
     let mut believed = true;
     // However often something is wanted.
     let mut look = tokio::time::interval(TICK);
@@ -92,15 +92,15 @@ pub(super) async fn run(inner: Weak<Inner>, mut wanted: mpsc::UnboundedReceiver<
         let (Some(next), Some(inner)) = (next, inner.upgrade()) else { return };
         tokio::spawn(async move {
             match next {
-                Wanted::Leave(leaving) => inner.leave(leaving).await,
-                Wanted::Undo(undone) => inner.undo(&undone).await,
-                Wanted::Store => inner.data.hurry(),
-                Wanted::Doubt(ino) => {
+                SessionEvent::Leave(leaving) => inner.leave(leaving).await,
+                SessionEvent::Undo(undone) => inner.undo(&undone).await,
+                SessionEvent::Store => inner.data.hurry(),
+                SessionEvent::Doubt(ino) => {
                     // Bytes of it were committed in the same moment, or this machine's clock is ahead.
                     tracing::debug!(%ino, "an inode is not what programs were told");
                     inner.cache.disown_attr(ino);
                 }
-                Wanted::Tell(ask) => {
+                SessionEvent::Tell(ask) => {
                     let ino = InodeNo(ask.ino);
                     // If it is not told in time, he who asked sees by the version that this is from before.
                     let heard = inner.cache.knows(ino, ask.version);
@@ -115,9 +115,9 @@ pub(super) async fn run(inner: Weak<Inner>, mut wanted: mpsc::UnboundedReceiver<
     }
 }
 
-impl Inner {
-    async fn leave(&self, leaving: Leaving) {
-        let (Leaving { ino, held, keep, term }, leases) = (leaving, self.session.leases());
+impl ClientState {
+    async fn leave(&self, leaving: LeaseRecall) {
+        let (LeaseRecall { ino, held, keep, term }, leases) = (leaving, self.session.leases());
         let held = leases.depart(ino).await.unwrap_or(held);
         self.share_names(ino);
         if defect::has(Defect::LateInvalidation) {
@@ -186,7 +186,7 @@ impl Inner {
     /// Commits what is kept of an inode. What cannot be committed is dropped, and told to whoever wrote it: from here on it
     /// would come over what somebody else writes.
     async fn flush_for_good(&self, ino: InodeNo) {
-        let mut untold = Untold { data: &self.data, ino, error: None };
+        let mut untold = WriterErrorGuard { data: &self.data, ino, error: None };
         let mut flushed = false;
         for _ in 0..FLUSHES {
             if flushed || self.data.dirty(ino).is_none() {
@@ -258,7 +258,7 @@ impl Inner {
 
     /// Gets a read lease, if the inode is not leased yet: first with its attributes, then in its turn. None: there was an error,
     /// or somebody else wanted it at once.
-    pub(super) async fn take_read_lease(&self, ino: InodeNo) -> Option<Term> {
+    pub(super) async fn take_read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
         let leases = self.session.leases();
         if let Some(term) = leases.term(ino) {
             return Some(term);

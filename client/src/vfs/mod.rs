@@ -21,24 +21,24 @@ pub use ops::locks::Closing;
 pub use ops::namespace::Entry;
 pub use ops::ranges::SeekKind;
 
-use crate::async_meta::xattrs::Labels;
+use crate::async_meta::xattrs::KnownXattrs;
 use crate::cache::Cache;
 use crate::data::{DataConfig, DataPlane};
 use crate::session::Session;
 use crate::{ClientConfig, Master, settings};
-use async_meta::Behind;
+use async_meta::AsyncMeta;
 use atime::Atimes;
 use background::Background;
-use commit_observer::Observer;
+use commit_observer::CommitObserver;
 use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use futures::future::BoxFuture;
-use open_files::Files;
+use open_files::OpenFiles;
 use ops::locks::Closings;
-use removed_inodes::Remains;
-use statahead::Walk;
+use removed_inodes::RemovedInodes;
+use statahead::Statahead;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -50,23 +50,23 @@ const COURTESY: Duration = Duration::from_secs(2);
 /// A client of one cluster. Cheap to clone; all clones are one session.
 #[derive(Clone)]
 pub struct Client {
-    inner: Arc<Inner>,
+    inner: Arc<ClientState>,
 }
 
-struct Inner {
+struct ClientState {
     pub config: ClientConfig,
     pub session: Arc<Session>,
-    /// The session, seen through [`Observer`]: commits of the data plane reach the attribute cache.
+    /// The session, seen through [`CommitObserver`]: commits of the data plane reach the attribute cache.
     pub master: Arc<dyn Master>,
     pub data: Arc<DataPlane>,
     pub cache: Arc<Cache>,
-    pub files: Arc<Files>,
+    pub files: Arc<OpenFiles>,
     pub atimes: Atimes,
-    pub labels: Labels,
+    pub labels: KnownXattrs,
     pub background: Background,
-    pub behind: Behind,
-    pub walk: Walk,
-    pub remains: Remains,
+    pub behind: AsyncMeta,
+    pub walk: Statahead,
+    pub remains: RemovedInodes,
     pub closings: Arc<Closings>,
     /// Whoever caches what this client answers.
     pub kernel: OnceLock<Arc<dyn Kernel>>,
@@ -89,7 +89,7 @@ impl Client {
         let (session, wanted) = Session::connect(env.clone(), &config).await?;
         let leases = session.leases();
         let cache = Arc::new(Cache::new(Arc::clone(leases), limits::ATTR_CACHE_ENTRIES, session.hash_key()));
-        let master: Arc<dyn Master> = Arc::new(Observer::new(Arc::clone(&session), Arc::clone(&cache)));
+        let master: Arc<dyn Master> = Arc::new(CommitObserver::new(Arc::clone(&session), Arc::clone(&cache)));
         let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
         let data = DataPlane::new(
             env,
@@ -107,7 +107,7 @@ impl Client {
         );
         data.prefer_host(&host);
         let client = Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(ClientState {
                 config,
                 session,
                 master,
@@ -115,11 +115,11 @@ impl Client {
                 cache,
                 files: Arc::default(),
                 atimes: Atimes::default(),
-                labels: Labels::default(),
+                labels: KnownXattrs::default(),
                 background: Background::default(),
-                behind: Behind::default(),
-                walk: Walk::default(),
-                remains: Remains::default(),
+                behind: AsyncMeta::default(),
+                walk: Statahead::default(),
+                remains: RemovedInodes::default(),
                 closings: Arc::default(),
                 kernel: OnceLock::new(),
             }),
@@ -270,7 +270,7 @@ fn check_name(name: &[u8]) -> FsResult<()> {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// From now on the file's bytes go where its attributes say: how many replicas, how large chunks.
     pub fn follow_policy(&self, attr: &Attr) {
         self.data.set_policy(InodeNo(attr.ino), attr, self.master.defaults());

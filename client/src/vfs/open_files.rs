@@ -104,7 +104,7 @@ impl FileState {
 
 /// What is left of an inode after a close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remains {
+pub(super) enum AfterClose {
     /// Others of this client have it open.
     Open,
     /// It has names, and nobody here has it open.
@@ -116,11 +116,11 @@ pub(super) enum Remains {
 /// The inodes that are open, and how often. An inode leaves when its last open has been flushed and closed, so bytes
 /// that are not committed belong to an inode in here.
 #[derive(Default)]
-pub(super) struct Files {
+pub(super) struct OpenFiles {
     open: Mutex<HashMap<InodeNo, (Arc<FileState>, usize)>>,
 }
 
-impl Files {
+impl OpenFiles {
     /// Counts one more open of an inode.
     pub fn opened(&self, ino: InodeNo) -> Arc<FileState> {
         self.count(ino, 0)
@@ -147,18 +147,18 @@ impl Files {
 
     /// Counts one open less. Answers what is left. `last` is done when that is nothing, before anybody can open the inode again; it must not
     /// look at what is open.
-    pub fn closed(&self, ino: InodeNo, last: impl FnOnce()) -> Remains {
+    pub fn closed(&self, ino: InodeNo, last: impl FnOnce()) -> AfterClose {
         let mut open = self.lock();
         // Whoever is not in here has closed before.
-        let Some((state, count)) = open.get_mut(&ino) else { return Remains::Open };
+        let Some((state, count)) = open.get_mut(&ino) else { return AfterClose::Open };
         *count -= 1;
         if *count > 0 {
-            return Remains::Open;
+            return AfterClose::Open;
         }
         let unlinked = state.unlinked.load(Ordering::Relaxed);
         open.remove(&ino);
         last();
-        if unlinked { Remains::Nothing } else { Remains::Named }
+        if unlinked { AfterClose::Nothing } else { AfterClose::Named }
     }
 
     /// The inode lost its last name. Answers whether this client has it open.
@@ -211,23 +211,23 @@ mod tests {
 
     #[test]
     fn the_last_close_of_an_unlinked_inode_says_so() {
-        let (files, ino) = (Files::default(), InodeNo(5));
+        let (files, ino) = (OpenFiles::default(), InodeNo(5));
         assert!(!files.unlinked(ino) && files.is_empty());
         let first = files.opened(ino);
         let second = files.opened(ino);
         assert!(Arc::ptr_eq(&first, &second));
         assert!(files.unlinked(ino));
-        assert_eq!(files.closed(ino, || ()), Remains::Open);
-        assert_eq!(files.closed(ino, || ()), Remains::Nothing);
+        assert_eq!(files.closed(ino, || ()), AfterClose::Open);
+        assert_eq!(files.closed(ino, || ()), AfterClose::Nothing);
         assert!(files.is_empty());
         files.opened(ino);
         files.unlinked(ino);
         files.linked(ino);
-        assert_eq!(files.closed(ino, || ()), Remains::Named);
+        assert_eq!(files.closed(ino, || ()), AfterClose::Named);
         let opening = files.opening(ino);
         assert!(files.is_open(ino) && !files.is_opened(ino) && files.unlinked(ino));
         opening.was_opened();
         assert!(files.is_opened(ino));
-        assert_eq!(files.closed(ino, || ()), Remains::Nothing);
+        assert_eq!(files.closed(ino, || ()), AfterClose::Nothing);
     }
 }

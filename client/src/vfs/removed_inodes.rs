@@ -12,15 +12,15 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// The least recently used are forgotten; what asks for them then gets ESTALE.
 const INODES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 
-pub struct Remains(Mutex<LruCache<InodeNo, Attr>>);
+pub struct RemovedInodes(Mutex<LruCache<InodeNo, Attr>>);
 
-impl Default for Remains {
+impl Default for RemovedInodes {
     fn default() -> Self {
         Self(Mutex::new(LruCache::new(INODES)))
     }
 }
 
-impl Remains {
+impl RemovedInodes {
     fn lock(&self) -> MutexGuard<'_, LruCache<InodeNo, Attr>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn removed_directories_keep_their_attributes_for_those_who_have_them() {
-        let (remains, root) = (Remains::default(), Cred::default());
+        let (remains, root) = (RemovedInodes::default(), Cred::default());
         let now = Timestamp { seconds: 9, nanos: 0 };
         let dir = Attr { ino: 7, kind: Kind::Dir.into(), mode: 0o755, ..Attr::default() };
         remains.keep(&Attr { nlink: 1, ..dir });

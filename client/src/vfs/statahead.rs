@@ -33,7 +33,7 @@ struct Level {
 }
 
 /// The walks through this client's trees.
-pub(super) struct Walk(Mutex<Steps>);
+pub(super) struct Statahead(Mutex<Steps>);
 
 /// What is gone once the answer for a directory that was asked for ahead has come.
 pub(super) type Coming = watch::Sender<()>;
@@ -46,14 +46,14 @@ struct Steps {
     ahead: HashMap<InodeNo, (Duration, watch::Receiver<()>)>,
 }
 
-impl Default for Walk {
+impl Default for Statahead {
     fn default() -> Self {
         let levels = LruCache::new(REMEMBERED);
         Self(Mutex::new(Steps { began: Instant::now(), levels, ahead: HashMap::new() }))
     }
 }
 
-impl Walk {
+impl Statahead {
     fn lock(&self) -> MutexGuard<'_, Steps> {
         // Whatever is lost here is asked for when it is wanted.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -129,7 +129,7 @@ mod tests {
     }
 
     struct Reader {
-        walk: Walk,
+        walk: Statahead,
         listed: usize,
         waited: usize,
         asked: usize,
@@ -137,7 +137,7 @@ mod tests {
 
     impl Reader {
         fn new() -> Self {
-            Self { walk: Walk::default(), listed: 0, waited: 0, asked: 0 }
+            Self { walk: Statahead::default(), listed: 0, waited: 0, asked: 0 }
         }
 
         fn list(&mut self, dir: u64, width: u64, depth: u32, now: u64) {

@@ -1,7 +1,7 @@
 //! Has changes made at the master, and sees to it that nobody here believes meanwhile what was before them.
 
-use super::Inner;
-use crate::cache::{Ticket, Touched, Underway};
+use super::ClientState;
+use crate::cache::{MutationGuard, Ticket, Touched};
 use dfs_proto::v1::{Cred, answer, mutation};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
@@ -13,12 +13,12 @@ const UNANSWERED: Duration = Duration::from_millis(100);
 
 /// A change that was made, or that nobody knows of whether it was.
 pub(super) struct Made {
-    _underway: Underway,
+    _underway: MutationGuard,
     /// Under which its answer may be kept.
     pub ticket: Ticket,
 }
 
-impl Inner {
+impl ClientState {
     /// Has a change made. What it touches is believed again when the first of the pair is dropped: after the answer was
     /// learned.
     pub(super) async fn change(
@@ -31,7 +31,7 @@ impl Inner {
         let mut underway = {
             // Who is told early of a change is so before this one, or sees that it is under way.
             let _order = self.behind.order();
-            Underway::begin(&self.cache, touched)
+            MutationGuard::begin(&self.cache, touched)
         };
         let doubt = || self.doubt_in_kernel(inos);
         let heard = self.session.change_within(cred, change, UNANSWERED, doubt).await;

@@ -17,7 +17,7 @@ const LONG: usize = 256 << 10;
 const PATIENCE_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
-struct Inner {
+struct Estimate {
     /// Bytes that were asked for and are still waited for.
     under_way: u64,
     /// Bytes a second. None: not known yet.
@@ -26,18 +26,18 @@ struct Inner {
 
 /// The default knows nothing yet.
 #[derive(Debug, Default)]
-pub(crate) struct Pace(Mutex<Inner>);
+pub(crate) struct Bandwidth(Mutex<Estimate>);
 
 /// Bytes that are waited for while this lives.
 pub(crate) struct UnderWay<'a> {
-    pace: &'a Pace,
+    pace: &'a Bandwidth,
     bytes: u64,
     /// With all that were under way before them.
     all: u64,
 }
 
-impl Pace {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+impl Bandwidth {
+    fn lock(&self) -> MutexGuard<'_, Estimate> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_slow_link_is_given_time_and_less_to_do() {
-        let pace = Pace::default();
+        let pace = Bandwidth::default();
         assert_eq!(pace.ahead(), u64::MAX, "nothing speaks against it yet");
         let (first, second) = (pace.ask(BLOCK), pace.ask(BLOCK));
         first.came(1 << 20, SECOND);
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn one_slow_daemon_is_not_a_slow_link() {
-        let pace = Pace::default();
+        let pace = Bandwidth::default();
         pace.ask(BLOCK).came(1 << 20, SECOND / 100);
         pace.ask(BLOCK).came(1 << 20, 10 * SECOND);
         assert!(pace.patience(1 << 20) < SECOND / 10);
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn short_answers_show_that_a_link_is_quick() {
         const SHORT: usize = 64 << 10;
-        let pace = Pace::default();
+        let pace = Bandwidth::default();
         let _others = pace.ask(4 * BLOCK);
         for _ in 0..2 {
             pace.ask(SHORT as u64).came(SHORT, SECOND / 1000);
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn silence_is_never_waited_for_without_end() {
-        let pace = Pace::default();
+        let pace = Bandwidth::default();
         let _asked = pace.ask(64 * BLOCK);
         for _ in 0..100 {
             pace.missed();

@@ -38,13 +38,13 @@ struct Shard {
 }
 
 /// Runs of chunk bytes, the least recently used ones leave first.
-pub struct Blocks {
+pub struct BlockCache {
     shards: Vec<Mutex<Shard>>,
     /// Bytes that one shard may hold.
     each: u64,
 }
 
-impl Blocks {
+impl BlockCache {
     #[must_use]
     pub fn new(bytes: u64) -> Self {
         let shard = || Mutex::new(Shard { runs: lru::LruCache::unbounded(), keys: BTreeSet::new(), used: 0 });
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_run_answers_for_every_part_of_itself_and_for_nothing_else() {
-        let blocks = Blocks::new(1 << 20);
+        let blocks = BlockCache::new(1 << 20);
         blocks.put(ChunkId(1), &run(100, 50));
         assert_eq!(blocks.get(ChunkId(1), 110, 5).unwrap(), [110, 111, 112, 113, 114][..]);
         assert_eq!(blocks.get(ChunkId(1), 99, 5), None);
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_long_run_takes_the_place_of_short_ones_within_it() {
-        let blocks = Blocks::new(8 << 20);
+        let blocks = BlockCache::new(8 << 20);
         for at in [0, 300, 500, 990] {
             blocks.put(ChunkId(1), &run(at, 50));
         }
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_what_was_used_last_stays() {
-        let blocks = Blocks::new(8 * 1000);
+        let blocks = BlockCache::new(8 * 1000);
         for nth in 0..100 {
             blocks.put(ChunkId(8), &run(nth * 100, 100));
             assert!(blocks.get(ChunkId(8), 0, 10).is_some(), "used all the time");

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Where a chunk is used: a slice of an inode, at an offset of the file. Whoever has the inode open to read may read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ChunkRef {
     pub(crate) chunk: ChunkId,
     pub(crate) ino: InodeNo,
     pub(crate) offset: u64,
@@ -23,13 +23,13 @@ const CHUNKS: usize = 65_536;
 
 type Known = lru::LruCache<ChunkId, (Arc<ChunkAccess>, Duration)>;
 
-pub(crate) struct Accesses {
+pub(crate) struct ChunkLocations {
     env: Env,
     master: Arc<dyn Master>,
     known: Mutex<Known>,
 }
 
-impl Accesses {
+impl ChunkLocations {
     pub(crate) fn new(env: Env, master: Arc<dyn Master>) -> Self {
         let most = std::num::NonZeroUsize::MIN.saturating_add(CHUNKS - 1);
         Self { env, master, known: Mutex::new(lru::LruCache::new(most)) }
@@ -67,7 +67,7 @@ impl Accesses {
     ///
     /// # Errors
     /// ErrorNoChunk when it is gone, or not in this place any more, and the session's.
-    pub(crate) async fn get(&self, place: Place, fresh: bool) -> FsResult<Arc<ChunkAccess>> {
+    pub(crate) async fn get(&self, place: ChunkRef, fresh: bool) -> FsResult<Arc<ChunkAccess>> {
         let chunk = place.chunk;
         if !fresh && let Some(access) = self.cached(chunk) {
             return Ok(access);
@@ -87,8 +87,8 @@ impl Accesses {
     ///
     /// # Errors
     /// The session's.
-    pub(crate) async fn prepare(&self, ino: InodeNo, places: impl Iterator<Item = Place>) -> FsResult<()> {
-        let mut unknown: Vec<Place> = places.filter(|place| self.cached(place.chunk).is_none()).collect();
+    pub(crate) async fn prepare(&self, ino: InodeNo, places: impl Iterator<Item = ChunkRef>) -> FsResult<()> {
+        let mut unknown: Vec<ChunkRef> = places.filter(|place| self.cached(place.chunk).is_none()).collect();
         unknown.sort_unstable_by_key(|place| place.chunk);
         unknown.dedup_by_key(|place| place.chunk);
         for places in unknown.chunks(GET_CHUNKS_MAX) {
@@ -97,7 +97,7 @@ impl Accesses {
         Ok(())
     }
 
-    async fn ask(&self, ino: InodeNo, places: &[Place]) -> FsResult<Vec<ChunkAccess>> {
+    async fn ask(&self, ino: InodeNo, places: &[ChunkRef]) -> FsResult<Vec<ChunkAccess>> {
         let question = query::Op::GetChunks(GetChunks {
             chunks: places.iter().map(|place| place.chunk.get()).collect(),
             ino: ino.get(),

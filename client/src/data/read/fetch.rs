@@ -1,9 +1,9 @@
 //! Gets verified bytes of a chunk from whichever replica has them, soonest.
 
 use super::block_cache::Run;
-use super::chunk_locations::{Accesses, Place};
+use super::chunk_locations::{ChunkLocations, ChunkRef};
 use super::replica_selection::{Peer, Peers};
-use super::short_circuit::Whereabouts;
+use super::short_circuit::Locality;
 use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{ChunkAccess, ReadReply, ReadRequest};
@@ -28,13 +28,17 @@ const ROUNDS_FINAL: u32 = 3;
 
 pub(crate) struct Fetcher {
     peers: Peers,
-    accesses: Arc<Accesses>,
+    accesses: Arc<ChunkLocations>,
     operation_timeout: Option<Duration>,
     next_id: AtomicU64,
 }
 
 impl Fetcher {
-    pub(crate) fn new(peers: Peers, accesses: Arc<Accesses>, operation_timeout: Option<Duration>) -> Self {
+    pub(crate) fn new(
+        peers: Peers,
+        accesses: Arc<ChunkLocations>,
+        operation_timeout: Option<Duration>,
+    ) -> Self {
         Self { peers, accesses, operation_timeout, next_id: AtomicU64::new(1) }
     }
 
@@ -58,7 +62,7 @@ impl Fetcher {
     ///
     /// # Errors
     /// What is wrong with them.
-    pub(crate) async fn try_fetch(&self, place: Place, from: u64, len: usize) -> FsResult<Run> {
+    pub(crate) async fn try_fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
         let access = self.accesses.get(place, false).await?;
         self.get(&access, from, len).await
     }
@@ -69,7 +73,7 @@ impl Fetcher {
     /// ErrorNoChunk: the chunk is gone, the layout is to be fetched again. ErrorCorrupt: no replica that
     /// answers has all of them; one byte alone brings its checksum unit, if any replica has that. ErrorIo: none
     /// answered within the operation time-out.
-    pub(crate) async fn fetch(&self, place: Place, from: u64, len: usize) -> FsResult<Run> {
+    pub(crate) async fn fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
         let chunk = place.chunk;
         let (mut pause, mut waited) = (Duration::from_millis(20), Duration::ZERO);
         for round in 0_u32.. {
@@ -113,7 +117,7 @@ impl Fetcher {
             Ok(Ok(None)) => self.ask_replicas(access, from, len, None).await,
             Ok(Err(error)) => {
                 tracing::warn!(%chunk, address = peer.address(), %error, "a file on this machine could not be read");
-                peer.set_files(Whereabouts::Unknown);
+                peer.set_files(Locality::Unknown);
                 // The daemon finds the same, and has it mended.
                 self.ask_replicas(access, from, len, Some(peer)).await
             }

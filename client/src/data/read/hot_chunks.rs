@@ -27,9 +27,9 @@ enum Heat {
 }
 
 /// How often files were read lately. All times are of one monotonic clock.
-pub(super) struct Prefetches<K: Hash + Eq>(Mutex<LruCache<K, Heat>>);
+pub(super) struct HotChunks<K: Hash + Eq>(Mutex<LruCache<K, Heat>>);
 
-impl<K: Hash + Eq> Prefetches<K> {
+impl<K: Hash + Eq> HotChunks<K> {
     pub(super) fn new() -> Self {
         Self(Mutex::new(LruCache::new(REMEMBERED)))
     }
@@ -70,7 +70,7 @@ mod tests {
 
     /// After how many reads, one every `pause`, a file is to be prefetched.
     fn reads_until_hot(
-        prefetches: &Prefetches<u8>,
+        prefetches: &HotChunks<u8>,
         length: u64,
         from: Duration,
         pause: Duration,
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn a_chunk_is_hot_with_a_read_for_each_megabyte_within_a_second() {
         let hot = |length, millis| {
-            reads_until_hot(&Prefetches::new(), length, Duration::ZERO, Duration::from_millis(millis))
+            reads_until_hot(&HotChunks::new(), length, Duration::ZERO, Duration::from_millis(millis))
         };
         assert_eq!((hot(LENGTH, 1), hot(LENGTH, 15), hot(LENGTH, 17)), (Some(64), Some(64), None));
         assert_eq!(hot(100, 1), Some(16));
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn what_did_not_stay_in_memory_is_not_brought_again_soon() {
-        let (prefetches, pause) = (Prefetches::new(), Duration::from_millis(1));
+        let (prefetches, pause) = (HotChunks::new(), Duration::from_millis(1));
         assert!(!prefetches.has(&0));
         prefetches.begun(0, Duration::ZERO);
         assert!(prefetches.has(&0) && !prefetches.has(&1));

@@ -1,6 +1,6 @@
 //! Which chunk bytes a file's bytes are: committed slices as the master told them, changed by this client's own commits.
 
-use crate::leases::{Leases, Term};
+use crate::leases::{LeaseTerm, Leases};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::LAYOUT_SLICES_MAX;
 use dfs_proto::v1::{CommitSlice, Layout, Slice};
@@ -28,17 +28,17 @@ pub struct Segment {
 }
 
 /// The slices of one inode within a window of its file. They never overlap.
-struct Known {
+struct CachedLayout {
     slices: BTreeMap<u64, Slice>,
     from: u64,
     to: u64,
     /// Under which lease it is believed; none: for as long as it is kept.
-    term: Option<Term>,
+    term: Option<LeaseTerm>,
     /// The inode's version of which all of it was true; 0: not told.
     version: u64,
 }
 
-impl Known {
+impl CachedLayout {
     fn punch(&mut self, from: u64, to: u64) {
         let before = self.slices.range(..from).next_back().map(|(_, slice)| *slice);
         if let Some(slice) = before
@@ -92,8 +92,8 @@ impl Known {
     }
 }
 
-struct Inner {
-    known: lru::LruCache<InodeNo, Known>,
+struct LayoutTable {
+    known: lru::LruCache<InodeNo, CachedLayout>,
     slices: usize,
     /// Counts changes of layouts.
     clock: u64,
@@ -103,16 +103,16 @@ struct Inner {
 
 /// The layout cache.
 pub struct Layouts {
-    inner: Mutex<Inner>,
+    inner: Mutex<LayoutTable>,
     /// What is learned is believed under these; none: it serves one reader, who has just asked.
     leases: Option<Arc<Leases>>,
 }
 
 /// When a question was asked: an answer that a change has overtaken is not kept.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked(u64);
+pub struct LayoutTicket(u64);
 
-impl Inner {
+impl LayoutTable {
     fn last_change(&mut self, ino: InodeNo) -> &mut u64 {
         let at = usize::try_from(ino.get() % CHANGES as u64).expect("below CHANGES");
         &mut self.changes[at]
@@ -123,13 +123,13 @@ impl Inner {
         *self.last_change(ino) = self.clock;
     }
 
-    fn remove(&mut self, ino: InodeNo) -> Option<Known> {
+    fn remove(&mut self, ino: InodeNo) -> Option<CachedLayout> {
         let known = self.known.pop(&ino)?;
         self.slices -= known.slices.len();
         Some(known)
     }
 
-    fn insert(&mut self, ino: InodeNo, known: Known) {
+    fn insert(&mut self, ino: InodeNo, known: CachedLayout) {
         self.slices += known.slices.len();
         if let Some((_, old)) = self.known.push(ino, known) {
             self.slices -= old.slices.len();
@@ -147,11 +147,12 @@ impl Layouts {
     #[must_use]
     pub fn new(leases: Option<Arc<Leases>>) -> Self {
         let most = NonZeroUsize::MIN.saturating_add(INODES - 1);
-        let inner = Inner { known: lru::LruCache::new(most), slices: 0, clock: 0, changes: vec![0; CHANGES] };
+        let inner =
+            LayoutTable { known: lru::LruCache::new(most), slices: 0, clock: 0, changes: vec![0; CHANGES] };
         Self { inner: Mutex::new(inner), leases }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, LayoutTable> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -170,7 +171,7 @@ impl Layouts {
         self.lock().known.peek(&ino).is_some_and(|known| self.covers(known, ino, from, to, version))
     }
 
-    fn covers(&self, known: &Known, ino: InodeNo, from: u64, to: u64, version: u64) -> bool {
+    fn covers(&self, known: &CachedLayout, ino: InodeNo, from: u64, to: u64, version: u64) -> bool {
         let same = version == 0 || known.version == version;
         same && known.from <= from && to <= known.to && self.is_current(ino, known.term)
     }
@@ -187,11 +188,11 @@ impl Layouts {
 
     /// To be called before the master is asked.
     #[must_use]
-    pub fn asking(&self) -> Asked {
-        Asked(self.lock().clock)
+    pub fn asking(&self) -> LayoutTicket {
+        LayoutTicket(self.lock().clock)
     }
 
-    fn is_current(&self, ino: InodeNo, term: Option<Term>) -> bool {
+    fn is_current(&self, ino: InodeNo, term: Option<LeaseTerm>) -> bool {
         match (&self.leases, term) {
             (Some(leases), Some(term)) => leases.is_current(ino, term),
             (Some(_), None) => false,
@@ -201,7 +202,7 @@ impl Layouts {
 
     /// Keeps an answer about `[from, to)`, unless the layout has changed since it was asked for, or there is no lease to
     /// believe it under.
-    pub fn learn(&self, ino: InodeNo, layout: &Layout, from: u64, to: u64, asked: Asked) {
+    pub fn learn(&self, ino: InodeNo, layout: &Layout, from: u64, to: u64, asked: LayoutTicket) {
         // Looked at first: a lease that began later began after what overtakes the question.
         let term = self.leases.as_ref().and_then(|leases| leases.term(ino));
         let mut inner = self.lock();
@@ -209,7 +210,7 @@ impl Layouts {
             return;
         }
         let version = version_of(layout);
-        let grows = |old: &Known| {
+        let grows = |old: &CachedLayout| {
             old.term == term
                 && old.from <= from
                 && from <= old.to
@@ -232,7 +233,7 @@ impl Layouts {
             old
         } else {
             let slices = layout.slices.iter().map(|slice| (slice.file_offset, *slice)).collect();
-            Known { slices, from, to, term, version }
+            CachedLayout { slices, from, to, term, version }
         };
         inner.insert(ino, known);
     }
@@ -242,7 +243,8 @@ impl Layouts {
         let mut inner = self.lock();
         inner.change(ino);
         // The answer may come late: what was learned since has them already, or what has come in their place.
-        let has_them = |known: &Known| version.is_some_and(|version| (1..=known.version).contains(&version));
+        let has_them =
+            |known: &CachedLayout| version.is_some_and(|version| (1..=known.version).contains(&version));
         if inner.known.peek(&ino).is_some_and(has_them) {
             return;
         }

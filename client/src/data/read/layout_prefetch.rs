@@ -21,15 +21,15 @@ enum Asked {
 }
 
 /// The blocks whose files were opened lately.
-pub(crate) struct Rows(Mutex<lru::LruCache<u64, Asked>>);
+pub(crate) struct LayoutPrefetch(Mutex<lru::LruCache<u64, Asked>>);
 
-impl Default for Rows {
+impl Default for LayoutPrefetch {
     fn default() -> Self {
         Self(Mutex::new(lru::LruCache::new(REMEMBERED)))
     }
 }
 
-impl Rows {
+impl LayoutPrefetch {
     /// The master is about to be asked where a file's bytes are. True: ask it for the whole block.
     pub(crate) fn goes_on(&self, ino: InodeNo) -> bool {
         let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -53,13 +53,13 @@ impl Rows {
 mod tests {
     use super::*;
 
-    fn asks(rows: &Rows, inos: &[u64]) -> Vec<bool> {
+    fn asks(rows: &LayoutPrefetch, inos: &[u64]) -> Vec<bool> {
         inos.iter().map(|ino| rows.goes_on(InodeNo(*ino))).collect()
     }
 
     #[test]
     fn who_opens_one_file_after_the_other_asks_once_for_a_block() {
-        let rows = Rows::default();
+        let rows = LayoutPrefetch::default();
         let block = 10 * INODES_BESIDE;
         assert_eq!(asks(&rows, &[block, block + 5]), [false, true], "one alone is one alone");
         assert_eq!(asks(&rows, &[block + 7]), [false], "it was told");
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn who_opens_at_random_is_told_of_what_he_opens() {
-        let rows = Rows::default();
+        let rows = LayoutPrefetch::default();
         let mut at: u64 = 12345;
         let whole = (0..1000).filter(|_| {
             at = at.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -23,14 +23,14 @@ pub(crate) mod single_flight;
 pub(crate) mod small_file_readahead;
 
 pub use readahead::ReadState;
-pub use short_circuit::ReadsHere;
+pub use short_circuit::ShortCircuitReads;
 
 use super::DataConfig;
 use crate::leases::Leases;
 use crate::master::Master;
-use block_cache::{Blocks, Run};
+use block_cache::{BlockCache, Run};
 use bytes::{Bytes, BytesMut};
-use chunk_locations::{Accesses, Place};
+use chunk_locations::{ChunkLocations, ChunkRef};
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{CHECKSUM_UNIT, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
@@ -39,12 +39,12 @@ use dfs_proto::v1::{CommitSlice, Cred, GetSlices, Layout, Slice, query};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use fetch::Fetcher;
 use futures::StreamExt;
-use layout::{Asked, Layouts, Segment};
-use layout_prefetch::Rows;
+use layout::{LayoutTicket, Layouts, Segment};
+use layout_prefetch::LayoutPrefetch;
 use readahead::BLOCK;
 use replica_selection::Peers;
-use single_flight::{Flight, Flights, Ticket};
-use small_file_readahead::{Neighbours, Wide};
+use single_flight::{Flight, SingleFlight, Ticket};
+use small_file_readahead::{SmallFileReadahead, Wide};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -68,12 +68,12 @@ const LAYOUTS_MAX: usize = 3;
 pub(crate) struct Reader {
     master: Arc<dyn Master>,
     layouts: Layouts,
-    blocks: Arc<Blocks>,
-    accesses: Arc<Accesses>,
+    blocks: Arc<BlockCache>,
+    accesses: Arc<ChunkLocations>,
     fetcher: Arc<Fetcher>,
-    flights: Arc<Flights>,
-    neighbours: Neighbours,
-    rows: Rows,
+    flights: Arc<SingleFlight>,
+    neighbours: SmallFileReadahead,
+    rows: LayoutPrefetch,
     handle: Handle,
     /// Most bytes read ahead for one open file.
     ahead: u64,
@@ -84,7 +84,7 @@ pub(crate) struct Reader {
 /// A piece of a read: bytes of one chunk, all in what one fetch brings.
 #[derive(Clone, Copy, Debug)]
 struct Part {
-    place: Place,
+    place: ChunkRef,
     from: u64,
     len: usize,
     /// What to fetch if it is not here.
@@ -111,7 +111,7 @@ fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl It
         let (low, high) =
             if whole { (block.max(slice.file_offset), (block + BLOCK).min(end)) } else { (at, next) };
         let part = Part {
-            place: Place { chunk: ChunkId(slice.chunk), ino, offset: at },
+            place: ChunkRef { chunk: ChunkId(slice.chunk), ino, offset: at },
             from: slice.chunk_offset + (at - slice.file_offset),
             len: short(next - at),
             fetch_from: slice.chunk_offset + (low - slice.file_offset),
@@ -126,9 +126,9 @@ impl Reader {
     /// Must be called within a runtime: fetches run there, whoever reads.
     pub(crate) fn new(env: &Env, master: Arc<dyn Master>, config: &DataConfig, leases: Arc<Leases>) -> Self {
         let handle = Handle::current();
-        let accesses = Arc::new(Accesses::new(env.clone(), Arc::clone(&master)));
+        let accesses = Arc::new(ChunkLocations::new(env.clone(), Arc::clone(&master)));
         let peers = Peers::new(env.clone(), handle.clone(), config.local_reads);
-        let blocks = Blocks::new(config.read_cache);
+        let blocks = BlockCache::new(config.read_cache);
         // What is read ahead must still be in the cache when it is asked for.
         let ahead = if blocks.keeps(BLOCK) { config.readahead_bytes.min(config.read_cache / 4) } else { 0 };
         Self {
@@ -136,9 +136,9 @@ impl Reader {
             layouts: Layouts::new(Some(leases)),
             blocks: Arc::new(blocks),
             fetcher: Arc::new(Fetcher::new(peers, Arc::clone(&accesses), config.operation_timeout)),
-            flights: Arc::new(Flights::default()),
-            neighbours: Neighbours::default(),
-            rows: Rows::default(),
+            flights: Arc::new(SingleFlight::default()),
+            neighbours: SmallFileReadahead::default(),
+            rows: LayoutPrefetch::default(),
             ahead,
             master,
             accesses,
@@ -150,7 +150,7 @@ impl Reader {
         self.fetcher.peers()
     }
 
-    pub(crate) fn reads_here(&self) -> ReadsHere {
+    pub(crate) fn reads_here(&self) -> ShortCircuitReads {
         self.fetcher.peers().here.as_ref().map(short_circuit::Here::reads).unwrap_or_default()
     }
 
@@ -179,12 +179,12 @@ impl Reader {
     }
 
     /// To be called before something is asked whose answer has a layout in it.
-    pub(crate) fn asking(&self) -> Asked {
+    pub(crate) fn asking(&self) -> LayoutTicket {
         self.layouts.asking()
     }
 
     /// An answer about the file from its beginning.
-    pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, asked: Asked) {
+    pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, asked: LayoutTicket) {
         self.accesses.learn(&layout.chunks);
         self.layouts.learn(ino, layout, 0, layout.complete_to, asked);
     }
@@ -340,7 +340,7 @@ impl Reader {
             })
         };
         let places =
-            used().map(|(slice, part)| Place { chunk: ChunkId(slice.chunk), ino, offset: part.start });
+            used().map(|(slice, part)| ChunkRef { chunk: ChunkId(slice.chunk), ino, offset: part.start });
         self.accesses.prepare(ino, places).await?;
         let mut places = Vec::new();
         for (slice, part) in used() {
@@ -403,7 +403,7 @@ impl Reader {
     }
 
     /// Has what lies beside each other fetched at once. Brings nothing if that fails: damage beside a part is no reason not to read it.
-    fn fetch_wide(&self, place: Place, covers: (u64, usize), range: Range<u64>) -> Ticket {
+    fn fetch_wide(&self, place: ChunkRef, covers: (u64, usize), range: Range<u64>) -> Ticket {
         let (fetcher, blocks) = (Arc::clone(&self.fetcher), Arc::clone(&self.blocks));
         let (from, len) = (range.start, short(range.end - range.start));
         self.flights.join(&self.handle, place.chunk, covers, (from, len), move || async move {

@@ -12,10 +12,10 @@ const WINDOW_MIN: u64 = BLOCK;
 
 /// What one open file has read. The default is a file just opened.
 #[derive(Debug, Default)]
-pub struct ReadState(Mutex<Ahead>);
+pub struct ReadState(Mutex<Window>);
 
 #[derive(Debug, Default)]
-struct Ahead {
+struct Window {
     /// Where the next read of a sequential reader begins.
     next: u64,
     /// How far ahead of it to read; 0: not yet.
@@ -40,7 +40,7 @@ impl ReadState {
         let sequential =
             offset <= ahead.next.saturating_add(SLACK) && end.saturating_add(SLACK) >= ahead.next;
         if !sequential {
-            *ahead = Ahead { next: end, window: 0, ahead_to: 0 };
+            *ahead = Window { next: end, window: 0, ahead_to: 0 };
             return Plan { sequential, ahead: 0..0 };
         }
         if end > ahead.next {

@@ -1,7 +1,7 @@
 //! Chunk daemons as this client knows them: streams, how quickly they answer, and which ones to ask first.
 
-use super::bandwidth::Pace;
-use super::short_circuit::{Files, Here, Whereabouts};
+use super::bandwidth::Bandwidth;
+use super::short_circuit::{Files, Locality, ShortCircuit};
 use crate::data::streams::ReadLink;
 use dfs_env::Env;
 use dfs_proto::v1::{ReadReply, ReadRequest, Replica};
@@ -43,7 +43,7 @@ pub(crate) struct Peer {
     /// Asked last until then, in milliseconds of the boot clock.
     penalty_ms: AtomicU64,
     /// Where its files are, once it has said so on the present streams.
-    files: Mutex<Whereabouts>,
+    files: Mutex<Locality>,
 }
 
 fn millis(time: Duration) -> u64 {
@@ -74,7 +74,7 @@ impl Peer {
             outstanding: AtomicUsize::new(0),
             latencies: Mutex::new(nothing),
             penalty_ms: AtomicU64::new(0),
-            files: Mutex::new(Whereabouts::Unknown),
+            files: Mutex::new(Locality::Unknown),
         }
     }
 
@@ -85,7 +85,7 @@ impl Peer {
             Some(link) if !link.is_down() => Arc::clone(link),
             _ => {
                 // It may be another process by now, with other directories.
-                self.set_files(Whereabouts::Unknown);
+                self.set_files(Locality::Unknown);
                 Arc::clone(link.insert(Arc::new(ReadLink::open(env, handle, &self.address))))
             }
         }
@@ -110,11 +110,11 @@ impl Peer {
         HEDGE_MIN.max(p95 * 4)
     }
 
-    pub(crate) fn set_files(&self, files: Whereabouts) {
+    pub(crate) fn set_files(&self, files: Locality) {
         *self.files.lock().unwrap_or_else(PoisonError::into_inner) = files;
     }
 
-    fn files(&self) -> Whereabouts {
+    fn files(&self) -> Locality {
         self.files.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -141,16 +141,16 @@ pub(crate) struct Peers {
     /// Replicas that sent damaged bytes or none, and until when they are avoided.
     damaged: Mutex<lru::LruCache<(ChunkId, String), Duration>>,
     /// Reads files of daemons on this machine without them. None: this is not wanted.
-    pub(crate) here: Option<Here>,
+    pub(crate) here: Option<ShortCircuit>,
     /// The host that this client runs on; empty: unknown.
     host: Mutex<String>,
     /// What all of them send comes over this client's own link.
-    pub(crate) pace: Pace,
+    pub(crate) pace: Bandwidth,
 }
 
 impl Peers {
     pub(crate) fn new(env: Env, handle: Handle, reads_here: bool) -> Self {
-        let here = reads_here.then(|| Here::new(env.clone()));
+        let here = reads_here.then(|| ShortCircuit::new(env.clone()));
         let damaged = lru::LruCache::new(std::num::NonZeroUsize::MIN.saturating_add(DAMAGED_MAX - 1));
         Self {
             env,
@@ -159,7 +159,7 @@ impl Peers {
             damaged: Mutex::new(damaged),
             here,
             host: Mutex::new(String::new()),
-            pace: Pace::default(),
+            pace: Bandwidth::default(),
         }
     }
 
@@ -190,8 +190,8 @@ impl Peers {
         let sound = self.rated(chunk, replicas).into_iter().filter(|(rating, _)| !rating.bad && !rating.late);
         let mut here: Vec<_> = sound
             .filter_map(|(_, peer)| match peer.files() {
-                Whereabouts::Here(files) => Some((peer, files)),
-                Whereabouts::Unknown | Whereabouts::Elsewhere => None,
+                Locality::Here(files) => Some((peer, files)),
+                Locality::Unknown | Locality::Elsewhere => None,
             })
             .collect();
         let at = chunk.get().checked_rem(here.len() as u64)?;
@@ -221,7 +221,7 @@ impl Peers {
         let _counted = Outstanding(&peer.outstanding);
         let under_way = self.pace.ask(u64::from(request.length));
         let link = peer.link(&self.env, &self.handle);
-        let files = self.here.is_some() && matches!(peer.files(), Whereabouts::Unknown);
+        let files = self.here.is_some() && matches!(peer.files(), Locality::Unknown);
         let mut reply = link.ask(ReadRequest { files, ..request }).await?;
         if let (Some(here), Some(told)) = (&self.here, reply.files.take()) {
             peer.set_files(here.find(told));

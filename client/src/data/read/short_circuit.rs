@@ -5,7 +5,7 @@
 
 use super::SHORT;
 use super::block_cache::Run;
-use super::hot_chunks::Prefetches;
+use super::hot_chunks::HotChunks;
 use dfs_chunkfile::format::chunk_length;
 use dfs_chunkfile::read::covering;
 use dfs_chunkfile::{ChunkFile, Entry, Indexes, path_in};
@@ -37,7 +37,7 @@ pub(crate) struct Files {
 
 /// Whether a daemon's files are on this machine.
 #[derive(Clone, Debug)]
-pub(crate) enum Whereabouts {
+pub(crate) enum Locality {
     /// It has not been asked.
     Unknown,
     Elsewhere,
@@ -66,7 +66,7 @@ impl Files {
         (header.sealed && header.cluster[..] == self.cluster[..]).then_some(file)
     }
 
-    /// As [`Here::read`]. Blocks.
+    /// As [`ShortCircuit::read`]. Blocks.
     fn read(
         &self,
         disk: &dyn Disk,
@@ -93,7 +93,7 @@ impl Files {
 
 /// How often bytes came from chunk files of this machine, without a daemon.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReadsHere {
+pub struct ShortCircuitReads {
     /// From its disks or its memory.
     pub all: u64,
     /// From its memory, on the thread that asked.
@@ -101,13 +101,13 @@ pub struct ReadsHere {
 }
 
 /// Reads from this machine's disks.
-pub(crate) struct Here {
+pub(crate) struct ShortCircuit {
     env: Env,
     /// Tells this machine from others.
     machine: String,
     indexes: Arc<Indexes<FileId>>,
     places: Arc<Semaphore>,
-    prefetches: Prefetches<FileId>,
+    prefetches: HotChunks<FileId>,
     /// One file is prefetched at a time.
     prefetcher: Arc<Semaphore>,
     reads: AtomicU64,
@@ -117,14 +117,14 @@ pub(crate) struct Here {
     told: AtomicU64,
 }
 
-impl Here {
+impl ShortCircuit {
     pub(crate) fn new(env: Env) -> Self {
         Self {
             machine: env.disk.machine(),
             env,
             indexes: Arc::new(Indexes::new(ENTRIES_MAX)),
             places: Arc::new(Semaphore::new(READS_MAX)),
-            prefetches: Prefetches::new(),
+            prefetches: HotChunks::new(),
             prefetcher: Arc::new(Semaphore::new(1)),
             reads: AtomicU64::new(0),
             reads_at_once: AtomicU64::new(0),
@@ -133,20 +133,20 @@ impl Here {
     }
 
     /// What a daemon's word about its files means on this machine.
-    pub(crate) fn find(&self, told: v1::Files) -> Whereabouts {
+    pub(crate) fn find(&self, told: v1::Files) -> Locality {
         if told.machine.is_empty() || told.machine != self.machine {
-            return Whereabouts::Elsewhere;
+            return Locality::Elsewhere;
         }
         let path = |bytes: bytes::Bytes| PathBuf::from(OsString::from_vec(bytes.into()));
-        Whereabouts::Here(Arc::new(Files {
+        Locality::Here(Arc::new(Files {
             cluster: told.cluster,
             directories: told.directories.into_iter().map(path).collect(),
             number: self.told.fetch_add(1, Ordering::Relaxed),
         }))
     }
 
-    pub(crate) fn reads(&self) -> ReadsHere {
-        ReadsHere {
+    pub(crate) fn reads(&self) -> ShortCircuitReads {
+        ShortCircuitReads {
             all: self.reads.load(Ordering::Relaxed),
             at_once: self.reads_at_once.load(Ordering::Relaxed),
         }
@@ -186,7 +186,7 @@ impl Here {
     }
 
     /// The same of a few bytes of a file that was prefetched, on this thread and without waiting for a disk. None: they are not in memory;
-    /// or something is wrong, which [`Here::read`] finds again and tells.
+    /// or something is wrong, which [`ShortCircuit::read`] finds again and tells.
     pub(crate) fn read_at_once(&self, files: &Files, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
         let id = (chunk, files.number);
         if len > SHORT || !self.prefetches.has(&id) {

@@ -22,7 +22,7 @@ struct Entry {
 }
 
 #[derive(Default)]
-struct Inner {
+struct FetchTable {
     /// By chunk and beginning.
     entries: BTreeMap<(ChunkId, u64), Entry>,
     bytes: usize,
@@ -30,7 +30,7 @@ struct Inner {
 }
 
 #[derive(Default)]
-pub(crate) struct Flights(Mutex<Inner>);
+pub(crate) struct SingleFlight(Mutex<FetchTable>);
 
 /// Bytes that are here, or on their way.
 pub(crate) enum Ticket {
@@ -50,14 +50,14 @@ impl Flight {
 }
 
 /// Takes its flight off the board when the fetch has ended, however it ended.
-struct Airborne {
-    flights: Arc<Flights>,
+struct FlightGuard {
+    flights: Arc<SingleFlight>,
     key: (ChunkId, u64),
     number: u64,
     bytes: usize,
 }
 
-impl Drop for Airborne {
+impl Drop for FlightGuard {
     fn drop(&mut self) {
         let mut inner = self.flights.lock();
         inner.bytes -= self.bytes;
@@ -67,8 +67,8 @@ impl Drop for Airborne {
     }
 }
 
-impl Flights {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+impl SingleFlight {
+    fn lock(&self) -> MutexGuard<'_, FetchTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -104,7 +104,7 @@ impl Flights {
         // A shorter flight from the same place keeps its passengers; who comes from now on takes this one.
         inner.entries.insert(key, entry);
         drop(inner);
-        let airborne = Airborne { flights: Arc::clone(self), key, number, bytes: range.1 };
+        let airborne = FlightGuard { flights: Arc::clone(self), key, number, bytes: range.1 };
         let fetch = fetch();
         let flight = async move {
             let result = fetch.await;

@@ -31,15 +31,15 @@ pub(crate) struct Wide {
 }
 
 /// The regions in which something was fetched lately.
-pub(crate) struct Neighbours(Mutex<lru::LruCache<(ChunkId, u64), Fetched>>);
+pub(crate) struct SmallFileReadahead(Mutex<lru::LruCache<(ChunkId, u64), Fetched>>);
 
-impl Default for Neighbours {
+impl Default for SmallFileReadahead {
     fn default() -> Self {
         Self(Mutex::new(lru::LruCache::new(REMEMBERED)))
     }
 }
 
-impl Neighbours {
+impl SmallFileReadahead {
     /// A piece `[from, from + len)` is to be fetched of a chunk that has `length` bytes. None: the piece alone.
     pub(crate) fn wide(&self, chunk: ChunkId, from: u64, len: usize, length: u64) -> Option<Wide> {
         let end = from.checked_add(len as u64).filter(|end| len <= SHORT && *end <= length)?;
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn who_reads_small_files_in_a_row_gets_whole_regions_and_the_next_one_ahead() {
-        let (neighbours, length) = (Neighbours::default(), 3 * REGION + 500);
+        let (neighbours, length) = (SmallFileReadahead::default(), 3 * REGION + 500);
         assert_eq!(neighbours.wide(CHUNK, 1000, 4000, length), None, "one alone is one alone");
         let second = neighbours.wide(CHUNK, 9000, 4000, length).unwrap();
         assert_eq!(second, Wide { now: 0..REGION, next: None });
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn who_reads_at_random_or_much_at_a_time_gets_what_he_asks_for() {
-        let (neighbours, length) = (Neighbours::default(), 1 << 30);
+        let (neighbours, length) = (SmallFileReadahead::default(), 1 << 30);
         let mut wide = 0;
         let mut at: u64 = 12345;
         for _ in 0..1000 {

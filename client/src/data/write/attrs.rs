@@ -72,7 +72,7 @@ impl AttrSet {
 
 /// Attributes that wait for a commit.
 #[derive(Clone, Debug)]
-pub struct Pending {
+pub struct PendingAttrs {
     /// Its place among the inode's runs: bytes of earlier ones are committed before it or with it.
     pub run: RunNo,
     /// On whose behalf.
@@ -82,7 +82,7 @@ pub struct Pending {
     pub ctime: Timestamp,
 }
 
-impl Pending {
+impl PendingAttrs {
     /// Takes over a later one, and its place.
     pub fn then(&mut self, later: &Self) {
         self.run = later.run;

@@ -2,7 +2,7 @@
 
 use super::PoolPolicy;
 use super::backpressure::Full;
-use super::fan_out::{BURST_BYTES, Burst, Held};
+use super::fan_out::{BURST_BYTES, FanOut, ReplicaProgress};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{AppendReply, ChunkAccess, Replica};
 use dfs_proto::{ChunkId, Epoch, FsError, InodeNo};
@@ -56,7 +56,7 @@ pub struct OpenChunk {
     /// When the last acknowledgement came, or the first append after everything was acknowledged went out.
     pub progress_at: Duration,
     /// What is on its way, or was last, goes to every replica by itself. None: to the first one, who forwards it.
-    pub burst: Option<Burst>,
+    pub burst: Option<FanOut>,
     /// The first request that went this way.
     pub since: u64,
 }
@@ -143,17 +143,17 @@ impl OpenChunk {
         let alone = self.in_flight() == unsent && self.sync_sent <= self.synced;
         // What was sent before is synced, too.
         if alone && self.end - self.synced <= BURST_BYTES && self.access.replicas.len() > 1 {
-            self.burst = Some(Burst::new(self.access.replicas.len(), self.acked, self.synced));
+            self.burst = Some(FanOut::new(self.access.replicas.len(), self.acked, self.synced));
         }
     }
 
     /// What every replica holds, after one has answered; None: no more than before that answer.
-    pub fn answered(&mut self, from: &str, reply: &AppendReply) -> Option<Held> {
+    pub fn answered(&mut self, from: &str, reply: &AppendReply) -> Option<ReplicaProgress> {
         if reply.id < self.since {
             // It was overtaken, and what it says was true on the way that appends went before.
             return None;
         }
-        let Some(burst) = &mut self.burst else { return Some(Held::from(reply)) };
+        let Some(burst) = &mut self.burst else { return Some(ReplicaProgress::from(reply)) };
         let nth = self.access.replicas.iter().position(|replica| replica.address == from)?;
         burst.answered(nth, reply)
     }

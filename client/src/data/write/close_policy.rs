@@ -20,13 +20,13 @@ const REMEMBERED: Duration = Duration::from_secs(10);
 
 /// How it went lately.
 #[derive(Debug, Default)]
-pub(super) struct Weather {
+pub(super) struct RecentHealth {
     failed_at: Option<Duration>,
     /// When the master last took a commit.
     committed_at: Option<Duration>,
 }
 
-impl Weather {
+impl RecentHealth {
     pub fn failed(&mut self, now: Duration) {
         self.failed_at = Some(now);
     }

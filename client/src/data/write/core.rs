@@ -1,14 +1,14 @@
 //! What becomes of written bytes, decided without I/O: events in, [`Action`]s out. The chunks' side of it stands in
 //! `dispatch.rs`.
 
-use super::attrs::{AttrSet, Pending};
+use super::attrs::{AttrSet, PendingAttrs};
 use super::chunk::{OpenChunk, Pool};
-use super::close_policy::{SMALL, Weather};
+use super::close_policy::{RecentHealth, SMALL};
 use super::commit;
-use super::commit::prepared::{Ahead, Fate, Prepared};
+use super::commit::prepared::{Fate, Prepared, PreparedSlices};
 use super::inode::{Committing, Inode, Record};
 use super::{Action, CommitId, PoolPolicy, RunNo, Settings, Waiter};
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use bytes::Bytes;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX};
@@ -70,7 +70,7 @@ pub struct Core {
     pub(super) unacked: usize,
     /// Seals that the master has not answered.
     pub(super) seals: usize,
-    pub(super) weather: Weather,
+    pub(super) weather: RecentHealth,
     /// Bytes in memory: unsent, queued, sent, committing.
     used: u64,
     /// Bytes written since everything was last asked to be committed.
@@ -111,7 +111,7 @@ impl Core {
             bursts_from: Duration::ZERO,
             unacked: 0,
             seals: 0,
-            weather: Weather::default(),
+            weather: RecentHealth::default(),
             used: 0,
             since_relief: 0,
             next_id: 0,
@@ -352,7 +352,7 @@ impl Core {
         // Bytes written so far come before.
         inode.cut_all();
         inode.last_run.0 += 1;
-        let attrs = Pending { run: inode.last_run, cred: cred.clone(), set, ctime };
+        let attrs = PendingAttrs { run: inode.last_run, cred: cred.clone(), set, ctime };
         match inode.attrs.take() {
             Some(before) => inode.set(before, Some(attrs)),
             None => inode.set(attrs, None),
@@ -403,7 +403,7 @@ impl Core {
     ///
     /// # Errors
     /// Why bytes were lost, which is still to be told.
-    pub fn follow(&mut self, ino: InodeNo, place: Place, now: Duration) -> FsResult<Option<Waiter>> {
+    pub fn follow(&mut self, ino: InodeNo, place: QueuePosition, now: Duration) -> FsResult<Option<Waiter>> {
         let Some(inode) = self.inodes.get_mut(&ino) else { return Ok(None) };
         if let Some(error) = &inode.error {
             return Err(error.clone());
@@ -599,7 +599,7 @@ impl Core {
         let confirmed = inode.prepared.as_ref().filter(|before| before.ahead.fate == Fate::Stored);
         let mut made = confirmed.map_or_else(Vec::new, |before| before.ahead.slices.clone());
         let ahead = if ahead > 0 {
-            Some(Ahead { slices: slices.clone(), fate: Fate::Awaited })
+            Some(PreparedSlices { slices: slices.clone(), fate: Fate::Awaited })
         } else {
             made.extend(&slices);
             None

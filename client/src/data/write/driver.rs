@@ -3,10 +3,10 @@
 use super::Under;
 use super::attrs::AttrSet;
 use super::core::{Core, Dirty};
-use super::errors::{Loss, Unheard};
-use super::running_clock::Awake;
+use super::errors::{UnreportedErrors, WriteBackError};
+use super::running_clock::RunningClock;
 use super::{Action, CommitId, PoolPolicy, Settings, Waiter};
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use crate::data::streams::{AppendEvent, AppendLink, Task};
 use crate::master::{Defaults, Master};
 use bytes::Bytes;
@@ -40,18 +40,18 @@ pub(crate) trait Hooks: Send + Sync + 'static {
     fn keep(&self, chunk: ChunkId, offset: u64, bytes: Bytes);
 }
 
-struct State {
+struct WriterState {
     core: Core,
-    awake: Awake,
+    awake: RunningClock,
     /// By address of a replica; numbered, so that the end of an old stream is not taken for a newer one's.
     links: HashMap<String, (u64, AppendLink)>,
     next_link: u64,
-    flushes: HashMap<Waiter, oneshot::Sender<Result<Option<Attr>, Loss>>>,
+    flushes: HashMap<Waiter, oneshot::Sender<Result<Option<Attr>, WriteBackError>>>,
     /// Changes of names whose inodes' bytes are committed, or lost. The master is to hear of it.
-    followed: Vec<(InodeNo, Place, FsResult<Option<Attr>>)>,
+    followed: Vec<(InodeNo, QueuePosition, FsResult<Option<Attr>>)>,
 }
 
-impl State {
+impl WriterState {
     /// What all deadlines of the write side are reckoned by.
     fn now(&mut self, env: &Env) -> Duration {
         let core = &self.core;
@@ -67,8 +67,8 @@ pub(crate) struct Writer {
     handle: Handle,
     operation_timeout: Duration,
     /// Taken before the read cache's locks, never after one; nothing is awaited under it.
-    state: Mutex<State>,
-    unheard: Unheard,
+    state: Mutex<WriterState>,
+    unheard: UnreportedErrors,
     /// Held while the master is told what has followed. Taken before the state.
     telling: Mutex<()>,
     /// Memory came free, or an inode failed.
@@ -94,14 +94,14 @@ impl Writer {
     ) -> Arc<Self> {
         let operation_timeout = settings.operation_timeout;
         let core = Core::new(settings, policy_of(master.defaults()));
-        let awake = Awake::at(env.clock.boot());
+        let awake = RunningClock::at(env.clock.boot());
         let writer = Arc::new_cyclic(|this| Self {
             env,
             master,
             hooks,
             handle: Handle::current(),
             operation_timeout,
-            state: Mutex::new(State {
+            state: Mutex::new(WriterState {
                 core,
                 awake,
                 links: HashMap::new(),
@@ -109,7 +109,7 @@ impl Writer {
                 flushes: HashMap::new(),
                 followed: Vec::new(),
             }),
-            unheard: Unheard::default(),
+            unheard: UnreportedErrors::default(),
             telling: Mutex::default(),
             freed: Notify::new(),
             work: Arc::new(Notify::new()),
@@ -134,12 +134,12 @@ impl Writer {
         self.lock().now(&self.env)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, WriterState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The state with all errors that nobody has heard of, and the time.
-    fn enter(&self) -> (MutexGuard<'_, State>, Duration) {
+    fn enter(&self) -> (MutexGuard<'_, WriterState>, Duration) {
         let mut state = self.lock();
         let now = state.now(&self.env);
         for (ino, error) in self.unheard.take() {
@@ -164,9 +164,9 @@ impl Writer {
     }
 
     /// Appends are handed to their streams under the lock: that is what keeps their order.
-    fn act(&self, state: &mut State) {
+    fn act(&self, state: &mut WriterState) {
         // Whoever waits for the same bytes hears of the same loss.
-        let mut losses: HashMap<InodeNo, Loss> = HashMap::new();
+        let mut losses: HashMap<InodeNo, WriteBackError> = HashMap::new();
         loop {
             let mut actions = state.core.take_actions();
             if actions.is_empty() {
@@ -202,13 +202,13 @@ impl Writer {
         }
     }
 
-    fn loss(&self, ino: InodeNo, error: FsError) -> Loss {
-        Loss::new(ino, error, &self.unheard)
+    fn loss(&self, ino: InodeNo, error: FsError) -> WriteBackError {
+        WriteBackError::new(ino, error, &self.unheard)
     }
 
     /// An earlier error, for whoever syncs or closes an inode. If a write was `told` of it, it does not come back when nobody hears it now: a
     /// program that ends by it, so that its files are closed for it, would find it again at every start.
-    fn earlier_loss(&self, ino: InodeNo, error: FsError, told: bool) -> Loss {
+    fn earlier_loss(&self, ino: InodeNo, error: FsError, told: bool) -> WriteBackError {
         let loss = self.loss(ino, error);
         if told {
             drop(loss.clone().heard());
@@ -216,7 +216,7 @@ impl Writer {
         loss
     }
 
-    fn append(&self, state: &mut State, address: &str, request: v1::AppendRequest) {
+    fn append(&self, state: &mut WriterState, address: &str, request: v1::AppendRequest) {
         if !state.links.contains_key(address) {
             state.next_link += 1;
             let link = self.open_link(address, state.next_link);
@@ -274,7 +274,7 @@ impl Writer {
         (ino, id): (InodeNo, CommitId),
         cred: Cred,
         commit: v1::Commit,
-        last_for: Vec<Place>,
+        last_for: Vec<QueuePosition>,
         made: Vec<v1::CommitSlice>,
     ) {
         self.spawn(|this| async move {
@@ -401,11 +401,11 @@ impl Writer {
 
     /// Syncs and commits everything of an inode. The attributes after the last commit, if there was one.
     pub(crate) async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
-        self.wait_for(ino, |core, now| core.flush(ino, now)).await.map_err(Loss::heard)
+        self.wait_for(ino, |core, now| core.flush(ino, now)).await.map_err(WriteBackError::heard)
     }
 
     /// Returns when everything of an inode is durable. `plain`: see [`Core::sync`].
-    pub(crate) async fn sync(&self, ino: InodeNo, plain: Option<u64>) -> Result<(), Loss> {
+    pub(crate) async fn sync(&self, ino: InodeNo, plain: Option<u64>) -> Result<(), WriteBackError> {
         self.wait_for(ino, |core, now| core.sync(ino, plain, now)).await.map(drop)
     }
 
@@ -414,7 +414,7 @@ impl Writer {
         let ask = |core: &mut Core, now: Duration| {
             if commits { core.flush(ino, now) } else { core.sync_with_others(ino, plain, now) }
         };
-        let settled = self.wait_for(ino, ask).await.map(drop).map_err(Loss::heard);
+        let settled = self.wait_for(ino, ask).await.map(drop).map_err(WriteBackError::heard);
         settled.inspect_err(|error| self.with(|core, now| core.write_was_told(ino, error, now)))
     }
 
@@ -422,7 +422,7 @@ impl Writer {
         &self,
         ino: InodeNo,
         ask: impl FnOnce(&mut Core, Duration) -> FsResult<Option<Waiter>>,
-    ) -> Result<Option<Attr>, Loss> {
+    ) -> Result<Option<Attr>, WriteBackError> {
         let answer = {
             let (mut state, now) = self.enter();
             let told = state.core.is_told(ino);
@@ -447,7 +447,7 @@ impl Writer {
     }
 
     /// Starts to sync and commit everything of an inode. True: nobody needs to wait for it.
-    pub(crate) fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, Loss> {
+    pub(crate) fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, WriteBackError> {
         let (mut state, now) = self.enter();
         let told = state.core.is_told(ino);
         let left = state.core.leave(ino, size, now);
@@ -457,7 +457,7 @@ impl Writer {
     }
 
     /// A change that a program was told of comes after everything that was written to an inode so far.
-    pub(crate) fn follow(&self, ino: InodeNo, place: Place) {
+    pub(crate) fn follow(&self, ino: InodeNo, place: QueuePosition) {
         let (mut state, now) = self.enter();
         let follows = state.core.follow(ino, place, now);
         if !matches!(follows, Ok(Some(_))) {
@@ -504,7 +504,7 @@ impl Writer {
     pub(crate) async fn sync_all(&self) -> FsResult<()> {
         self.of_all(|ino| async move {
             let synced = self.wait_for(ino, |core, now| core.sync_with_others(ino, None, now)).await;
-            synced.map(drop).map_err(Loss::heard)
+            synced.map(drop).map_err(WriteBackError::heard)
         })
         .await
     }

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Those that have come back. Its lock is taken after all others, and nothing is done under it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unheard(Arc<Mutex<Vec<(InodeNo, FsError)>>>);
+pub(super) struct UnreportedErrors(Arc<Mutex<Vec<(InodeNo, FsError)>>>);
 
-impl Unheard {
+impl UnreportedErrors {
     pub fn take(&self) -> Vec<(InodeNo, FsError)> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -20,7 +20,7 @@ struct Source {
     ino: InodeNo,
     error: FsError,
     heard: AtomicBool,
-    back: Unheard,
+    back: UnreportedErrors,
 }
 
 impl Drop for Source {
@@ -34,10 +34,10 @@ impl Drop for Source {
 
 /// An error that somebody is to hear of; each who waited has a clone.
 #[derive(Clone, Debug)]
-pub struct Loss(Arc<Source>);
+pub struct WriteBackError(Arc<Source>);
 
-impl Loss {
-    pub(super) fn new(ino: InodeNo, error: FsError, back: &Unheard) -> Self {
+impl WriteBackError {
+    pub(super) fn new(ino: InodeNo, error: FsError, back: &UnreportedErrors) -> Self {
         Self(Arc::new(Source { ino, error, heard: AtomicBool::new(false), back: back.clone() }))
     }
 
@@ -65,9 +65,9 @@ mod tests {
 
     #[test]
     fn an_error_comes_back_if_nobody_was_there_to_hear_it() {
-        let (back, ino) = (Unheard::default(), InodeNo(5));
+        let (back, ino) = (UnreportedErrors::default(), InodeNo(5));
         let error = FsError::from(ErrorCode::ErrorIo);
-        let loss = || Loss::new(ino, error.clone(), &back);
+        let loss = || WriteBackError::new(ino, error.clone(), &back);
         drop(loss());
         loss().tell(|_| false);
         assert_eq!(back.take(), [(ino, error.clone()), (ino, error.clone())]);

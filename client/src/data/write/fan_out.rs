@@ -11,14 +11,14 @@ pub const BURST_BYTES: u64 = 64 << 10;
 
 /// What a replica has said that it holds.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct ReplicaProgress {
     pub length: u64,
     pub synced: u64,
     /// What its daemon takes besides.
     pub free_bytes: u64,
 }
 
-impl Held {
+impl ReplicaProgress {
     fn least(self, other: Self) -> Self {
         Self {
             length: self.length.min(other.length),
@@ -28,7 +28,7 @@ impl Held {
     }
 }
 
-impl From<&AppendReply> for Held {
+impl From<&AppendReply> for ReplicaProgress {
     fn from(reply: &AppendReply) -> Self {
         // What is on disk is there.
         let length = reply.length.max(reply.synced);
@@ -38,20 +38,20 @@ impl From<&AppendReply> for Held {
 
 /// Records of a chunk on their way to each replica.
 #[derive(Debug)]
-pub struct Burst {
+pub struct FanOut {
     /// Up to where the chunk was there before.
     begun: u64,
     /// In the order of the replicas.
-    held: Vec<Held>,
+    held: Vec<ReplicaProgress>,
     /// It takes no more records.
     over: bool,
 }
 
-impl Burst {
+impl FanOut {
     /// Every replica has the chunk up to `acked`, up to `synced` on disk.
     #[must_use]
     pub fn new(replicas: usize, acked: u64, synced: u64) -> Self {
-        let held = Held { length: acked, synced, free_bytes: u64::MAX };
+        let held = ReplicaProgress { length: acked, synced, free_bytes: u64::MAX };
         Self { begun: acked, held: vec![held; replicas], over: false }
     }
 
@@ -67,24 +67,28 @@ impl Burst {
     }
 
     /// A replica has answered: what all of them hold, if that is more than before.
-    pub fn answered(&mut self, nth: usize, reply: &AppendReply) -> Option<Held> {
+    pub fn answered(&mut self, nth: usize, reply: &AppendReply) -> Option<ReplicaProgress> {
         let before = self.least();
         let held = self.held.get_mut(nth)?;
-        let new = Held::from(reply);
+        let new = ReplicaProgress::from(reply);
         // An answer may have been overtaken by a later one.
-        *held = Held { length: held.length.max(new.length), synced: held.synced.max(new.synced), ..new };
+        *held = ReplicaProgress {
+            length: held.length.max(new.length),
+            synced: held.synced.max(new.synced),
+            ..new
+        };
         let now = self.least();
         (now.length > before.length || now.synced > before.synced).then_some(now)
     }
 
-    fn least(&self) -> Held {
-        let all = Held { length: u64::MAX, synced: u64::MAX, free_bytes: u64::MAX };
-        self.held.iter().copied().fold(all, Held::least)
+    fn least(&self) -> ReplicaProgress {
+        let all = ReplicaProgress { length: u64::MAX, synced: u64::MAX, free_bytes: u64::MAX };
+        self.held.iter().copied().fold(all, ReplicaProgress::least)
     }
 
     /// Those of the replicas that do not hold all up to `end`, or not on disk up to `synced`.
     pub fn behind<'r>(&self, replicas: &'r [Replica], end: u64, synced: u64) -> Vec<&'r Replica> {
-        let owes = |held: &Held| held.length < end || held.synced < synced;
+        let owes = |held: &ReplicaProgress| held.length < end || held.synced < synced;
         replicas.iter().zip(&self.held).filter(|(_, held)| owes(held)).map(|(replica, _)| replica).collect()
     }
 }

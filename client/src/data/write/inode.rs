@@ -1,10 +1,10 @@
 //! One inode's way from unsent bytes to a commit. Pure.
 
-use super::attrs::{AttrSet, Pending};
-use super::commit::prepared::{Ahead, Fate, Prepared};
+use super::attrs::{AttrSet, PendingAttrs};
+use super::commit::prepared::{Fate, Prepared, PreparedSlices};
 use super::extents::{Extents, Run};
 use super::{CommitId, PoolPolicy, RunNo, Waiter};
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Timestamp};
 use dfs_proto::{ChunkId, Epoch, FsError};
@@ -58,9 +58,9 @@ pub struct Committing {
     pub kill_priv: Option<v1::Cred>,
     pub records: Vec<Record>,
     /// Attributes that it sets.
-    pub attrs: Option<Pending>,
+    pub attrs: Option<PendingAttrs>,
     /// It is only to be noted, as its bytes are on their way.
-    pub ahead: Option<Ahead>,
+    pub ahead: Option<PreparedSlices>,
 }
 
 impl Committing {
@@ -104,7 +104,7 @@ pub struct Inode {
     pub in_line: bool,
     pub mtime: Timestamp,
     /// Attributes that were set since; what is in `committing` is older.
-    pub attrs: Option<Pending>,
+    pub attrs: Option<PendingAttrs>,
     /// The next commit clears suid, sgid and capabilities.
     pub kill_priv: Option<v1::Cred>,
     /// The answer to the last commit.
@@ -212,7 +212,7 @@ impl Inode {
     }
 
     /// Attributes that are set but not committed: those in a commit, then those that came later.
-    pub fn attrs_unsettled(&self) -> impl Iterator<Item = &Pending> {
+    pub fn attrs_unsettled(&self) -> impl Iterator<Item = &PendingAttrs> {
         let setting = self.committing.as_ref().and_then(|commit| commit.attrs.as_ref());
         setting.into_iter().chain(&self.attrs)
     }
@@ -349,7 +349,7 @@ impl Inode {
     }
 
     /// Attributes wait, after everything that was written before they were set last.
-    pub fn set(&mut self, mut attrs: Pending, later: Option<Pending>) {
+    pub fn set(&mut self, mut attrs: PendingAttrs, later: Option<PendingAttrs>) {
         if let Some(later) = later {
             // Whoever waits for the earlier ones waits for both.
             for (target, _) in &mut self.waiters {
@@ -363,7 +363,7 @@ impl Inode {
     }
 
     /// The changes that nothing more is in the way of once everything is committed that is not here any more.
-    pub fn last_for(&self) -> Vec<Place> {
+    pub fn last_for(&self) -> Vec<QueuePosition> {
         let attrs = self.attrs.as_ref().map(|attrs| attrs.run);
         let oldest = self.oldest_bytes().into_iter().chain(attrs).min();
         let waiters = self.waiters.iter().filter(|(target, _)| oldest.is_none_or(|oldest| *target < oldest));

@@ -38,7 +38,7 @@ mod running_clock;
 #[cfg(test)]
 mod tests;
 
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use crate::leases::Leases;
 use dfs_proto::v1;
 use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId};
@@ -94,7 +94,7 @@ pub enum Waiter {
     /// The same, for who only wants to know that the bytes are durable: the masters may still have to make the commit.
     Sync(u64),
     /// A change of names that a program was told of, and that comes after the bytes.
-    Change(Place),
+    Change(QueuePosition),
 }
 
 /// One commit in flight: its answer names it.
@@ -126,7 +126,7 @@ pub enum Action {
         id: CommitId,
         cred: v1::Cred,
         commit: v1::Commit,
-        last_for: Vec<Place>,
+        last_for: Vec<QueuePosition>,
         made: Vec<v1::CommitSlice>,
     },
     /// Ask the master for chunks; answer with [`core::Core::allocated`].

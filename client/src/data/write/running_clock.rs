@@ -7,14 +7,14 @@ use std::time::Duration;
 const MOST: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct Awake {
+pub(super) struct RunningClock {
     /// On the boot clock.
     looked_at: Duration,
     /// For how long the process did not run.
     away: Duration,
 }
 
-impl Awake {
+impl RunningClock {
     pub const fn at(boot: Duration) -> Self {
         Self { looked_at: boot, away: Duration::ZERO }
     }
@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn time_stands_still_for_whoever_was_to_look_at_it_and_did_not() {
         let at = Duration::from_secs;
-        let mut awake = Awake::at(at(100));
+        let mut awake = RunningClock::at(at(100));
         assert_eq!(awake.now(at(200), || false), at(200), "there was nothing to do");
         assert_eq!(awake.now(at(201), || true), at(201));
         assert_eq!(awake.now(at(3801), || true), at(202), "the machine slept for an hour");

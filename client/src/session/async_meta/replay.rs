@@ -4,31 +4,31 @@
 //! so if a commit is not made, nothing is that was sent after it. All of that comes back, and then to the front of the lane, where names wait
 //! for their bytes, under new numbers. Until then nothing that was told later is sent.
 
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
 use crate::session::classify::change_in;
-use crate::session::requests::{Outcome, Pending, State};
+use crate::session::requests::{Outcome, PendingRequest, SessionState};
 use dfs_proto::v1::{Attr, mutation};
 use dfs_proto::{FsError, FsResult, limits};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 #[derive(Debug, Default)]
-pub(in crate::session) struct Rewind {
+pub(in crate::session) struct Replay {
     /// Commits that lead changes and are not answered.
     leaders: BTreeSet<u64>,
     /// What is needed, and by which unanswered request.
     needed: BTreeSet<(u64, u64)>,
     /// Changes that were sent and whose bytes are not known to be committed.
-    awaiting: HashMap<Place, u64>,
+    awaiting: HashMap<QueuePosition, u64>,
     /// Those whose bytes are lost, and why.
-    lost: Vec<(Place, FsError)>,
+    lost: Vec<(QueuePosition, FsError)>,
     /// The requests that come back, and whether they have.
     back: BTreeMap<u64, bool>,
     /// How many changes came back so far.
     pub sent_again: u64,
 }
 
-impl Rewind {
+impl Replay {
     /// Whether nothing comes back.
     pub fn is_idle(&self) -> bool {
         self.back.is_empty()
@@ -45,7 +45,7 @@ impl Rewind {
     }
 
     /// A request was answered, or never will be.
-    pub fn removed(&mut self, seq: u64, pending: &Pending) {
+    pub fn removed(&mut self, seq: u64, pending: &PendingRequest) {
         if pending.leads {
             self.leaders.remove(&seq);
         }
@@ -60,7 +60,7 @@ impl Rewind {
     }
 }
 
-impl State {
+impl SessionState {
     /// Sends what waits for nothing, as far as the master remembers answers.
     pub fn release(&mut self) {
         let end = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
@@ -101,7 +101,7 @@ impl State {
     /// What was sent from here on with a commit comes back, if it was not made before. Whatever else waits for bytes waits until they are
     /// committed.
     pub fn come_back(&mut self, from: u64) {
-        let needs = |pending: &Pending| pending.request.behind.is_some_and(|made| made.needs != 0);
+        let needs = |pending: &PendingRequest| pending.request.behind.is_some_and(|made| made.needs != 0);
         for (seq, _) in self.pending.range(from..).filter(|(_, pending)| needs(pending)) {
             self.rewind.back.entry(*seq).or_insert(false);
         }
@@ -125,7 +125,7 @@ impl State {
     }
 
     /// A change that waits for bytes of an inode and was sent already: the first one.
-    pub fn sent_after_bytes_of(&self, ino: u64) -> Option<Place> {
+    pub fn sent_after_bytes_of(&self, ino: u64) -> Option<QueuePosition> {
         let awaits = |seq: &u64| self.pending.get(seq).is_some_and(|pending| pending.awaits == Some(ino));
         self.rewind.awaiting.iter().filter(|(_, seq)| awaits(seq)).map(|(place, _)| *place).min()
     }
@@ -143,11 +143,12 @@ impl State {
             self.rewind.sent_again += back.len() as u64;
             self.line_up(back.into_keys().rev());
         }
-        let pending = |place: &Place| self.pending.values().any(|pending| pending.place == Some(*place));
+        let pending =
+            |place: &QueuePosition| self.pending.values().any(|pending| pending.place == Some(*place));
         let (sent, lost) =
             std::mem::take(&mut self.rewind.lost).into_iter().partition(|(place, _)| pending(place));
         self.rewind.lost = sent;
-        let lost: Vec<(Place, FsError)> = lost;
+        let lost: Vec<(QueuePosition, FsError)> = lost;
         for (place, error) in lost {
             self.after_bytes(place, Err(error), outcome);
         }
@@ -187,7 +188,7 @@ impl State {
     /// The bytes after which a change comes that was sent already are committed, or lost. False: it was not sent, or has come back.
     pub fn followed_sent(
         &mut self,
-        place: Place,
+        place: QueuePosition,
         committed: &FsResult<Option<Attr>>,
         outcome: &mut Outcome,
     ) -> bool {

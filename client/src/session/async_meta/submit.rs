@@ -1,11 +1,11 @@
 //! Changes that a program is told of before the masters have made them: on their way into the stream, and what becomes of them.
 
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
-use crate::async_meta::tracker::After;
+use crate::async_meta::tracker::Barrier;
 use crate::session::classify::change_in;
 use crate::session::delegation::opens::Opens;
-use crate::session::requests::{Heard, Leaving, Outcome, Pending, State};
+use crate::session::requests::{LeaseRecall, Outcome, PendingRequest, Response, SessionState};
 use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, hold, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use tokio::sync::oneshot;
@@ -20,7 +20,7 @@ pub(in crate::session) struct MustWait;
 
 /// A change that a program was told of, and that was not made.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Undone {
+pub struct FailedOp {
     pub change: mutation::Op,
     pub made: v1::Behind,
     /// The inodes that it was to change, or to make.
@@ -30,7 +30,7 @@ pub struct Undone {
 
 /// What a program is told before it is so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Promise {
+pub struct PendingOp {
     /// In which it is to be made so.
     pub session: SessionId,
     /// What is changed, a directory if something is made in it, and its version after that.
@@ -40,23 +40,23 @@ pub struct Promise {
     pub other: InodeNo,
     /// When it is changed.
     pub ctime: Option<v1::Timestamp>,
-    /// Bytes of `ino` are on their way, and come before: `State::followed` is to be called when they are committed.
+    /// Bytes of `ino` are on their way, and come before: `SessionState::followed` is to be called when they are committed.
     pub after_bytes: bool,
 }
 
-impl Promise {
+impl PendingOp {
     /// Whether nobody has changed anything between the commit of the bytes and this.
     pub fn came_after_bytes(&self, body: &Body) -> bool {
         self.after_bytes && changed(body).1 == Some(self.version)
     }
 
     /// Compares it with what has come.
-    fn check(&self, body: &Body) -> Kept {
+    fn check(&self, body: &Body) -> Prediction {
         let (attr, version) = changed(body);
         match version {
-            Some(version) if version != self.version => Kept::AsVersion(version),
-            Some(_) if attr.is_some_and(|attr| attr.ctime == self.ctime) => Kept::Yes,
-            _ => Kept::No,
+            Some(version) if version != self.version => Prediction::AsVersion(version),
+            Some(_) if attr.is_some_and(|attr| attr.ctime == self.ctime) => Prediction::Yes,
+            _ => Prediction::No,
         }
     }
 }
@@ -74,14 +74,14 @@ fn changed(body: &Body) -> (Option<v1::Attr>, Option<u64>) {
 
 /// Whether something has come as a program was told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kept {
+enum Prediction {
     Yes,
     No,
     /// But for the version: it is this one.
     AsVersion(u64),
 }
 
-impl Pending {
+impl PendingRequest {
     /// Bytes that come before this change were written, or their file's attributes set, as late as this: it is not made earlier. Answers
     /// what is not as old then as programs were told.
     pub fn made_after(&mut self, time: Option<Timestamp>) -> Vec<InodeNo> {
@@ -96,7 +96,7 @@ impl Pending {
     }
 }
 
-impl State {
+impl SessionState {
     /// Takes a change that its program is told of now, made in this session. Answers its place, and the lease that is given up for one
     /// on what it makes, if there are too many.
     ///
@@ -107,8 +107,8 @@ impl State {
         cred: &Cred,
         change: mutation::Op,
         made: v1::Behind,
-        promise: Promise,
-    ) -> Result<(Place, Option<Leaving>), MustWait> {
+        promise: PendingOp,
+    ) -> Result<(QueuePosition, Option<LeaseRecall>), MustWait> {
         let since = Instant::now();
         let (touched, born) = tracker::touched(&change, &made);
         // Leases end under the same lock as this runs under: from here on they end after the answer.
@@ -129,7 +129,7 @@ impl State {
         touched.iter().for_each(|ino| self.leases.used(InodeNo(*ino)));
         let place = self.place(touched.iter().copied(), born);
         let request = in_order(cred, change, made);
-        let mut pending = Pending::new(request, since);
+        let mut pending = PendingRequest::new(request, since);
         (pending.promise, pending.place) = (Some(promise), Some(place));
         let awaits = promise.after_bytes.then_some(promise.ino.get());
         self.lane.push(place, touched.into_iter().chain(born).collect(), awaits, pending);
@@ -138,8 +138,8 @@ impl State {
     }
 
     /// The next place for a change that touches these inodes.
-    fn place(&mut self, touched: impl IntoIterator<Item = u64>, born: Option<u64>) -> Place {
-        let place = Place(self.next_place);
+    fn place(&mut self, touched: impl IntoIterator<Item = u64>, born: Option<u64>) -> QueuePosition {
+        let place = QueuePosition(self.next_place);
         self.next_place += 1;
         self.behind.add(place, touched, born);
         place
@@ -156,13 +156,13 @@ impl State {
         &mut self,
         cred: &Cred,
         commit: v1::Commit,
-        last_for: &[Place],
+        last_for: &[QueuePosition],
         deadline: Option<Instant>,
-    ) -> (oneshot::Receiver<Heard>, Outcome) {
+    ) -> (oneshot::Receiver<Response>, Outcome) {
         let (reply, answer) = oneshot::channel();
         let (ino, time) = (commit.ino, commit.ctime);
         let request = in_order(cred, mutation::Op::Commit(commit), v1::Behind::default());
-        let mut pending = Pending::new(request, Instant::now());
+        let mut pending = PendingRequest::new(request, Instant::now());
         (pending.reply, pending.deadline) = (Some(reply), deadline);
         let mut outcome = Outcome::default();
         pending.leads = last_for.iter().any(|place| self.lane.get(*place).is_some());
@@ -186,7 +186,8 @@ impl State {
                 let op = hold::Op::Open(v1::Open { ino: open.ino, read: true, ..v1::Open::default() });
                 let op = Some(request::Op::Hold(v1::Hold { op: Some(op) }));
                 let cred = Some(open.reader.clone().unwrap_or_default());
-                let mut pending = Pending::new(Request { cred, op, ..Request::default() }, Instant::now());
+                let mut pending =
+                    PendingRequest::new(Request { cred, op, ..Request::default() }, Instant::now());
                 let place = self.place([open.ino], None);
                 self.behind.opens(place, open.ino);
                 (pending.place, pending.birth) = (Some(place), self.behind.birth(open.ino));
@@ -204,7 +205,7 @@ impl State {
     /// no name comes to stand for what is not there; nor is what was told later and takes something its name: that may be all that is
     /// left, as when a program keeps what it replaces, or has copied, until the new file has its name. Only to remove a name, or to set an
     /// extended attribute, no bytes are needed.
-    pub fn followed(&mut self, place: Place, committed: FsResult<Option<v1::Attr>>) -> Outcome {
+    pub fn followed(&mut self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) -> Outcome {
         let mut outcome = Outcome::default();
         if self.followed_sent(place, &committed, &mut outcome) {
             self.go_on(&mut outcome);
@@ -218,17 +219,17 @@ impl State {
     /// The same for one that is in the lane.
     pub fn after_bytes(
         &mut self,
-        place: Place,
+        place: QueuePosition,
         committed: FsResult<Option<v1::Attr>>,
         outcome: &mut Outcome,
     ) {
         use mutation::Op::{RemoveXattr, SetXattr, Unlink};
-        let needs_none = |pending: &Pending| {
+        let needs_none = |pending: &PendingRequest| {
             matches!(change_in(&pending.request), Some(Unlink(_) | SetXattr(_) | RemoveXattr(_)))
         };
         match committed {
             Err(error) if !self.lane.get(place).is_some_and(needs_none) => {
-                let relies = |later: &Pending| {
+                let relies = |later: &PendingRequest| {
                     let told = change_in(&later.request).zip(later.request.behind.as_ref());
                     told.is_some_and(|(change, made)| loses_name(change, made).is_some())
                 };
@@ -249,28 +250,28 @@ impl State {
 
     /// A change was made that went with the last commit of its file's bytes, and the answer to that has not come. So both were made in the
     /// session in which they were sent first, under its lease: in a later one, the change would have come back.
-    pub fn was_made_with_bytes(&self, promise: &Promise, body: &Body) {
+    pub fn was_made_with_bytes(&self, promise: &PendingOp, body: &Body) {
         if let Some(version) = changed(body).1 {
             self.leases.was_brought_to(promise.ino, version);
         }
     }
 
     /// Compares what a program was told of a change with what has come of it.
-    pub fn compare(&mut self, promise: &Promise, body: &Body, outcome: &mut Outcome) {
+    pub fn compare(&mut self, promise: &PendingOp, body: &Body, outcome: &mut Outcome) {
         match promise.check(body) {
-            Kept::Yes => return,
-            Kept::AsVersion(version) => self.leases.corrected(promise.ino, promise.version, version),
-            Kept::No => {}
+            Prediction::Yes => return,
+            Prediction::AsVersion(version) => self.leases.corrected(promise.ino, promise.version, version),
+            Prediction::No => {}
         }
         outcome.mistaken.extend([promise.ino, promise.other]);
     }
 
     /// What has to be answered before bytes of an inode are committed, or it is asked how the inode is for that: what programs were told
     /// of it before, but not what waits for these bytes.
-    pub fn before_commit(&mut self, op: &request::Op, ino: u64) -> After {
+    pub fn before_commit(&mut self, op: &request::Op, ino: u64) -> Barrier {
         let before = self.before(op).max(self.behind.of(ino));
         let waits = self.sent_after_bytes_of(ino).or_else(|| self.lane.after_bytes_of(ino));
-        waits.map_or(before, |first| before.min(After::before(first)))
+        waits.map_or(before, |first| before.min(Barrier::before(first)))
     }
 
     /// Whoever was told that this was done is to hear that it was not. Bytes are sent again.
@@ -281,7 +282,7 @@ impl State {
             let (touched, born) = tracker::touched(change, &made);
             self.behind.refused(&touched, born, error, Instant::now());
             let touched = touched.into_iter().chain(born).map(InodeNo).collect();
-            outcome.undone.push(Undone { change: change.clone(), made, touched, error: error.clone() });
+            outcome.undone.push(FailedOp { change: change.clone(), made, touched, error: error.clone() });
         }
     }
 }
@@ -292,7 +293,7 @@ fn loses_name(change: &mutation::Op, made: &v1::Behind) -> Option<u64> {
 }
 
 /// The inodes that a change touches which was told early.
-fn touched_by(pending: &Pending) -> Vec<u64> {
+fn touched_by(pending: &PendingRequest) -> Vec<u64> {
     let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
     told.map_or_else(Vec::new, |(change, made)| tracker::touched(change, made).0)
 }
@@ -320,12 +321,12 @@ mod tests {
     }
 
     /// A session that may change a directory and a file by itself.
-    fn connected() -> State {
+    fn connected() -> SessionState {
         let leases = leases().0;
         for ino in [DIR, FILE, OTHER] {
             leases.granted(InodeNo(ino), Kind::Write, 1, SEEN);
         }
-        let mut state = State::new(7, String::new(), leases);
+        let mut state = SessionState::new(7, String::new(), leases);
         state.hello("n", "h", Duration::ZERO);
         state.welcome(&v1::Welcome { session: 3, ..v1::Welcome::default() }, &mut 0);
         state.received(MasterFrame::default());
@@ -333,25 +334,31 @@ mod tests {
     }
 
     /// A program is told that a file has another name, made at 5.
-    fn rename(state: &mut State, file: u64, after_bytes: bool) -> Place {
+    fn rename(state: &mut SessionState, file: u64, after_bytes: bool) -> QueuePosition {
         let change = v1::Rename { parent: DIR, new_parent: DIR, ..v1::Rename::default() };
         let made = v1::Behind { made: at(5), ino: file, replaced: 0, needs: 0 };
         told(state, mutation::Op::Rename(change), made, file, after_bytes)
     }
 
-    fn unlink(state: &mut State, file: u64, after_bytes: bool) -> Place {
+    fn unlink(state: &mut SessionState, file: u64, after_bytes: bool) -> QueuePosition {
         let change = v1::Unlink { parent: DIR, ..v1::Unlink::default() };
         let made = v1::Behind { made: at(5), ino: file, replaced: 0, needs: 0 };
         told(state, mutation::Op::Unlink(change), made, file, after_bytes)
     }
 
-    fn told(state: &mut State, change: mutation::Op, made: v1::Behind, of: u64, after_bytes: bool) -> Place {
+    fn told(
+        state: &mut SessionState,
+        change: mutation::Op,
+        made: v1::Behind,
+        of: u64,
+        after_bytes: bool,
+    ) -> QueuePosition {
         let (ino, session) = (InodeNo(of), SessionId(3));
-        let promise = Promise { session, ino, version: 9, other: ino, ctime: made.made, after_bytes };
+        let promise = PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes };
         state.submit_behind(&Cred::default(), change, made, promise).expect("told").0
     }
 
-    fn commit(state: &mut State, slices: usize) -> oneshot::Receiver<Heard> {
+    fn commit(state: &mut SessionState, slices: usize) -> oneshot::Receiver<Response> {
         let commit = v1::Commit {
             ino: FILE,
             slices: vec![v1::CommitSlice::default(); slices],
@@ -361,7 +368,7 @@ mod tests {
         state.submit_commit(&Cred::default(), commit, &[], Some(Instant::now())).0
     }
 
-    fn sent(state: &mut State) -> Vec<Request> {
+    fn sent(state: &mut SessionState) -> Vec<Request> {
         state.frame(Duration::ZERO).map_or(Vec::new(), |frame| frame.requests)
     }
 
@@ -381,7 +388,7 @@ mod tests {
         let question = request::Op::Query(v1::Query {
             op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
         });
-        assert_eq!(state.before(&question), After::All(place));
+        assert_eq!(state.before(&question), Barrier::All(place));
         let before = state.before_commit(&question, FILE);
         assert!(state.behind.is_over(before));
         // The program has written more since: no version of the file is older than the one before it.
@@ -398,7 +405,7 @@ mod tests {
         let place = rename(&mut state, FILE, true);
         let outcome = state.followed(place, Err(ErrorCode::ErrorNoSpace.into()));
         assert_eq!(outcome.undone.len(), 1);
-        assert!(sent(&mut state).is_empty() && state.behind.is_over(After::All(place)));
+        assert!(sent(&mut state).is_empty() && state.behind.is_over(Barrier::All(place)));
         let told = state.behind.untold.tell_change(FILE).expect_err("whoever asks next is told");
         assert_eq!(told.code, ErrorCode::ErrorNoSpace);
     }
@@ -431,7 +438,8 @@ mod tests {
         rename(&mut state, FILE, false);
         let made = v1::Behind { made: at(5), ino: FILE, replaced: 0, needs: 0 };
         let (ino, session) = (InodeNo(FILE), SessionId(3));
-        let promise = Promise { session, ino, version: 9, other: ino, ctime: made.made, after_bytes: false };
+        let promise =
+            PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes: false };
         let unlink = mutation::Op::Unlink(v1::Unlink { parent: DIR, ..v1::Unlink::default() });
         assert!(state.submit_behind(&Cred::default(), unlink, made, promise).is_err());
     }
@@ -472,7 +480,7 @@ mod tests {
         outcome.completions.into_iter().for_each(|told| drop(told.reply.send(told.heard)));
     }
 
-    fn refused(answer: &mut oneshot::Receiver<Heard>) -> ErrorCode {
+    fn refused(answer: &mut oneshot::Receiver<Response>) -> ErrorCode {
         answer.try_recv().expect("answered").result.expect_err("not made").code
     }
 
@@ -508,19 +516,23 @@ mod tests {
         assert_eq!(refused(&mut answer), ErrorCode::ErrorTimedOut);
     }
 
-    fn the_session_is_lost(state: &mut State) {
+    fn the_session_is_lost(state: &mut SessionState) {
         state.expired(8);
         state.hello("n", "h", Duration::ZERO);
         state.welcome(&v1::Welcome { session: 4, ..v1::Welcome::default() }, &mut 0);
     }
 
     /// A commit that is the last for these changes.
-    fn last_commit(state: &mut State, ino: u64, last_for: &[Place]) -> oneshot::Receiver<Heard> {
+    fn last_commit(
+        state: &mut SessionState,
+        ino: u64,
+        last_for: &[QueuePosition],
+    ) -> oneshot::Receiver<Response> {
         let commit = v1::Commit { ino, slices: vec![v1::CommitSlice::default()], ..v1::Commit::default() };
         state.submit_commit(&Cred::default(), commit, last_for, None).0
     }
 
-    fn answer(state: &mut State, to: &Request, result: Result<(), ErrorCode>) -> Outcome {
+    fn answer(state: &mut SessionState, to: &Request, result: Result<(), ErrorCode>) -> Outcome {
         let body = match result {
             Ok(()) => Body::Entry(v1::Entry::default()),
             Err(code) => Body::Failure(FsError::from(code).into()),
@@ -528,7 +540,7 @@ mod tests {
         reply(state, to.seq, body)
     }
 
-    fn reply(state: &mut State, seq: u64, body: Body) -> Outcome {
+    fn reply(state: &mut SessionState, seq: u64, body: Body) -> Outcome {
         let reply = v1::Reply { seq, answer: Some(v1::Answer { body: Some(body) }), ..v1::Reply::default() };
         state.received(MasterFrame { replies: vec![reply], ..MasterFrame::default() })
     }

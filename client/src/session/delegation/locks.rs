@@ -5,9 +5,9 @@
 //! the file's locks, it is told which there are. So a database that one machine uses costs no message for its locks.
 
 use super::opens::Opens;
-use crate::leases::{Kind, Leases, Term};
+use crate::leases::{Kind, LeaseTerm, Leases};
 use crate::session::classify::locks_of;
-use crate::session::requests::State;
+use crate::session::requests::SessionState;
 use dfs_proto::v1::{ErrorCode, FileLocks, Lock, LockState, request};
 use dfs_proto::{FsResult, InodeNo};
 use std::collections::HashMap;
@@ -20,14 +20,14 @@ const LOCKS_MAX: usize = 4096;
 
 /// The files, each with the term of the lease under which that is so, and what the master is to be told of others.
 #[derive(Debug, Default)]
-pub(in crate::session) struct Alone {
-    files: HashMap<u64, Term>,
+pub(in crate::session) struct DelegatedLocks {
+    files: HashMap<u64, LeaseTerm>,
     pub news: Vec<FileLocks>,
     /// How many locks were taken or given up without asking.
     pub decided: u64,
 }
 
-impl Alone {
+impl DelegatedLocks {
     /// The session is over, and with it all locks.
     pub fn end(&mut self) {
         self.files.clear();
@@ -46,7 +46,7 @@ impl Alone {
     }
 }
 
-impl State {
+impl SessionState {
     /// Does something about a file's locks that nobody else need know of. None: the master is to be asked.
     fn alone<T>(&mut self, ino: u64, decide: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         let term = *self.alone.files.get(&ino)?;
@@ -123,10 +123,10 @@ mod tests {
     const OTHER: u64 = 8;
 
     /// A session with the write lease on a file.
-    fn connected() -> State {
+    fn connected() -> SessionState {
         let leases = leases().0;
         leases.granted(InodeNo(FILE), Kind::Write, 1, SEEN);
-        let mut state = State::new(7, String::new(), leases);
+        let mut state = SessionState::new(7, String::new(), leases);
         state.hello("n", "h", Duration::ZERO);
         state.welcome(&v1::Welcome { session: 3, ..v1::Welcome::default() }, &mut 0);
         state
@@ -136,18 +136,18 @@ mod tests {
         Lock { ino, owner, start: at, end: at + 9, r#type: kind.into(), wait: false, pid: 5 }
     }
 
-    fn frame(state: &mut State) -> ClientFrame {
+    fn frame(state: &mut SessionState) -> ClientFrame {
         state.frame(Duration::ZERO).unwrap_or_default()
     }
 
     /// Asks the master for a lock.
-    fn ask(state: &mut State, lock: Lock) -> u64 {
+    fn ask(state: &mut SessionState, lock: Lock) -> u64 {
         let hold = v1::Hold { op: Some(hold::Op::Lock(lock)) };
         state.submit(&Cred::default(), request::Op::Hold(hold), None, None, false)
     }
 
     /// The master gives it, and says that there are no others.
-    fn give(state: &mut State, seq: u64) {
+    fn give(state: &mut SessionState, seq: u64) {
         let body = Some(Body::Lock(LockState { alone: true, ..LockState::default() }));
         let reply = Reply { seq, answer: Some(Answer { body }), ..Reply::default() };
         state.received(MasterFrame { replies: vec![reply], ..MasterFrame::default() });

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// By inode: on whose behalf, and how many times.
 #[derive(Debug, Default)]
-pub(in crate::session) struct Quiet(BTreeMap<u64, (Cred, u32)>);
+pub(in crate::session) struct DelegatedOpens(BTreeMap<u64, (Cred, u32)>);
 
 /// Of which inodes the master has to know that they are open before it gets a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl Opens {
     }
 }
 
-impl Quiet {
+impl DelegatedOpens {
     pub fn open(&mut self, ino: u64, cred: &Cred) {
         self.0.entry(ino).or_insert_with(|| (cred.clone(), 0)).1 += 1;
     }

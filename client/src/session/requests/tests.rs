@@ -24,14 +24,14 @@ fn welcome(session: u64) -> v1::Welcome {
     v1::Welcome { session, cluster_id: "c".into(), ..v1::Welcome::default() }
 }
 
-fn connected() -> State {
-    let mut state = State::new(7, String::new(), leases().0);
+fn connected() -> SessionState {
+    let mut state = SessionState::new(7, String::new(), leases().0);
     state.hello("n", "h", NOW);
     state.welcome(&welcome(3), &mut 0);
     state
 }
 
-fn submit(state: &mut State, op: request::Op) -> (u64, oneshot::Receiver<Heard>) {
+fn submit(state: &mut SessionState, op: request::Op) -> (u64, oneshot::Receiver<Response>) {
     let (reply, receiver) = oneshot::channel();
     (state.submit(&Cred::default(), op, Some(reply), None, true), receiver)
 }
@@ -40,7 +40,7 @@ fn reply(seq: u64, body: Body) -> Reply {
     Reply { seq, answer: Some(Answer { body: Some(body) }), ..Reply::default() }
 }
 
-fn answered(state: &mut State, replies: Vec<Reply>) -> Outcome {
+fn answered(state: &mut SessionState, replies: Vec<Reply>) -> Outcome {
     state.received(MasterFrame { replies, ..MasterFrame::default() })
 }
 
@@ -54,7 +54,7 @@ fn done(outcome: Outcome) -> usize {
     count
 }
 
-fn sent(state: &mut State) -> Vec<u64> {
+fn sent(state: &mut SessionState) -> Vec<u64> {
     state.frame(NOW).map_or(Vec::new(), |frame| frame.requests.iter().map(|request| request.seq).collect())
 }
 
@@ -220,7 +220,7 @@ fn a_lock_nobody_waits_for_is_cancelled_and_taken_back_if_it_was_granted_all_the
 
 #[test]
 fn a_lock_nobody_waited_for_is_taken_back_when_it_is_known_what_its_owner_got_instead() {
-    let steps = |state: &mut State| {
+    let steps = |state: &mut SessionState| {
         let frame = state.frame(NOW).unwrap_or_default();
         let steps = frame.requests.iter().filter_map(lock_in);
         steps.map(|step| (step.start, step.end, step.r#type())).collect::<Vec<_>>()
@@ -260,7 +260,7 @@ fn an_open_nobody_waits_for_is_closed_again() {
 }
 
 /// Has a request sent whose time is up before there is an answer.
-fn too_late(state: &mut State, op: request::Op) -> u64 {
+fn too_late(state: &mut SessionState, op: request::Op) -> u64 {
     let ((caller, mut told), now) = (oneshot::channel(), Instant::now());
     let seq = state.submit(&Cred::default(), op, Some(caller), Some(now), true);
     sent(state);
@@ -313,7 +313,7 @@ fn a_program_that_is_not_there_for_its_lock_has_what_it_had_or_has_asked_for_sin
         [(None, vec![of(4, read), v1::Lock { start: 5, ..of(9, unlock) }]), (Some(of(9, write)), vec![])]
     {
         let mut state = connected();
-        let take = |state: &mut State, lock: v1::Lock| {
+        let take = |state: &mut SessionState, lock: v1::Lock| {
             let (seq, answer) = submit(state, hold(hold::Op::Lock(lock)));
             sent(state);
             done(answered(state, vec![reply(seq, Body::Lock(v1::LockState::default()))]));
@@ -368,7 +368,7 @@ async fn who_waits_for_a_lock_waits_as_long_as_masters_answer() {
     let mut state = connected();
     let (_, mut patient) = submit(&mut state, hold(hold::Op::Lock(lock(4))));
     let second = Duration::from_secs(1);
-    let late = |state: &mut State, silence| done(state.overdue(Instant::now(), silence, String::new));
+    let late = |state: &mut SessionState, silence| done(state.overdue(Instant::now(), silence, String::new));
     tokio::time::advance(100 * second).await;
     assert_eq!(late(&mut state, Some(second)), 0, "the masters are there");
     state.disconnected("a:1: Connection refused".into());
@@ -422,7 +422,7 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
     });
     let term = state.leases.tenure(InodeNo(5));
     assert!(term.is_some());
-    assert_eq!(outcome.leaving, [Leaving { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
+    assert_eq!(outcome.leaving, [LeaseRecall { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
     done(outcome);
     assert!(receiver.try_recv().is_ok());
     assert_eq!((state.leases.kind(InodeNo(5)), state.leases.kind(InodeNo(6))), (None, Some(Kind::Read)));
@@ -434,7 +434,7 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
     assert_eq!((hello.read_leases, hello.takes_leases), (vec![6], true));
     assert_eq!(
         state.expired(8).leaving,
-        [Leaving { ino: InodeNo(6), held: Kind::Read, keep: None, term: None }]
+        [LeaseRecall { ino: InodeNo(6), held: Kind::Read, keep: None, term: None }]
     );
     assert!(state.hello("n", "h", NOW).read_leases.is_empty());
 }
@@ -445,7 +445,7 @@ fn leases_count_from_when_a_message_was_sent_that_the_master_confirmed() {
     let ttl = v1::Welcome { ttl_ms: 20_000, ..welcome(3) };
     state.hello("n", "h", NOW);
     state.welcome(&ttl, &mut 0);
-    let left = |state: &State| state.leases.left();
+    let left = |state: &SessionState| state.leases.left();
     // NOW, the time to live and no margin yet: the clock of the test stands still there.
     assert_eq!(left(&state), Duration::from_secs(18));
     state.want_keep_alive();
@@ -478,10 +478,10 @@ fn the_master_hears_of_quiet_opens_before_it_needs_to_know_and_not_else() {
     assert_eq!(frame.requests[0].op, Some(hold(hold::Op::Open(open))));
     assert_eq!((frame.requests[0].cred.as_ref(), frame.returned.len()), (Some(&cred), 0));
     let close = hold(hold::Op::Close(v1::Close { ino: 9 }));
-    assert!(!state.close_quietly(ino) && state.before(&close) != After::Nothing);
+    assert!(!state.close_quietly(ino) && state.before(&close) != Barrier::Nothing);
     answered(&mut state, vec![reply(frame.requests[0].seq, Body::Opened(v1::Opened::default()))]);
     assert_eq!(state.frame(NOW).expect("the lease").returned.len(), 1);
-    assert_eq!((state.before(&close), state.held.opens().len()), (After::Nothing, 1));
+    assert_eq!((state.before(&close), state.held.opens().len()), (Barrier::Nothing, 1));
 }
 
 #[test]
@@ -492,9 +492,9 @@ fn who_removes_names_and_who_reconnects_says_first_what_is_open() {
         vec![Reply { grant: 1, read_leases: vec![9, 10], ..reply(0, Body::Names(v1::Names::default())) }],
     );
     assert!(state.open_quietly(&Cred::default(), InodeNo(9)));
-    assert_eq!(state.before(&query()), After::Nothing);
+    assert_eq!(state.before(&query()), Barrier::Nothing);
     assert!(sent(&mut state).is_empty());
-    assert_ne!(state.before(&mutation()), After::Nothing);
+    assert_ne!(state.before(&mutation()), Barrier::Nothing);
     assert_eq!(sent(&mut state).len(), 1);
     assert!(state.open_quietly(&Cred::default(), InodeNo(10)));
     let hello = state.hello("n", "h", NOW);
@@ -508,8 +508,8 @@ fn a_stream_never_has_more_under_way_than_the_master_takes() {
     let mut state = connected();
     let most = 2 * limits::SESSION_WINDOW;
     (0..=most).for_each(|_| state.quiet.open(9, &Cred::default()));
-    assert_ne!(state.before(&mutation()), After::Nothing);
-    let all_sent = |state: &mut State| {
+    assert_ne!(state.before(&mutation()), Barrier::Nothing);
+    let all_sent = |state: &mut SessionState| {
         let mut all = Vec::new();
         loop {
             let seqs = sent(state);

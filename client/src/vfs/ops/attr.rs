@@ -2,8 +2,8 @@
 
 use crate::cache::Touched;
 use crate::data::AttrSet;
-use crate::leases::Term;
-use crate::vfs::{Client, Inner, attr_of, check_name, entry, own_cred};
+use crate::leases::LeaseTerm;
+use crate::vfs::{Client, ClientState, attr_of, check_name, entry, own_cred};
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -108,7 +108,7 @@ impl Client {
 
     /// The lease on an inode, if there is one: what was read of the inode in one term is good as long as the term lasts.
     #[must_use]
-    pub fn lease_term(&self, ino: InodeNo) -> Option<Term> {
+    pub fn lease_term(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.inner.session.leases().term(ino)
     }
 
@@ -232,7 +232,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientState {
     pub fn taken_for(&self, cred: &Cred) -> Cred {
         if self.session.squashes_root() { cred.clone().squashed() } else { cred.clone() }
     }

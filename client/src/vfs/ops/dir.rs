@@ -1,7 +1,7 @@
 //! Reading directories.
 
 use crate::cache::Edition;
-use crate::vfs::{Client, Inner, unexpected};
+use crate::vfs::{Client, ClientState, unexpected};
 use dfs_proto::v1::{self, Cred, answer, query};
 use dfs_proto::{FsResult, InodeNo, limits};
 use std::sync::Arc;
@@ -98,7 +98,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// Asks the master for entries, and keeps what it says.
     async fn ask_page(
         &self,

@@ -2,11 +2,11 @@
 
 use super::attr::{check_end, is_dense};
 use crate::data::read::ANY_VERSION;
-use crate::data::{Loss, Under};
-use crate::leases::Term;
+use crate::data::{Under, WriteBackError};
+use crate::leases::LeaseTerm;
 use crate::vfs::lease_recall::surrender;
-use crate::vfs::open_files::{FileState, Remains};
-use crate::vfs::{Client, Inner, OpenFile, OpenFlags, Privileges, attr_of, unexpected};
+use crate::vfs::open_files::{AfterClose, FileState};
+use crate::vfs::{Client, ClientState, OpenFile, OpenFlags, Privileges, attr_of, unexpected};
 use bytes::Bytes;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{self, Cred, ErrorCode, answer, hold};
@@ -26,13 +26,13 @@ const LOOKS: u32 = 8;
 
 /// A file that is being opened. Whoever removes its last name meanwhile keeps its bytes, as he does for one that is open.
 struct Opening<'i> {
-    inner: &'i Inner,
+    inner: &'i ClientState,
     state: Arc<FileState>,
     opened: bool,
 }
 
 impl<'i> Opening<'i> {
-    fn begin(inner: &'i Inner, ino: InodeNo) -> Self {
+    fn begin(inner: &'i ClientState, ino: InodeNo) -> Self {
         Self { inner, state: inner.files.opening(ino), opened: false }
     }
 
@@ -46,7 +46,7 @@ impl<'i> Opening<'i> {
 impl Drop for Opening<'_> {
     fn drop(&mut self) {
         let (inner, ino) = (self.inner, self.state.ino);
-        if !self.opened && inner.files.closed(ino, || inner.data.keep_priv(ino)) == Remains::Nothing {
+        if !self.opened && inner.files.closed(ino, || inner.data.keep_priv(ino)) == AfterClose::Nothing {
             inner.abandon(ino);
         }
         self.state.was_opened();
@@ -205,7 +205,7 @@ impl Client {
 
     /// The lease under which an inode may be read and what was read be kept, waited for in its turn if there is none.
     /// None: there is none to be had now.
-    pub async fn read_lease(&self, ino: InodeNo) -> Option<Term> {
+    pub async fn read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.inner.take_read_lease(ino).await
     }
 
@@ -361,22 +361,22 @@ impl Client {
         let ino = file.ino;
         let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
         // Who has only read has taken no lease to write: what there is, is for the names in its directory.
-        if remains == Remains::Nothing {
+        if remains == AfterClose::Nothing {
             inner.abandon(ino);
         }
         if inner.data.dirty(ino).is_none() {
             match remains {
-                Remains::Nothing => surrender(&inner.session, &inner.data, ino),
-                Remains::Named if !inner.keeps_lease(&file.state) => {
+                AfterClose::Nothing => surrender(&inner.session, &inner.data, ino),
+                AfterClose::Named if !inner.keeps_lease(&file.state) => {
                     inner.session.write_no_more(ino, || inner.data.dirty(ino).is_none());
                 }
-                Remains::Named | Remains::Open => {}
+                AfterClose::Named | AfterClose::Open => {}
             }
             return inner.session.close(ino).await;
         }
         let (data, session) = (Arc::clone(&inner.data), Arc::clone(&inner.session));
         let files = Arc::clone(&inner.files);
-        let keeps_lease = remains == Remains::Named && inner.keeps_lease(&file.state);
+        let keeps_lease = remains == AfterClose::Named && inner.keeps_lease(&file.state);
         inner.background.spawn(async move {
             // An error is kept for who calls next: nobody waits here who could be told.
             for look in 0.. {
@@ -387,9 +387,9 @@ impl Client {
                 }
                 tokio::time::sleep(LOOK).await;
             }
-            if remains == Remains::Nothing {
+            if remains == AfterClose::Nothing {
                 surrender(&session, &data, ino);
-            } else if remains == Remains::Named && !keeps_lease && !files.is_open(ino) {
+            } else if remains == AfterClose::Named && !keeps_lease && !files.is_open(ino) {
                 session.write_no_more(ino, || data.dirty(ino).is_none());
             }
             if let Err(error) = session.close(ino).await {
@@ -400,7 +400,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// Opens a file to read of which everything is known here. None: the master is to be asked.
     fn open_unasked(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
         // Whoever removes its last name without a question has done so before this, or sees that it is open.
@@ -452,7 +452,7 @@ impl Inner {
     }
 
     /// Returns when the bytes of an inode are durable.
-    async fn sync(&self, ino: InodeNo) -> Result<(), Loss> {
+    async fn sync(&self, ino: InodeNo) -> Result<(), WriteBackError> {
         self.data.sync(ino, self.plain(ino)).await
     }
 

@@ -1,7 +1,7 @@
 //! Advisory locks: fcntl and flock, held at the master, or by the session as long as nobody else uses the file (`session/alone.rs`).
 //! The session asserts them again after a failover.
 
-use crate::vfs::{Client, Inner, own_cred, unexpected};
+use crate::vfs::{Client, ClientState, own_cred, unexpected};
 use dfs_proto::v1::{self, ErrorCode, answer, hold};
 use dfs_proto::{FsResult, InodeNo};
 use std::collections::HashMap;
@@ -157,7 +157,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// A lock was found in the way: waits for closes that may give it up. Answers whether any has ended since `ended` was counted.
     async fn has_freed(&self, ino: InodeNo, ended: u64) -> bool {
         let freed = self.closings.settle(ino, ended).await;

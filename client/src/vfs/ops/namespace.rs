@@ -1,7 +1,9 @@
 //! create, mkdir, symlink, mknod, unlink, rmdir, rename, link, readlink.
 
 use crate::cache::{Ticket, Touched};
-use crate::vfs::{Client, Inner, OpenFile, OpenFlags, attr_of, check_name, entry, own_cred, unexpected};
+use crate::vfs::{
+    Client, ClientState, OpenFile, OpenFlags, attr_of, check_name, entry, own_cred, unexpected,
+};
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Cred, answer, mutation, query};
 use dfs_proto::{FsResult, InodeNo};
@@ -301,7 +303,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientState {
     async fn remove(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
         check_name(name)?;
         self.session.before_change(&[parent], true).await?;

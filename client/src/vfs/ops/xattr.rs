@@ -1,7 +1,7 @@
 //! Extended attributes.
 
 use crate::cache::Touched;
-use crate::vfs::{Client, Inner, entry, unexpected};
+use crate::vfs::{Client, ClientState, entry, unexpected};
 use bytes::Bytes;
 use dfs_proto::acl::Acl;
 use dfs_proto::attr::CAPABILITY;
@@ -126,7 +126,7 @@ impl Client {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// Gives an inode without an ACL one that says no more than a mode, or none, as `cp -p` does with each file: that is a chmod(2), or nothing.
     /// None: only the master can say what comes of it.
     fn set_plain_acl(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {

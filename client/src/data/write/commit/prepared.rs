@@ -35,12 +35,12 @@ pub enum Fate {
 
 /// What is known of a commit that is prepared.
 #[derive(Debug)]
-pub struct Ahead {
+pub struct PreparedSlices {
     pub slices: Vec<CommitSlice>,
     pub fate: Fate,
 }
 
-impl Ahead {
+impl PreparedSlices {
     /// How the masters are told what becomes of it.
     #[must_use]
     pub fn outcome(&self) -> v1::Confirmed {
@@ -53,7 +53,7 @@ impl Ahead {
 pub struct Prepared {
     /// None when they are lost: then they are sent again.
     pub records: Vec<Record>,
-    pub ahead: Ahead,
+    pub ahead: PreparedSlices,
     pub since: Duration,
     /// When that has ended, sealing decides.
     pub session: SessionId,
@@ -63,7 +63,7 @@ impl Prepared {
     /// One that may be there, and is to be dropped.
     #[must_use]
     pub const fn lost(session: SessionId, now: Duration) -> Self {
-        let ahead = Ahead { slices: Vec::new(), fate: Fate::Lost };
+        let ahead = PreparedSlices { slices: Vec::new(), fate: Fate::Lost };
         Self { records: Vec::new(), ahead, since: now, session }
     }
 }
@@ -136,7 +136,7 @@ impl Inode {
 
     /// A chunk was given up. The records of the prepared commit that are to be sent again.
     pub(in crate::data::write) fn gave_up(&mut self, chunk: ChunkId) -> Vec<Record> {
-        let lost = |ahead: &Ahead| {
+        let lost = |ahead: &PreparedSlices| {
             ahead.fate == Fate::Awaited && ahead.slices.iter().any(|slice| slice.chunk == chunk.get())
         };
         if let Some(ahead) = self.committing.as_mut().and_then(|commit| commit.ahead.as_mut())
@@ -218,7 +218,7 @@ impl Core {
         &mut self,
         ino: InodeNo,
         records: Vec<Record>,
-        ahead: Ahead,
+        ahead: PreparedSlices,
         session: SessionId,
         now: Duration,
     ) {

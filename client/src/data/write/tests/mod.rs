@@ -3,7 +3,7 @@
 mod world;
 
 use super::attrs::AttrSet;
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use dfs_proto::InodeNo;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{FULL_MS, ROOMY_BYTES};
@@ -459,7 +459,7 @@ fn a_change_of_names_follows_the_bytes_and_tells_nobody_of_their_loss() {
     world.flush(1);
     world.store();
     let ino = InodeNo(1);
-    assert_eq!(world.core.follow(ino, Place(1), world.now), Ok(None), "everything is committed");
+    assert_eq!(world.core.follow(ino, QueuePosition(1), world.now), Ok(None), "everything is committed");
     world.write(1, 0, 100);
     assert!(world.core.may_be_followed(ino, world.now));
     world.follow(1);

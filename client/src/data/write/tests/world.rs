@@ -1,6 +1,6 @@
 //! A model of masters, daemons and programs around the core.
 
-use crate::async_meta::ordered_queue::Place;
+use crate::async_meta::ordered_queue::QueuePosition;
 use crate::data::write::attrs::AttrSet;
 use crate::data::write::core::Core;
 use crate::data::write::{Action, CommitId, PoolPolicy, Settings, Waiter};
@@ -309,7 +309,7 @@ impl World {
         let ino = InodeNo(ino);
         let wanted = self.written.get(&ino).cloned().unwrap_or_default();
         self.next_place += 1;
-        let place = Place(self.next_place);
+        let place = QueuePosition(self.next_place);
         match self.core.follow(ino, place, self.now) {
             Ok(Some(waiter)) => {
                 self.flushes.insert(waiter, (ino, wanted));
