@@ -260,11 +260,11 @@ impl futures::Stream for Outbound {
             return Poll::Ready(Some(hello));
         }
         let mut state = self.shared.state();
-        if state.stream != self.stream || state.goodbye_sent() {
+        if state.connection.stream != self.stream || state.lifecycle.goodbye_sent() {
             return Poll::Ready(None);
         }
         // The connection asks whenever it has room, too: that does not end what is being gathered.
-        let waits = state.gathers && !state.hurries;
+        let waits = state.connection.gathers && !state.connection.hurries;
         let frame = if waits { None } else { state.frame(self.shared.env.clock.boot()) };
         match frame {
             Some(mut frame) => {
@@ -274,8 +274,8 @@ impl futures::Stream for Outbound {
                 Poll::Ready(Some(frame))
             }
             None => {
-                state.hurries = false;
-                state.waker = Some(cx.waker().clone());
+                state.connection.hurries = false;
+                state.connection.waker = Some(cx.waker().clone());
                 Poll::Pending
             }
         }

@@ -19,6 +19,7 @@ mod reclaim;
 mod reconnect;
 mod requests;
 mod shared;
+mod state;
 
 pub use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
@@ -31,9 +32,10 @@ use async_trait::async_trait;
 use dfs_env::{Env, runtime};
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp, answer, hold, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId, limits};
+use requests::Outcome;
 pub use requests::{LeaseRecall, Response, SessionEvent};
-use requests::{Outcome, SessionState};
 use shared::Shared;
+use state::SessionState;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,7 +86,7 @@ impl Session {
                 format!(
                     "no master took the session within {:?}: {}",
                     config.connect_timeout,
-                    shared.state().cause
+                    shared.state().connection.cause
                 ),
             )),
         }
@@ -95,8 +97,8 @@ impl Session {
         let mut finished = self.shared.finished.subscribe();
         let connected = {
             let mut state = self.shared.state();
-            state.say_goodbye();
-            state.welcomed
+            state.lifecycle.say_goodbye();
+            state.connection.welcomed
         };
         self.shared.wake();
         if connected && timeout(bound, finished.wait_for(|finished| *finished)).await.is_err() {
@@ -108,7 +110,7 @@ impl Session {
     /// The cluster's name.
     #[must_use]
     pub fn cluster_id(&self) -> String {
-        self.shared.state().cluster_id.clone()
+        self.shared.state().identity.cluster_id.clone()
     }
 
     /// Whether the master takes what root does here for nobody's.
@@ -120,7 +122,7 @@ impl Session {
     /// Whether somebody else wanted a directory lately that this client could change on its own: it would not keep it for long.
     #[must_use]
     pub fn is_contested(&self, dir: InodeNo) -> bool {
-        self.shared.state().is_contested(dir.get(), Instant::now())
+        self.shared.state().leasing.is_contested(dir.get(), Instant::now())
     }
 
     /// Whether the master knows commits that are only to be noted.
@@ -138,13 +140,13 @@ impl Session {
     /// The master that the session was last connected to.
     #[must_use]
     pub fn leader(&self) -> String {
-        self.shared.state().leader.clone()
+        self.shared.state().connection.leader.clone()
     }
 
     /// Whether a master is listening, as far as is known.
     #[must_use]
     pub fn is_connected(&self) -> bool {
-        self.shared.state().welcomed
+        self.shared.state().connection.welcomed
     }
 
     /// Whether an owner has locks on an inode, or an answer that is on its way may give him some.
@@ -162,7 +164,7 @@ impl Session {
     /// How many locks were taken or given up without asking the master.
     #[must_use]
     pub fn locked_alone(&self) -> u64 {
-        self.shared.state().alone.decided
+        self.shared.state().handles.delegated_locks.decided
     }
 
     /// The lock that is in the way of this one, as is known here. None: the master is to be asked.
@@ -180,7 +182,7 @@ impl Session {
     /// Whether anybody here has locks on an inode.
     #[must_use]
     pub fn has_locks_on(&self, ino: InodeNo) -> bool {
-        self.shared.state().has_locks_on(ino.get())
+        self.shared.state().handles.has_locks_on(ino.get())
     }
 
     /// The leases that this client holds.
@@ -191,7 +193,7 @@ impl Session {
 
     /// Nothing is believed under a read lease any more, which comes back after a commit of what the kernel wrote back under it.
     pub fn flush_first(&self, ino: InodeNo) {
-        self.shared.state().flush_first(ino);
+        self.shared.state().leasing.flush_first(ino);
         self.shared.wake();
     }
 
@@ -220,18 +222,18 @@ impl Session {
 
     /// Answers a question of the master about a file.
     pub fn tell(&self, told: v1::Told) {
-        self.shared.state().tell(told);
+        self.shared.state().leasing.tell(told);
         self.shared.wake();
     }
 
     /// How many changes were sent again, as bytes that come before them were not committed with them.
     pub fn sent_again(&self) -> u64 {
-        self.shared.state().rewind.sent_again
+        self.shared.state().async_meta.replay.sent_again
     }
 
     /// How many requests there were.
     pub fn requests(&self) -> u64 {
-        self.shared.state().requests()
+        self.shared.state().requests.count()
     }
 
     /// Opens a file to read without telling the master, if a lease keeps its inode. False: the master is to be asked.
@@ -245,7 +247,7 @@ impl Session {
     /// # Errors
     /// As [`Session::hold_later`].
     pub async fn close(&self, ino: InodeNo) -> FsResult<()> {
-        if self.shared.state().close_quietly(ino) {
+        if self.shared.state().handles.close_quietly(ino) {
             return Ok(());
         }
         self.hold_later(&Cred::default(), hold::Op::Close(v1::Close { ino: ino.get() })).await
@@ -334,7 +336,7 @@ impl Session {
     /// # Errors
     /// When the session is broken, or the master does not answer within the operation time-out.
     pub async fn caught_up(&self) -> FsResult<()> {
-        self.shared.catch_up(|state| state.behind.all(), self.shared.deadline()).await
+        self.shared.catch_up(|state| state.async_meta.tracker.all(), self.shared.deadline()).await
     }
 
     /// To be called before a change that may be told early. Whoever is about to change these directories is told, once, of a change of them that
@@ -347,21 +349,22 @@ impl Session {
     pub async fn before_change(&self, dirs: &[InodeNo], takes_away: bool) -> FsResult<()> {
         let (crowd, untold) = {
             let mut state = self.shared.state();
-            dirs.iter().try_for_each(|dir| state.behind.untold.tell_change(dir.get()))?;
-            (state.behind.crowd(), state.behind.untold.count())
+            dirs.iter().try_for_each(|dir| state.async_meta.tracker.untold.tell_change(dir.get()))?;
+            (state.async_meta.tracker.crowd(), state.async_meta.tracker.untold.count())
         };
         if crowd == Barrier::Nothing {
             return Ok(());
         }
         self.shared.catch_up(|_| crowd, self.shared.deadline()).await?;
-        if takes_away { self.shared.state().behind.untold.since(untold) } else { Ok(()) }
+        if takes_away { self.shared.state().async_meta.tracker.untold.since(untold) } else { Ok(()) }
     }
 
     /// Whether [`Session::before_change`] of a directory has nothing to tell, and nothing to wait for.
     #[must_use]
     pub fn lets_change(&self, dir: InodeNo) -> bool {
         let state = self.shared.state();
-        state.behind.untold.lets_change(dir.get()) && state.behind.crowd() == Barrier::Nothing
+        state.async_meta.tracker.untold.lets_change(dir.get())
+            && state.async_meta.tracker.crowd() == Barrier::Nothing
     }
 
     /// Tells whoever syncs an inode, or everything, of a change that was not made although a program was told so, once.
@@ -369,17 +372,17 @@ impl Session {
     /// # Errors
     /// Why it was not made.
     pub fn tell_sync(&self, ino: Option<InodeNo>) -> FsResult<()> {
-        self.shared.state().behind.untold.tell_sync(ino.map(InodeNo::get))
+        self.shared.state().async_meta.tracker.untold.tell_sync(ino.map(InodeNo::get))
     }
 
     /// The program that [`Session::tell_sync`] was for is not there any more: somebody else is to hear it.
     pub fn not_heard(&self, ino: InodeNo, error: &FsError) {
-        self.shared.state().behind.untold.is_to_hear(&[ino.get()], error);
+        self.shared.state().async_meta.tracker.untold.is_to_hear(&[ino.get()], error);
     }
 
     /// A program was told of an error of an inode, whatever the error was.
     pub fn heard_of(&self, ino: InodeNo) {
-        self.shared.state().behind.untold.heard_of(ino.get());
+        self.shared.state().async_meta.tracker.untold.heard_of(ino.get());
     }
 
     /// Tells, when the client ends, of a change that was not made although a program was told so, if no program has heard of it since.
@@ -387,7 +390,7 @@ impl Session {
     /// # Errors
     /// Why it was not made.
     pub fn tell_end(&self) -> FsResult<()> {
-        self.shared.state().behind.untold.tell_end()
+        self.shared.state().async_meta.tracker.untold.tell_end()
     }
 
     /// Waits until those are made that touch an inode, as long as it takes.
@@ -395,7 +398,7 @@ impl Session {
     /// # Errors
     /// When the session is broken.
     pub async fn caught_up_with(&self, ino: InodeNo) -> FsResult<()> {
-        self.shared.catch_up(|state| state.behind.of(ino.get()), None).await
+        self.shared.catch_up(|state| state.async_meta.tracker.of(ino.get()), None).await
     }
 
     /// Waits until those are made that touch an inode and rely on a lease of this session.
@@ -403,7 +406,7 @@ impl Session {
     /// # Errors
     /// When the session is broken.
     pub async fn leased_changes_made(&self, ino: InodeNo) -> FsResult<()> {
-        self.shared.catch_up(|state| state.behind.leased(ino.get()), None).await
+        self.shared.catch_up(|state| state.async_meta.tracker.leased(ino.get()), None).await
     }
 
     /// As [`Master::mutate`], and what may be cached of the answer.
@@ -494,16 +497,16 @@ impl Session {
             shared.wake();
             return Ok(Sent { shared, answer, lock: None, _reserved: None });
         }
-        let untold = shared.state().behind.untold.count();
+        let untold = shared.state().async_meta.tracker.untold.count();
         shared.catch_up(|state| after(state, &op), deadline).await?;
         {
             let state = shared.state();
-            if let Some(error) = state.behind.unborn(&op) {
+            if let Some(error) = state.async_meta.tracker.unborn(&op) {
                 return Err(error.clone());
             }
             // It may rely on what was not made meanwhile: what it takes away may be all that is left.
             if classify::takes_away(&op) {
-                state.behind.untold.since(untold)?;
+                state.async_meta.tracker.untold.since(untold)?;
             }
         }
         // What is urgent has places of its own, whatever programs wait for.
@@ -540,7 +543,7 @@ impl Sent<'_> {
     async fn answer(mut self) -> FsResult<Response> {
         let answer = (&mut self.answer).await;
         if let Some((seq, _)) = self.lock.take() {
-            self.shared.state().held.taken(seq);
+            self.shared.state().handles.reclaim.taken(seq);
         }
         answer.map_err(|_| self.shared.gone())
     }
@@ -607,7 +610,7 @@ impl Master for Session {
 
     fn defaults(&self) -> Defaults {
         let state = self.shared.state();
-        Defaults { replicas: state.replicas, chunk_size: state.chunk_size }
+        Defaults { replicas: state.identity.replicas, chunk_size: state.identity.chunk_size }
     }
 
     fn session_changed(&self) -> watch::Receiver<SessionId> {

@@ -8,7 +8,8 @@ use super::classify::{
     gives_up_locks, harmless_twice, is_bare_commit, is_cancel, is_wait, lock_in, opens_file,
 };
 use super::delegation::opens::Opens;
-use super::requests::{Completion, Outcome, PendingRequest, Response, SessionState};
+use super::requests::{Completion, Outcome, PendingRequest, Response};
+use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::OpTracker;
 use crate::leases::Seen;
@@ -18,31 +19,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl SessionState {
-    /// Whether the session has ended, or is about to.
-    pub fn is_over(&self) -> bool {
-        self.broken.is_some() || self.goodbye.is_some()
-    }
-
-    /// Since when there is no master.
-    pub fn silent_since(&self) -> Option<Instant> {
-        (!self.welcomed).then_some(self.silent_since)
-    }
-
-    /// The stream has ended.
-    pub fn disconnected(&mut self, cause: String) {
-        if self.welcomed {
-            self.silent_since = Instant::now();
-        }
-        self.welcomed = false;
-        self.stream += 1;
-        self.cause = cause;
-    }
-
     /// This process did not run for so long: that is nobody's time.
     pub fn was_away(&mut self, away: Duration, now: Instant, bound: Option<Duration>) {
-        self.silent_since = (self.silent_since + away).min(now);
+        self.connection.silent_since = (self.connection.silent_since + away).min(now);
         let Some(latest) = bound.map(|bound| now + bound) else { return };
-        let waiting = self.pending.values_mut().map(|pending| &mut **pending).chain(self.lane.iter_mut());
+        let waiting = self
+            .requests
+            .pending
+            .values_mut()
+            .map(|pending| &mut **pending)
+            .chain(self.async_meta.queue.iter_mut());
         for deadline in waiting.filter_map(|pending| pending.deadline.as_mut()) {
             *deadline = (*deadline + away).min(latest);
         }
@@ -56,8 +42,9 @@ impl SessionState {
         silence: Option<Duration>,
         bound: impl Fn() -> String,
     ) -> Outcome {
-        let deaf_since = |since: Instant| self.silent_since().map(|silent| since.max(silent));
+        let deaf_since = |since: Instant| self.connection.silent_since().map(|silent| since.max(silent));
         let late: Vec<u64> = self
+            .requests
             .pending
             .iter()
             .filter(|(_, pending)| match (pending.deadline, silence) {
@@ -70,15 +57,15 @@ impl SessionState {
             .map(|(seq, _)| *seq)
             .collect();
         let mut outcome = Outcome::default();
-        let leads = |seq: &&u64| self.pending.get(seq).is_some_and(|pending| pending.leads);
+        let leads = |seq: &&u64| self.requests.pending.get(seq).is_some_and(|pending| pending.leads);
         if let Some(first) = late.iter().find(leads) {
             // Nobody will say whether it was made.
             self.come_back(*first + 1);
         }
         let mut callers = Vec::new();
         for seq in late {
-            let Some(pending) = self.pending.get_mut(&seq) else { continue };
-            let may_be_done = pending.sent && self.welcomed;
+            let Some(pending) = self.requests.pending.get_mut(&seq) else { continue };
+            let may_be_done = pending.sent && self.connection.welcomed;
             if pending.request.op.as_ref().is_some_and(gives_up_locks) {
                 // Nobody else does: they would be asserted for as long as anybody here has the file open.
                 pending.deadline = None;
@@ -96,74 +83,61 @@ impl SessionState {
                 callers.extend(self.give_up(seq, &mut outcome.freed).and_then(|late| late.reply));
             }
         }
-        if self.welcomed {
+        if self.connection.welcomed {
             // They wait for bytes of other files, whose time is bounded: their own begins when they are sent.
-            for deadline in self.lane.iter_mut().filter_map(|pending| pending.deadline.as_mut()) {
+            for deadline in self.async_meta.queue.iter_mut().filter_map(|pending| pending.deadline.as_mut()) {
                 *deadline = silence.map_or(*deadline, |bound| now + bound);
             }
         }
-        let given_up = self.lane.take(|pending| pending.deadline.is_some_and(|deadline| deadline <= now));
+        let given_up =
+            self.async_meta.queue.take(|pending| pending.deadline.is_some_and(|deadline| deadline <= now));
         if given_up.iter().any(|pending| pending.leads) {
-            self.lane.wait_again(|pending| pending.awaits);
+            self.async_meta.queue.wait_again(|pending| pending.awaits);
         }
         callers.extend(given_up.into_iter().filter_map(|late| late.reply));
         self.go_on(&mut outcome);
         for reply in callers {
-            let what = if self.welcomed { "connected, but no answer came" } else { self.cause.as_str() };
+            let what = if self.connection.welcomed {
+                "connected, but no answer came"
+            } else {
+                self.connection.cause.as_str()
+            };
             let error = FsError::new(ErrorCode::ErrorTimedOut, format!("{}: {what}", bound()));
             outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
         }
         outcome
     }
 
-    pub fn want_keep_alive(&mut self) {
-        self.keep_alive_due = true;
-    }
-
-    pub fn say_goodbye(&mut self) {
-        self.goodbye.get_or_insert(false);
-    }
-
-    /// How long the session outlives its last sign of life.
-    pub fn ttl(&self) -> Duration {
-        self.ttl
-    }
-
-    /// Whether the goodbye is on its way.
-    pub fn goodbye_sent(&self) -> bool {
-        self.goodbye == Some(true)
-    }
-
     /// A new stream: its first frame. From here the old one is silent.
     pub fn hello(&mut self, name: &str, host: &str, now: Duration) -> Hello {
-        self.stream += 1;
-        self.welcomed = false;
-        self.waker = None;
-        self.under_way = 0;
-        self.hello_at = now;
-        self.alive_at.clear();
-        for open in self.quiet.take(Opens::All) {
-            (0..open.count).for_each(|_| self.held.opened(open.ino, open.reader.as_ref(), None));
+        self.connection.stream += 1;
+        self.connection.welcomed = false;
+        self.connection.waker = None;
+        self.connection.under_way = 0;
+        self.keep_alive.hello_at = now;
+        self.keep_alive.alive_at.clear();
+        for open in self.handles.delegated_opens.take(Opens::All) {
+            (0..open.count).for_each(|_| self.handles.reclaim.opened(open.ino, open.reader.as_ref(), None));
         }
         // What was given back is not asserted.
-        self.returned.clear();
-        self.told.clear();
+        self.leasing.returned.clear();
+        self.leasing.getattr_replies.clear();
         // The hello tells of all locks.
-        self.alone.news.clear();
-        self.held.forget_unwanted();
-        let held = self.leases.assert(Seen { stream: self.stream, clock: 0 });
+        self.handles.delegated_locks.news.clear();
+        self.handles.reclaim.forget_unwanted();
+        let held = self.leasing.leases.assert(Seen { stream: self.connection.stream, clock: 0 });
         Hello {
             version: Versions::SUPPORTED.min,
             max_version: Versions::SUPPORTED.max,
             max_level: FeatureLevel::NEWEST.get(),
-            history: self.history.clone(),
-            session: self.session,
-            nonce: self.nonce,
+            history: self.identity.history.clone(),
+            session: self.identity.session,
+            nonce: self.identity.nonce,
             client: name.to_owned(),
             host: host.to_owned(),
-            opens: self.held.opens(),
-            locks: self.held.locks(),
-            cluster_id: self.cluster_id.clone(),
+            opens: self.handles.reclaim.opens(),
+            locks: self.handles.reclaim.locks(),
+            cluster_id: self.identity.cluster_id.clone(),
             takes_leases: true,
             read_leases: held.read,
             write_leases: held.write,
@@ -172,14 +146,15 @@ impl SessionState {
 
     /// The stream may be used: everything unanswered is sent, in its order.
     pub fn welcome(&mut self, welcome: &v1::Welcome, freed: &mut usize) {
-        self.session = welcome.session;
-        self.cluster_id.clone_from(&welcome.cluster_id);
-        self.replicas = welcome.replicas;
-        self.chunk_size = welcome.chunk_size;
-        self.ttl = Duration::from_millis(welcome.ttl_ms);
-        self.leases.confirmed(self.hello_at, self.ttl);
+        self.identity.session = welcome.session;
+        self.identity.cluster_id.clone_from(&welcome.cluster_id);
+        self.identity.replicas = welcome.replicas;
+        self.identity.chunk_size = welcome.chunk_size;
+        self.keep_alive.ttl = Duration::from_millis(welcome.ttl_ms);
+        self.leasing.leases.confirmed(self.keep_alive.hello_at, self.keep_alive.ttl);
         // The master forgot the waits of the lost stream: what was cancelled is over, and so is the cancelling.
         let over: Vec<u64> = self
+            .requests
             .pending
             .iter()
             .filter(|(_, pending)| pending.cancelled || is_cancel(&pending.request))
@@ -188,10 +163,10 @@ impl SessionState {
         for seq in over {
             self.remove(seq, freed);
         }
-        self.deferred.clear();
-        self.rewind.reconnected();
-        self.unsent = self.pending.keys().copied().collect();
-        self.welcomed = true;
+        self.requests.deferred.clear();
+        self.async_meta.replay.reconnected();
+        self.requests.unsent = self.requests.pending.keys().copied().collect();
+        self.connection.welcomed = true;
     }
 
     /// The master closed the session, because it was silent too long. A mutation that was sent may or may not have been carried
@@ -199,21 +174,21 @@ impl SessionState {
     /// it was not. A commit without bytes is answered that it was not made: it sets attributes for a program that was told long ago, under
     /// a lease that is lost, and whether they may still be set is to be found out first. Locks are lost. Files stay open: the next hello asserts them, for the new session.
     pub fn expired(&mut self, nonce: u64) -> Outcome {
-        let ended = EarlierSession { session: self.session, nonce: self.nonce };
-        self.session = 0;
-        self.nonce = nonce;
-        self.welcomed = false;
-        self.returned.clear();
-        self.alive_at.clear();
-        self.alone.end();
-        self.behind.session_ended(QueuePosition(self.next_place));
-        let lost = self.held.drop_locks();
+        let ended = EarlierSession { session: self.identity.session, nonce: self.identity.nonce };
+        self.identity.session = 0;
+        self.identity.nonce = nonce;
+        self.connection.welcomed = false;
+        self.leasing.returned.clear();
+        self.keep_alive.alive_at.clear();
+        self.handles.delegated_locks.end();
+        self.async_meta.tracker.session_ended(QueuePosition(self.async_meta.next_place));
+        let lost = self.handles.reclaim.drop_locks();
         if lost > 0 {
             tracing::warn!(owners = lost, "the session expired: its locks are lost");
         }
         self.commits_are_forgotten();
         let (mut unknown, mut unmade) = (Vec::new(), Vec::new());
-        for (seq, pending) in &mut self.pending {
+        for (seq, pending) in &mut self.requests.pending {
             if is_bare_commit(&pending.request) {
                 unmade.push(*seq);
                 continue;
@@ -229,18 +204,18 @@ impl SessionState {
                 unknown.push(*seq);
             }
         }
-        for pending in self.lane.iter_mut().filter(|pending| pending.promise.is_some()) {
+        for pending in self.async_meta.queue.iter_mut().filter(|pending| pending.promise.is_some()) {
             // Surely not made. The first sessions are those in which its inodes got their numbers.
             pending.request.earlier.truncate(limits::EARLIER_SESSIONS_MAX - 1);
             pending.request.earlier.push(ended);
         }
         let mut outcome = Outcome::default();
-        let ended = self.leases.end();
-        outcome.leaving.extend(ended.into_iter().map(|(ino, held)| self.leaving(ino, held, None)));
+        let ended = self.leasing.leases.end();
+        outcome.leaving.extend(ended.into_iter().map(|(ino, held)| self.leasing.leaving(ino, held, None)));
         let unmade = unmade.into_iter().filter_map(|seq| self.remove(seq, &mut outcome.freed));
         let mut unmade: Vec<PendingRequest> = unmade.collect();
         // Commits that were never sent: of chunks which are fenced now.
-        unmade.extend(self.lane.take(|pending| pending.reply.is_some()));
+        unmade.extend(self.async_meta.queue.take(|pending| pending.reply.is_some()));
         for mut pending in unmade {
             if let Some(reply) = pending.reply.take() {
                 let heard = Response::nothing(ErrorCode::ErrorSessionExpired.into());
@@ -253,25 +228,25 @@ impl SessionState {
                 ErrorCode::ErrorIo,
                 "sessions expire again and again before the answer comes: the change may or may not have been made",
             );
-            self.undo(&pending.request, &error, &mut outcome);
+            self.async_meta.undo(&pending.request, &error, &mut outcome);
             if let Some(reply) = pending.reply.take() {
                 outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
             }
         }
         // To the new session they are new.
-        self.pending.values_mut().for_each(|pending| pending.sent = false);
+        self.requests.pending.values_mut().for_each(|pending| pending.sent = false);
         outcome
     }
 
     /// Nothing will be answered any more.
     pub fn fail_all(&mut self, error: &FsError) -> Outcome {
-        self.broken.get_or_insert_with(|| error.clone());
-        self.unsent.clear();
-        self.deferred.clear();
-        self.rewind = Replay::default();
+        self.lifecycle.broken.get_or_insert_with(|| error.clone());
+        self.requests.unsent.clear();
+        self.requests.deferred.clear();
+        self.async_meta.replay = Replay::default();
         let mut outcome = Outcome::default();
-        let held = self.lane.take(|_| true);
-        let pending = std::mem::take(&mut self.pending).into_values().map(|pending| *pending);
+        let held = self.async_meta.queue.take(|_| true);
+        let pending = std::mem::take(&mut self.requests.pending).into_values().map(|pending| *pending);
         for mut pending in pending.chain(held) {
             outcome.freed += usize::from(pending.counted);
             if let Some(reply) = pending.reply.take() {
@@ -282,8 +257,8 @@ impl SessionState {
                 });
             }
         }
-        self.locks_pending = 0;
-        self.behind = OpTracker::default();
+        self.requests.locks_pending = 0;
+        self.async_meta.tracker = OpTracker::default();
         outcome
     }
 }

@@ -14,34 +14,25 @@
 //! `lowest_unanswered` speaks of mutations only: the master keeps no answers of anything else, and a lock that waits for
 //! hours must not make it keep the answers of everything since.
 
-use super::async_meta::replay::Replay;
 use super::async_meta::submit::{FailedOp, PendingOp};
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
-use super::delegation::locks::DelegatedLocks;
-use super::delegation::opens::{DelegatedOpens, Opens};
-use super::reclaim::{ReclaimSet, beside, overlap};
-use crate::async_meta::ordered_queue::{OrderedQueue, QueuePosition};
-use crate::async_meta::tracker::{Barrier, OpTracker};
-use crate::leases::{Kind, LeaseTerm, Leases, Seen, Unclean};
+use super::delegation::opens::Opens;
+use super::reclaim::{beside, overlap};
+use super::state::SessionState;
+use crate::async_meta::ordered_queue::QueuePosition;
+use crate::async_meta::tracker::Barrier;
+use crate::leases::{Kind, LeaseTerm, Seen, Unclean};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{
     self, Answer, CancelLock, ClientFrame, Cred, ErrorCode, Goodbye, LeaseKind, LeaseReturn, MasterFrame,
     Reply, Request, answer::Body, hold, mutation, request,
 };
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
-use lru::LruCache;
 use prost::Message;
-use std::collections::{BTreeMap, VecDeque};
-use std::num::NonZeroUsize;
-use std::sync::Arc;
-use std::task::Waker;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// For how long a client does not ask for a write lease again that others wanted: they would hand it to each other.
-const CONTESTED: Duration = Duration::from_millis(100);
-const CONTESTED_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// The master ends a stream on which more requests are not answered.
 const UNDER_WAY_MAX: usize = 2 * limits::SESSION_WINDOW;
 
@@ -167,109 +158,7 @@ impl PendingRequest {
     }
 }
 
-pub(super) struct SessionState {
-    pub next_seq: u64,
-    /// Each at a place of its own: one is long, and the map moves what it holds again and again.
-    pub pending: BTreeMap<u64, Box<PendingRequest>>,
-    pub unsent: VecDeque<u64>,
-    /// What is sent in the order in which programs were told, and cannot be sent yet.
-    pub lane: OrderedQueue<PendingRequest>,
-    pub next_place: u64,
-    pub rewind: Replay,
-    /// Answered "not now": sent again after a moment.
-    pub deferred: Vec<u64>,
-    pub held: ReclaimSet,
-    pub quiet: DelegatedOpens,
-    pub alone: DelegatedLocks,
-    /// Requests about locks whose answer has not come yet.
-    pub locks_pending: usize,
-    pub behind: OpTracker,
-    /// Inodes whose write leases others wanted lately, and when.
-    contested: LruCache<u64, Instant>,
-    /// The stream that may send; an older one ends itself.
-    pub stream: u64,
-    /// The stream was welcomed: requests may follow the hello.
-    pub welcomed: bool,
-    /// Requests that went into it and are not answered.
-    pub under_way: usize,
-    /// Since when there is none that was welcomed.
-    pub silent_since: Instant,
-    /// Wakes the stream when there is something to send.
-    pub waker: Option<Waker>,
-    /// It will be woken in a moment, and until then sends nothing unless it `hurries`.
-    pub gathers: bool,
-    /// It was woken, and has not sent everything since.
-    pub hurries: bool,
-    keep_alive: u64,
-    pub keep_alive_due: bool,
-    /// When the hello and the keep-alives that are not answered were sent, since boot.
-    pub hello_at: Duration,
-    pub alive_at: VecDeque<(u64, Duration)>,
-    pub leases: Arc<Leases>,
-    /// Leases given back, to be sent.
-    pub returned: Vec<LeaseReturn>,
-    pub told: Vec<v1::Told>,
-    pub goodbye: Option<bool>,
-    pub session: u64,
-    pub nonce: u64,
-    pub cluster_id: String,
-    /// The identity of the cluster history that first welcomed this client; empty until then.
-    pub history: String,
-    pub leader: String,
-    pub replicas: u32,
-    pub chunk_size: u64,
-    /// How long the session outlives its last sign of life.
-    pub ttl: Duration,
-    /// Set once, for good: every call fails with it.
-    pub broken: Option<FsError>,
-    /// Why there is no stream at the moment, for the error of those whose time is up.
-    pub cause: String,
-}
-
 impl SessionState {
-    pub fn new(nonce: u64, cluster_id: String, leases: Arc<Leases>) -> Self {
-        Self {
-            next_seq: 1,
-            pending: BTreeMap::new(),
-            unsent: VecDeque::new(),
-            lane: OrderedQueue::default(),
-            next_place: 1,
-            rewind: Replay::default(),
-            deferred: Vec::new(),
-            held: ReclaimSet::default(),
-            quiet: DelegatedOpens::default(),
-            alone: DelegatedLocks::default(),
-            locks_pending: 0,
-            behind: OpTracker::default(),
-            contested: LruCache::new(CONTESTED_MAX),
-            stream: 0,
-            welcomed: false,
-            under_way: 0,
-            silent_since: Instant::now(),
-            waker: None,
-            gathers: false,
-            hurries: false,
-            keep_alive: 0,
-            keep_alive_due: false,
-            hello_at: Duration::ZERO,
-            alive_at: VecDeque::new(),
-            leases,
-            returned: Vec::new(),
-            told: Vec::new(),
-            goodbye: None,
-            session: 0,
-            nonce,
-            cluster_id,
-            history: String::new(),
-            leader: String::new(),
-            replicas: 0,
-            chunk_size: 0,
-            ttl: Duration::ZERO,
-            broken: None,
-            cause: "no answer".to_owned(),
-        }
-    }
-
     /// Takes a request. `counted`: it has a place in the window, to be given back when it is done.
     pub fn submit(
         &mut self,
@@ -281,93 +170,79 @@ impl SessionState {
     ) -> u64 {
         if let Some(ino) = locks_of(&op) {
             self.tell_locks(ino);
-            self.locks_pending += 1;
+            self.requests.locks_pending += 1;
         }
         let since = Instant::now();
-        let wants_names =
-            parents_of(&op).is_some_and(|dirs| !dirs.iter().any(|dir| self.is_contested(*dir, since)));
+        let wants_names = parents_of(&op)
+            .is_some_and(|dirs| !dirs.iter().any(|dir| self.leasing.is_contested(*dir, since)));
         let request = Request { cred: Some(cred.clone()), op: Some(op), wants_names, ..Request::default() };
-        self.number(PendingRequest { deadline, reply, counted, ..PendingRequest::new(request, since) })
-    }
-
-    /// Gives a request its number, with which it is sent after all others.
-    pub fn number(&mut self, mut pending: PendingRequest) -> u64 {
-        let seq = self.next_seq;
-        self.next_seq += 1;
-        tracing::trace!(seq, op = ?pending.request.op, behind = ?pending.request.behind, "a request");
-        pending.request.seq = seq;
-        self.pending.insert(seq, Box::new(pending));
-        self.unsent.push_back(seq);
-        seq
+        self.requests.number(PendingRequest {
+            deadline,
+            reply,
+            counted,
+            ..PendingRequest::new(request, since)
+        })
     }
 
     /// Opens a file to read without telling the master, under a lease on its inode. False: there is none, or the master is silent.
     pub fn open_quietly(&mut self, cred: &Cred, ino: InodeNo) -> bool {
-        let may = self.welcomed && self.behind.hears(Instant::now()) && self.leases.kind(ino).is_some();
+        let may = self.connection.welcomed
+            && self.async_meta.tracker.hears(Instant::now())
+            && self.leasing.leases.kind(ino).is_some();
         if may {
-            self.quiet.open(ino.get(), cred);
+            self.handles.delegated_opens.open(ino.get(), cred);
         }
         may
     }
 
-    /// One open less of those that the master does not know. False: it knows all that there are.
-    pub fn close_quietly(&mut self, ino: InodeNo) -> bool {
-        self.quiet.close(ino.get())
-    }
-
-    /// Whether somebody else wanted a directory lately that this client could change on its own.
-    pub fn is_contested(&self, ino: u64, now: Instant) -> bool {
-        self.contested.peek(&ino).is_some_and(|at| now < *at + CONTESTED)
-    }
-
     /// What to send next, at `now` since boot: everything that waits, as far as it fits into one frame.
     pub fn frame(&mut self, now: Duration) -> Option<ClientFrame> {
-        if !self.welcomed {
+        if !self.connection.welcomed {
             return None;
         }
         let mut frame = ClientFrame::default();
         let mut bytes = 0;
         let newest = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
-        while let Some(seq) = self.unsent.front().copied() {
+        while let Some(seq) = self.requests.unsent.front().copied() {
             // Further ahead, the master would forget the answer of the oldest mutation that is still under way.
             if frame.requests.len() >= limits::FRAME_REQUESTS_MAX
                 || seq >= newest
-                || self.under_way >= UNDER_WAY_MAX
+                || self.connection.under_way >= UNDER_WAY_MAX
             {
                 break;
             }
-            if let Some(pending) = self.pending.get_mut(&seq) {
+            if let Some(pending) = self.requests.pending.get_mut(&seq) {
                 let size = pending.request.encoded_len();
                 if !frame.requests.is_empty() && bytes + size > limits::FRAME_BYTES_MAX {
                     break;
                 }
                 bytes += size;
                 pending.sent = true;
-                self.under_way += 1;
+                self.connection.under_way += 1;
                 frame.requests.push(pending.request.clone());
             }
-            self.unsent.pop_front();
+            self.requests.unsent.pop_front();
         }
-        if std::mem::take(&mut self.keep_alive_due) {
-            self.keep_alive += 1;
-            frame.keep_alive = self.keep_alive;
-            self.alive_at.push_back((self.keep_alive, now));
+        if std::mem::take(&mut self.keep_alive.due) {
+            self.keep_alive.last += 1;
+            frame.keep_alive = self.keep_alive.last;
+            self.keep_alive.alive_at.push_back((self.keep_alive.last, now));
         }
         // A lease that a change relies on which is not answered is given back after it.
-        let behind = &self.behind;
+        let behind = &self.async_meta.tracker;
         let settled =
             |returned: &mut LeaseReturn| returned.flushing || behind.is_over(behind.leased(returned.ino));
-        frame.returned.extend(self.returned.extract_if(.., settled).take(limits::FRAME_REQUESTS_MAX));
-        if self.unsent.is_empty()
-            && self.lane.is_empty()
-            && self.rewind.is_over()
-            && self.goodbye == Some(false)
+        frame.returned.extend(self.leasing.returned.extract_if(.., settled).take(limits::FRAME_REQUESTS_MAX));
+        if self.requests.unsent.is_empty()
+            && self.async_meta.queue.is_empty()
+            && self.async_meta.replay.is_over()
+            && self.lifecycle.goodbye == Some(false)
         {
-            self.goodbye = Some(true);
+            self.lifecycle.goodbye = Some(true);
             frame.goodbye = Some(Goodbye {});
         }
-        frame.told = std::mem::take(&mut self.told);
-        frame.locks = std::mem::take(&mut self.alone.news);
+        frame.told = std::mem::take(&mut self.leasing.getattr_replies);
+        frame.locks = std::mem::take(&mut self.handles.delegated_locks.news);
         let empty = frame.requests.is_empty()
             && frame.returned.is_empty()
             && frame.told.is_empty()
@@ -382,8 +257,10 @@ impl SessionState {
     pub fn lowest_unanswered(&self) -> u64 {
         let mutation =
             |pending: &PendingRequest| matches!(pending.request.op, Some(request::Op::Mutation(_)));
-        let lowest = self.pending.iter().find(|(_, pending)| mutation(pending));
-        lowest.map_or(self.next_seq, |(seq, _)| *seq).min(self.oldest_needed().unwrap_or(u64::MAX))
+        let lowest = self.requests.pending.iter().find(|(_, pending)| mutation(pending));
+        lowest
+            .map_or(self.requests.next_seq, |(seq, _)| *seq)
+            .min(self.async_meta.replay.oldest_needed().unwrap_or(u64::MAX))
     }
 
     /// A frame has come: the leases that come with its answers count before anybody is told of these, and what is recalled
@@ -391,8 +268,8 @@ impl SessionState {
     pub fn received(&mut self, frame: MasterFrame) -> Outcome {
         let mut outcome = Outcome::default();
         let now = Instant::now();
-        self.under_way = self.under_way.saturating_sub(frame.replies.len());
-        self.behind.heard(now);
+        self.connection.under_way = self.connection.under_way.saturating_sub(frame.replies.len());
+        self.async_meta.tracker.heard(now);
         for reply in &frame.replies {
             if reply.grant != 0 {
                 let (read, write) = (&reply.read_leases, &reply.write_leases);
@@ -405,17 +282,17 @@ impl SessionState {
                 );
             }
             for (kind, inos) in [(Kind::Read, &reply.read_leases), (Kind::Write, &reply.write_leases)] {
-                let since = Seen { stream: self.stream, clock: reply.seen };
+                let since = Seen { stream: self.connection.stream, clock: reply.seen };
                 let surplus = inos
                     .iter()
-                    .filter_map(|ino| self.leases.granted(InodeNo(*ino), kind, reply.grant, since));
-                outcome.leaving.extend(surplus.map(|(ino, held)| self.leaving(ino, held, None)));
+                    .filter_map(|ino| self.leasing.leases.granted(InodeNo(*ino), kind, reply.grant, since));
+                outcome.leaving.extend(surplus.map(|(ino, held)| self.leasing.leaving(ino, held, None)));
             }
             // What is written under it counts from this version on.
             if let Some(attr) = attr_in(reply).filter(|attr| reply.write_leases.contains(&attr.ino))
-                && let Some(term) = self.leases.tenure(InodeNo(attr.ino))
+                && let Some(term) = self.leasing.leases.tenure(InodeNo(attr.ino))
             {
-                self.leases.seen(InodeNo(attr.ino), term, attr.version);
+                self.leasing.leases.seen(InodeNo(attr.ino), term, attr.version);
             }
         }
         self.answered(frame.replies, &mut outcome);
@@ -423,56 +300,43 @@ impl SessionState {
             let (ino, keep) = (InodeNo(recall.ino), Kind::from_proto(recall.keep()));
             tracing::trace!(%ino, grant = recall.grant, ?keep, "a lease is recalled");
             if defect::has(Defect::LateInvalidation) {
-                self.returned.push(LeaseReturn {
+                self.leasing.returned.push(LeaseReturn {
                     ino: recall.ino,
                     grant: recall.grant,
                     keep: recall.keep,
                     ..LeaseReturn::default()
                 });
-                outcome.leaving.push(self.leaving(ino, Kind::Read, keep));
+                outcome.leaving.push(self.leasing.leaving(ino, Kind::Read, keep));
                 continue;
             }
-            match self.leases.recalled(ino, recall.grant, keep) {
+            match self.leasing.leases.recalled(ino, recall.grant, keep) {
                 Ok(held) => {
                     if held == Kind::Write {
-                        self.contested.put(recall.ino, now);
+                        self.leasing.contested.put(recall.ino, now);
                     }
-                    outcome.leaving.push(self.leaving(ino, held, keep));
+                    outcome.leaving.push(self.leasing.leaving(ino, held, keep));
                 }
                 // Nothing is held under it.
                 Err(Some(grant)) => {
-                    self.returned.push(LeaseReturn { ino: recall.ino, grant, ..LeaseReturn::default() });
+                    self.leasing.returned.push(LeaseReturn {
+                        ino: recall.ino,
+                        grant,
+                        ..LeaseReturn::default()
+                    });
                 }
                 Err(None) => {}
             }
         }
-        let shed = self.leases.shed(usize::try_from(frame.return_leases).unwrap_or(usize::MAX));
-        outcome.leaving.extend(shed.into_iter().map(|(ino, held)| self.leaving(ino, held, None)));
+        let shed = self.leasing.leases.shed(usize::try_from(frame.return_leases).unwrap_or(usize::MAX));
+        outcome.leaving.extend(shed.into_iter().map(|(ino, held)| self.leasing.leaving(ino, held, None)));
         outcome.asks.extend(frame.asks);
-        while let Some((number, sent)) = self.alive_at.front().copied()
+        while let Some((number, sent)) = self.keep_alive.alive_at.front().copied()
             && number <= frame.keep_alive
         {
-            self.alive_at.pop_front();
-            self.leases.confirmed(sent, self.ttl);
+            self.keep_alive.alive_at.pop_front();
+            self.leasing.leases.confirmed(sent, self.keep_alive.ttl);
         }
         outcome
-    }
-
-    /// A lease that is given up from here on.
-    pub fn leaving(&self, ino: InodeNo, held: Kind, keep: Option<Kind>) -> LeaseRecall {
-        LeaseRecall { ino, held, keep, term: self.leases.tenure(ino) }
-    }
-
-    /// A lease is given up after a commit.
-    pub fn flush_first(&mut self, ino: InodeNo) {
-        if let Some(grant) = self.leases.flushing(ino) {
-            self.returned.push(LeaseReturn {
-                ino: ino.get(),
-                grant,
-                flushing: true,
-                ..LeaseReturn::default()
-            });
-        }
     }
 
     /// A lease was given up, as far as it was asked for, if it is clean.
@@ -483,7 +347,7 @@ impl SessionState {
         keep: Option<Kind>,
         clean: impl FnOnce() -> bool,
     ) -> Result<(), Unclean> {
-        if let Some(grant) = self.leases.left_behind(ino, term, keep, clean)? {
+        if let Some(grant) = self.leasing.leases.left_behind(ino, term, keep, clean)? {
             tracing::trace!(%ino, grant, ?keep, "a lease is given back");
             self.tell_locks(ino.get());
             if keep.is_none() {
@@ -491,26 +355,21 @@ impl SessionState {
                 self.tell_opens(Opens::Of(ino.get()));
             }
             let keep = Kind::to_proto(keep).into();
-            self.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ..LeaseReturn::default() });
+            self.leasing.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ..LeaseReturn::default() });
         }
         Ok(())
     }
 
     /// A write lease becomes a read lease without being asked for, if it is clean.
     pub fn write_no_more(&mut self, ino: InodeNo, clean: impl FnOnce() -> bool) {
-        if !self.behind.is_over(self.behind.of(ino.get())) {
+        if !self.async_meta.tracker.is_over(self.async_meta.tracker.of(ino.get())) {
             return;
         }
-        if let Some(grant) = self.leases.write_no_more(ino, clean) {
+        if let Some(grant) = self.leasing.leases.write_no_more(ino, clean) {
             self.tell_locks(ino.get());
             let keep = LeaseKind::LeaseRead.into();
-            self.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ..LeaseReturn::default() });
+            self.leasing.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ..LeaseReturn::default() });
         }
-    }
-
-    /// What a file looks like that the master asked about.
-    pub fn tell(&mut self, told: v1::Told) {
-        self.told.push(told);
     }
 
     fn answered(&mut self, replies: Vec<Reply>, outcome: &mut Outcome) {
@@ -527,8 +386,8 @@ impl SessionState {
                     continue;
                 }
                 Some(ErrorCode::ErrorUnavailable) => {
-                    if let Some(pending) = self.pending.get(&reply.seq) {
-                        self.deferred.push(reply.seq);
+                    if let Some(pending) = self.requests.pending.get(&reply.seq) {
+                        self.requests.deferred.push(reply.seq);
                         if pending.leads {
                             self.come_back(reply.seq + 1);
                         }
@@ -536,7 +395,7 @@ impl SessionState {
                     continue;
                 }
                 Some(ErrorCode::ErrorStale) if self.is_too_early(reply.seq) => {
-                    self.deferred.push(reply.seq);
+                    self.requests.deferred.push(reply.seq);
                     continue;
                 }
                 Some(ErrorCode::ErrorHeldBack) => {
@@ -551,9 +410,10 @@ impl SessionState {
                     &pending.request.op
                     && pending.reply.as_ref().is_some_and(|reply| !reply.is_closed())
                 {
-                    self.leases.reserve(InodeNo(take.ino));
+                    self.leasing.leases.reserve(InodeNo(take.ino));
                 }
-                let seen = (reply.seen > 0).then_some(Seen { stream: self.stream, clock: reply.seen });
+                let seen =
+                    (reply.seen > 0).then_some(Seen { stream: self.connection.stream, clock: reply.seen });
                 if pending.leads && result.is_err() {
                     self.come_back(reply.seq + 1);
                 }
@@ -565,9 +425,9 @@ impl SessionState {
 
     /// Whether a request came before what it is about was made: they may go in one frame.
     fn is_too_early(&mut self, seq: u64) -> bool {
-        let Some(pending) = self.pending.get_mut(&seq) else { return false };
+        let Some(pending) = self.requests.pending.get_mut(&seq) else { return false };
         let birth = std::mem::replace(&mut pending.birth, Barrier::Nothing);
-        if !self.behind.is_over(birth) {
+        if !self.async_meta.tracker.is_over(birth) {
             pending.birth = birth;
         }
         birth != Barrier::Nothing
@@ -575,14 +435,14 @@ impl SessionState {
 
     fn complete(&mut self, mut pending: PendingRequest, mut heard: Response, outcome: &mut Outcome) {
         if let (Err(error), Some(op)) = (&mut heard.result, &pending.request.op)
-            && let Some(cause) = self.behind.unborn(op)
+            && let Some(cause) = self.async_meta.tracker.unborn(op)
         {
             // It came right after what was to make its inode.
             error.clone_from(cause);
         }
         let result = &heard.result;
         match result {
-            Err(error) => self.undo(&pending.request, error, outcome),
+            Err(error) => self.async_meta.undo(&pending.request, error, outcome),
             Ok(body) => {
                 if let Some(promise) = &pending.promise {
                     if pending.awaits.is_some() || promise.came_after_bytes(body) {
@@ -601,7 +461,7 @@ impl SessionState {
             return;
         }
         let given = lock.filter(|lock| result.is_ok() && wanted(lock));
-        let before = given.map(|lock| (lock, self.held.restore(&lock)));
+        let before = given.map(|lock| (lock, self.handles.reclaim.restore(&lock)));
         let opened = self.note(&pending.request, result);
         if let Some(lock) = lock {
             self.lock_answered(&lock, result.is_ok());
@@ -612,7 +472,7 @@ impl SessionState {
         if let Some(reply) = pending.reply.take() {
             let seq = pending.request.seq;
             let got = before.map(|(lock, before)| {
-                self.held.hand_over(seq, lock, before);
+                self.handles.reclaim.hand_over(seq, lock, before);
                 seq
             });
             outcome.completions.push(Completion { reply, heard, got });
@@ -621,7 +481,7 @@ impl SessionState {
 
     /// A program got a lock, or not.
     fn lock_answered(&mut self, lock: &v1::Lock, got: bool) {
-        for before in self.held.unwanted_under(lock) {
+        for before in self.handles.reclaim.unwanted_under(lock) {
             if got {
                 beside(&before, lock).for_each(|left| self.take_back_lock(left));
             } else {
@@ -632,23 +492,23 @@ impl SessionState {
 
     /// A lock was granted that nobody waits for any more. Its owner may have asked for another one there, and is to have that.
     fn take_back_lock(&mut self, lock: v1::Lock) {
-        let mut locks = self.pending.values().filter_map(|later| lock_in(&later.request));
+        let mut locks = self.requests.pending.values().filter_map(|later| lock_in(&later.request));
         if let Some(later) = locks.find(|later| overlap(later, &lock)).copied() {
             let (start, end) = (lock.start.max(later.start), lock.end.min(later.end));
-            self.held.is_unwanted(v1::Lock { start, end, ..lock });
+            self.handles.reclaim.is_unwanted(v1::Lock { start, end, ..lock });
             beside(&lock, &later).for_each(|left| self.take_back_lock(left));
             return;
         }
-        for step in self.held.restore(&lock) {
+        for step in self.handles.reclaim.restore(&lock) {
             self.submit_hold(hold::Op::Lock(step));
         }
     }
 
     /// A program was given a lock at the moment at which it stopped waiting: it has what it had before. False: it was given none.
     pub fn was_not_taken(&mut self, seq: u64) -> bool {
-        let Some((lock, before)) = self.held.taken_back(seq) else { return false };
+        let Some((lock, before)) = self.handles.reclaim.taken_back(seq) else { return false };
         if !before.iter().all(|old| self.lock_alone(old).is_some()) {
-            before.iter().for_each(|old| self.held.set_lock(old));
+            before.iter().for_each(|old| self.handles.reclaim.set_lock(old));
             self.take_back_lock(lock);
         }
         true
@@ -662,27 +522,27 @@ impl SessionState {
                 Ok(body),
             ) => {
                 if let (true, Body::Entry(v1::Entry { attr: Some(attr), .. })) = (create.open, body) {
-                    self.held.opened(attr.ino, request.cred.as_ref(), request.cred.as_ref());
+                    self.handles.reclaim.opened(attr.ino, request.cred.as_ref(), request.cred.as_ref());
                     return Some(attr.ino);
                 }
             }
             (Some(request::Op::Hold(v1::Hold { op: Some(op) })), result) => match op {
                 hold::Op::Open(open) if result.is_ok() => {
                     let by = |opened: bool| request.cred.as_ref().filter(|_| opened);
-                    self.held.opened(open.ino, by(open.read || open.exec), by(open.write));
+                    self.handles.reclaim.opened(open.ino, by(open.read || open.exec), by(open.write));
                     return Some(open.ino);
                 }
                 // Also when it failed: nobody here has it open any more.
-                hold::Op::Close(close) => self.held.closed(close.ino),
+                hold::Op::Close(close) => self.handles.reclaim.closed(close.ino),
                 hold::Op::Lock(lock) => {
                     let Ok(body) = result else { return None };
-                    self.held.set_lock(lock);
+                    self.handles.reclaim.set_lock(lock);
                     if matches!(body, Body::Lock(given) if given.alone) {
                         self.begin_alone(lock.ino);
                     }
                 }
                 hold::Op::ReleaseLocks(release) if result.is_ok() => {
-                    self.held.release_locks(release.ino, release.owner);
+                    self.handles.reclaim.release_locks(release.ino, release.owner);
                 }
                 _ => {}
             },
@@ -698,7 +558,7 @@ impl SessionState {
 
     /// Nobody waits for this lock any more.
     pub fn cancel(&mut self, seq: u64, freed: &mut usize) {
-        let Some(pending) = self.pending.get_mut(&seq) else { return };
+        let Some(pending) = self.requests.pending.get_mut(&seq) else { return };
         pending.cancelled = true;
         if pending.sent {
             self.submit_hold(hold::Op::CancelLock(CancelLock { seq }));
@@ -718,69 +578,58 @@ impl SessionState {
 
     /// Sends again what was answered "not now".
     pub fn retry_deferred(&mut self) {
-        self.deferred.sort_unstable();
+        self.requests.deferred.sort_unstable();
         // Ahead of what has to wait until they are answered.
         let newest = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
-        let at = self.unsent.iter().position(|seq| *seq >= newest).unwrap_or(self.unsent.len());
-        let later = self.unsent.split_off(at);
-        self.unsent.extend(self.deferred.drain(..).chain(later));
-    }
-
-    /// How many requests there were.
-    pub fn requests(&self) -> u64 {
-        self.next_seq - 1
-    }
-
-    /// How many requests wait to be sent.
-    pub fn unsent(&self) -> usize {
-        self.unsent.len()
+        let at =
+            self.requests.unsent.iter().position(|seq| *seq >= newest).unwrap_or(self.requests.unsent.len());
+        let later = self.requests.unsent.split_off(at);
+        self.requests.unsent.extend(self.requests.deferred.drain(..).chain(later));
     }
 
     /// Whether the stream should be woken.
     pub fn has_work(&self) -> bool {
-        self.welcomed && (self.has_news() || !self.unsent.is_empty())
+        self.connection.welcomed && (self.has_news() || !self.requests.unsent.is_empty())
     }
 
     /// Whether there is something to send beside requests.
     fn has_news(&self) -> bool {
-        let news = !self.returned.is_empty() || !self.told.is_empty() || !self.alone.news.is_empty();
-        self.keep_alive_due || news || self.goodbye == Some(false)
+        let news = !self.leasing.returned.is_empty()
+            || !self.leasing.getattr_replies.is_empty()
+            || !self.handles.delegated_locks.news.is_empty();
+        self.keep_alive.due || news || self.lifecycle.goodbye == Some(false)
     }
 
     /// Whether the stream will be woken in a moment, and there is nothing to send whose answer somebody waits for.
     pub fn only_gathers(&self) -> bool {
-        let is_awaited = |seq: &u64| self.pending.get(seq).is_some_and(|pending| pending.reply.is_some());
-        self.gathers && !self.has_news() && !self.unsent.iter().any(is_awaited)
+        let is_awaited =
+            |seq: &u64| self.requests.pending.get(seq).is_some_and(|pending| pending.reply.is_some());
+        self.connection.gathers && !self.has_news() && !self.requests.unsent.iter().any(is_awaited)
     }
 
     /// What has to be answered before a request may be sent; the master is told of the opens that it relies on.
     pub fn before(&mut self, op: &request::Op) -> Barrier {
         self.tell_opens(Opens::needed_for(op));
-        self.behind.before(op)
-    }
-
-    /// Whether anybody here has locks on the inode.
-    pub fn has_locks_on(&self, ino: u64) -> bool {
-        self.held.has_locks_on(ino)
+        self.async_meta.tracker.before(op)
     }
 
     /// Whether the owner has locks on the inode, or may get one by an answer that is on its way.
     pub fn may_have_locks(&self, ino: u64, owner: u64) -> bool {
         let asks =
             |request: &Request| lock_in(request).is_some_and(|lock| (lock.ino, lock.owner) == (ino, owner));
-        let asked = || self.pending.values().any(|pending| asks(&pending.request));
-        self.held.has_locks(ino, owner) || (self.locks_pending > 0 && asked())
+        let asked = || self.requests.pending.values().any(|pending| asks(&pending.request));
+        self.handles.reclaim.has_locks(ino, owner) || (self.requests.locks_pending > 0 && asked())
     }
 
     pub fn remove(&mut self, seq: u64, freed: &mut usize) -> Option<PendingRequest> {
-        let pending = *self.pending.remove(&seq)?;
-        self.rewind.removed(seq, &pending);
+        let pending = *self.requests.pending.remove(&seq)?;
+        self.async_meta.replay.removed(seq, &pending);
         *freed += usize::from(pending.counted);
         if pending.request.op.as_ref().is_some_and(|op| locks_of(op).is_some()) {
-            self.locks_pending -= 1;
+            self.requests.locks_pending -= 1;
         }
         if let Some(place) = pending.place {
-            self.behind.ended(place);
+            self.async_meta.tracker.ended(place);
         }
         Some(pending)
     }

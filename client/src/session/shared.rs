@@ -1,7 +1,8 @@
 //! What the session's calls share with its stream: which requests wait for what, what the masters have said, the time.
 
 use super::master_clock::MasterClock;
-use super::requests::{Answered, Outcome, SessionEvent, SessionState};
+use super::requests::{Answered, Outcome, SessionEvent};
+use super::state::SessionState;
 use crate::async_meta::tracker::Barrier;
 use crate::leases::Leases;
 use crate::{ClientConfig, settings};
@@ -75,7 +76,7 @@ impl Shared {
         let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
         let leases = Arc::new(Leases::new(Arc::clone(&env.clock), limits::LEASES_PER_CLIENT));
         let mut state = SessionState::new(env.random(), config.cluster_id.clone(), Arc::clone(&leases));
-        state.cause = format!("no answer from {}", config.masters.join(", "));
+        state.connection.cause = format!("no answer from {}", config.masters.join(", "));
         Self {
             masters: config.masters.clone(),
             name: config.name.clone(),
@@ -105,7 +106,7 @@ impl Shared {
     }
 
     fn broken(&self) -> Option<FsError> {
-        self.state().broken.clone()
+        self.state().lifecycle.broken.clone()
     }
 
     /// Why nobody answers any more.
@@ -121,7 +122,7 @@ impl Shared {
     ) -> FsResult<()> {
         let (after, held) = {
             let mut state = self.state();
-            (after(&mut state), !state.lane.is_empty())
+            (after(&mut state), !state.async_meta.queue.is_empty())
         };
         if after == Barrier::Nothing {
             return Ok(());
@@ -130,7 +131,7 @@ impl Shared {
             // Nobody listens any more: the client is being shut down.
             let _gone = self.wanted.send(SessionEvent::Store);
         }
-        self.until(|state| state.behind.is_over(after), deadline).await
+        self.until(|state| state.async_meta.tracker.is_over(after), deadline).await
     }
 
     /// Waits until answers have made something true.
@@ -146,7 +147,7 @@ impl Shared {
             caught_up.as_mut().enable();
             {
                 let state = self.state();
-                if let Some(error) = &state.broken {
+                if let Some(error) = &state.lifecycle.broken {
                     return Err(error.clone());
                 }
                 if holds(&state) {
@@ -158,7 +159,7 @@ impl Shared {
                 continue;
             };
             if tokio::time::timeout_at(deadline, caught_up).await.is_err() {
-                let text = format!("{}: {}", self.bound(), self.state().cause);
+                let text = format!("{}: {}", self.bound(), self.state().connection.cause);
                 return Err(FsError::new(ErrorCode::ErrorTimedOut, text));
             }
         }
@@ -183,7 +184,7 @@ impl Shared {
             Ok(Err(_)) => Err(self.gone()),
             Err(_) => Err(FsError::new(
                 ErrorCode::ErrorTimedOut,
-                format!("{}: {}", self.bound(), self.state().cause),
+                format!("{}: {}", self.bound(), self.state().connection.cause),
             )),
         }
     }
@@ -191,7 +192,7 @@ impl Shared {
     /// Until when a request that begins now may wait.
     pub fn deadline(&self) -> Option<Instant> {
         let (bound, now) = (self.operation_timeout?, Instant::now());
-        let silent_since = self.state().silent_since();
+        let silent_since = self.state().connection.silent_since();
         Some(silent_since.map_or(now + bound, |since| (since + bound).max(now + HOPELESS)))
     }
 
@@ -225,7 +226,7 @@ impl Shared {
         counted: bool,
     ) -> FsResult<u64> {
         let mut state = self.state();
-        if let Some(error) = &state.broken {
+        if let Some(error) = &state.lifecycle.broken {
             return Err(error.clone());
         }
         Ok(state.submit(cred, op, reply, deadline, counted))
@@ -235,9 +236,9 @@ impl Shared {
     pub fn wake_soon(self: &Arc<Self>) {
         let (much, first) = {
             let mut state = self.state();
-            let much = state.unsent() >= GATHERED_MAX;
-            let first = !much && !state.gathers;
-            state.gathers |= first;
+            let much = state.requests.unsent_count() >= GATHERED_MAX;
+            let first = !much && !state.connection.gathers;
+            state.connection.gathers |= first;
             (much, first)
         };
         if much {
@@ -246,7 +247,7 @@ impl Shared {
             let shared = Arc::clone(self);
             tokio::spawn(async move {
                 tokio::time::sleep(GATHER).await;
-                shared.state().gathers = false;
+                shared.state().connection.gathers = false;
                 shared.wake();
             });
         }
@@ -257,8 +258,8 @@ impl Shared {
         let waker = {
             let mut state = self.state();
             let has_work = state.has_work();
-            state.hurries |= has_work;
-            if has_work { state.waker.take() } else { None }
+            state.connection.hurries |= has_work;
+            if has_work { state.connection.waker.take() } else { None }
         };
         if let Some(waker) = waker {
             waker.wake();
@@ -268,7 +269,9 @@ impl Shared {
     /// Whether nobody waits for what there is to send, and it goes in a moment.
     fn only_gathers(&self) -> bool {
         let state = self.state();
-        self.waiting.load(Ordering::Relaxed) == 0 && state.unsent() < GATHERED_MAX && state.only_gathers()
+        self.waiting.load(Ordering::Relaxed) == 0
+            && state.requests.unsent_count() < GATHERED_MAX
+            && state.only_gathers()
     }
 
     fn bound(&self) -> String {
@@ -281,7 +284,7 @@ impl Shared {
     pub fn hello(&self) -> (u64, Hello) {
         let mut state = self.state();
         let hello = state.hello(&self.name, &self.host, self.env.clock.boot());
-        (state.stream, hello)
+        (state.connection.stream, hello)
     }
 
     /// Refuses a leader of another cluster history (I11), before anything that it says is acted on. The session, its open files and its
@@ -290,7 +293,7 @@ impl Shared {
     /// Also refuses what a leader of a lower term says than one that welcomed this client: its cluster has been restored since, or has
     /// another leader. Terms rise, over restores, too (`docs/OPERATIONS.md`), so nobody who is rightly there is refused.
     pub fn of_this_history(&self, first: &MasterFrame) -> Result<(), String> {
-        let (ours, theirs) = (self.state().history.clone(), history_of(first));
+        let (ours, theirs) = (self.state().identity.history.clone(), history_of(first));
         if !ours.is_empty() && !theirs.is_empty() && ours != theirs {
             let text = history::mismatch("client", &ours, &theirs);
             return Err(format!("{text}; if the cluster is new on purpose, restart or remount this client"));
@@ -309,8 +312,8 @@ impl Shared {
     /// Remembers the history of the first leader that has welcomed this client.
     pub fn adopt_history(&self, first: &MasterFrame) {
         let mut state = self.state();
-        if state.history.is_empty() {
-            state.history = history_of(first);
+        if state.identity.history.is_empty() {
+            state.identity.history = history_of(first);
         }
     }
 
@@ -319,18 +322,21 @@ impl Shared {
         let mut freed = 0;
         {
             let mut state = self.state();
-            if !state.cluster_id.is_empty() && state.cluster_id != welcome.cluster_id {
-                let text = format!("it belongs to cluster {}, not {}", welcome.cluster_id, state.cluster_id);
+            if !state.identity.cluster_id.is_empty() && state.identity.cluster_id != welcome.cluster_id {
+                let text = format!(
+                    "it belongs to cluster {}, not {}",
+                    welcome.cluster_id, state.identity.cluster_id
+                );
                 return Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
             }
             if welcome.session == 0 {
                 return Err(FsError::new(ErrorCode::ErrorIo, "its welcome names no session"));
             }
-            if state.session != 0 && state.session != welcome.session {
+            if state.identity.session != 0 && state.identity.session != welcome.session {
                 // Another session than the one that was asked for: that one is gone.
                 return Err(ErrorCode::ErrorSessionExpired.into());
             }
-            address.clone_into(&mut state.leader);
+            address.clone_into(&mut state.connection.leader);
             state.welcome(welcome, &mut freed);
         }
         self.root_squash.store(welcome.root_squash, Ordering::Relaxed);
@@ -388,9 +394,9 @@ impl Shared {
 
     pub fn disconnected(&self, cause: String) {
         let mut state = self.state();
-        state.disconnected(cause);
+        state.connection.disconnected(cause);
         // The old stream ends itself as soon as it is looked at.
-        let waker = state.waker.take();
+        let waker = state.connection.waker.take();
         drop(state);
         if let Some(waker) = waker {
             waker.wake();
@@ -398,17 +404,17 @@ impl Shared {
     }
 
     pub fn keep_alive(&self) {
-        self.state().want_keep_alive();
+        self.state().keep_alive.request();
         self.wake();
     }
 
     /// How often to say that this client lives: several times in a session's life.
     pub fn keep_alive_interval(&self) -> Duration {
-        Duration::from_millis(limits::KEEP_ALIVE_MS).min(self.state().ttl() / 5)
+        Duration::from_millis(limits::KEEP_ALIVE_MS).min(self.state().keep_alive.ttl() / 5)
     }
 
     pub fn goodbye_sent(&self) -> bool {
-        self.state().goodbye_sent()
+        self.state().lifecycle.goodbye_sent()
     }
 
     /// Nothing works any more, for good.

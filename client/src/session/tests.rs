@@ -217,7 +217,7 @@ fn obedient(world: &mut World, frame: &ClientFrame) -> Act {
 fn silent_to_waits(world: &mut World, frame: &ClientFrame) -> Act {
     let mut act = obedient(world, frame);
     if let Act::Send(answer) = &mut act {
-        let waits = |seq| frame.requests.iter().any(|asked| asked.seq == seq && kinds::is_wait(asked));
+        let waits = |seq| frame.requests.iter().any(|asked| asked.seq == seq && classify::is_wait(asked));
         answer.replies.retain(|reply| !waits(reply.seq));
     }
     act
@@ -575,7 +575,7 @@ async fn whoever_has_a_lock_gets_on_however_many_wait_for_it() {
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(unlink(&session, "x").await, Ok("x".to_owned()));
-    let waiting = test.world().requests.iter().filter(|request| kinds::is_wait(request)).count();
+    let waiting = test.world().requests.iter().filter(|request| classify::is_wait(request)).count();
     assert_eq!(waiting, limits::SESSION_WINDOW - limits::SESSION_WINDOW_FREE);
 }
 

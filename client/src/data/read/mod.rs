@@ -151,7 +151,7 @@ impl Reader {
     }
 
     pub(crate) fn reads_here(&self) -> ShortCircuitReads {
-        self.fetcher.peers().here.as_ref().map(short_circuit::Here::reads).unwrap_or_default()
+        self.fetcher.peers().here.as_ref().map(short_circuit::ShortCircuit::reads).unwrap_or_default()
     }
 
     pub(crate) fn reads_asked(&self) -> u64 {

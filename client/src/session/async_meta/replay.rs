@@ -7,7 +7,8 @@
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
 use crate::session::classify::change_in;
-use crate::session::requests::{Outcome, PendingRequest, SessionState};
+use crate::session::requests::{Outcome, PendingRequest};
+use crate::session::state::SessionState;
 use dfs_proto::v1::{Attr, mutation};
 use dfs_proto::{FsError, FsResult, limits};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -29,6 +30,11 @@ pub(in crate::session) struct Replay {
 }
 
 impl Replay {
+    /// The oldest commit that an unanswered operation depends on: the master must remember its outcome.
+    pub fn oldest_needed(&self) -> Option<u64> {
+        self.needed.first().map(|(needs, _)| *needs)
+    }
+
     /// Whether nothing comes back.
     pub fn is_idle(&self) -> bool {
         self.back.is_empty()
@@ -64,37 +70,32 @@ impl SessionState {
     /// Sends what waits for nothing, as far as the master remembers answers.
     pub fn release(&mut self) {
         let end = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
-        while self.rewind.is_idle()
-            && self.next_seq < end
-            && let Some(mut pending) = self.lane.next()
+        while self.async_meta.replay.is_idle()
+            && self.requests.next_seq < end
+            && let Some(mut pending) = self.async_meta.queue.next()
         {
-            let needs = self.rewind.leaders.last().copied().unwrap_or(0);
+            let needs = self.async_meta.replay.leaders.last().copied().unwrap_or(0);
             if let Some(made) = &mut pending.request.behind {
                 made.needs = needs;
             }
             let (leads, ordered) = (pending.leads, pending.request.behind.is_some());
             let awaits = pending.place.filter(|_| pending.awaits.is_some());
-            let seq = self.number(pending);
+            let seq = self.requests.number(pending);
             if leads {
-                self.rewind.leaders.insert(seq);
+                self.async_meta.replay.leaders.insert(seq);
             }
             if ordered && needs != 0 {
-                self.rewind.needed.insert((needs, seq));
+                self.async_meta.replay.needed.insert((needs, seq));
             }
-            self.rewind.awaiting.extend(awaits.map(|place| (place, seq)));
+            self.async_meta.replay.awaiting.extend(awaits.map(|place| (place, seq)));
         }
-    }
-
-    /// The oldest commit that an unanswered change needs: the master has to remember whether it made it.
-    pub fn oldest_needed(&self) -> Option<u64> {
-        self.rewind.needed.first().map(|(needs, _)| *needs)
     }
 
     /// The master did not make a change, as it had not made what comes before.
     pub fn held_back(&mut self, seq: u64) {
-        if self.pending.contains_key(&seq) {
+        if self.requests.pending.contains_key(&seq) {
             self.come_back(seq);
-            self.rewind.back.insert(seq, true);
+            self.async_meta.replay.back.insert(seq, true);
         }
     }
 
@@ -102,22 +103,22 @@ impl SessionState {
     /// committed.
     pub fn come_back(&mut self, from: u64) {
         let needs = |pending: &PendingRequest| pending.request.behind.is_some_and(|made| made.needs != 0);
-        for (seq, _) in self.pending.range(from..).filter(|(_, pending)| needs(pending)) {
-            self.rewind.back.entry(*seq).or_insert(false);
+        for (seq, _) in self.requests.pending.range(from..).filter(|(_, pending)| needs(pending)) {
+            self.async_meta.replay.back.entry(*seq).or_insert(false);
         }
-        self.lane.wait_again(|pending| pending.awaits);
+        self.async_meta.queue.wait_again(|pending| pending.awaits);
     }
 
     /// The session has ended, and the next one knows of none of its commits.
     pub fn commits_are_forgotten(&mut self) {
-        let unanswered: BTreeSet<u64> = self.pending.keys().copied().collect();
-        for (seq, pending) in &mut self.pending {
+        let unanswered: BTreeSet<u64> = self.requests.pending.keys().copied().collect();
+        for (seq, pending) in &mut self.requests.pending {
             if let Some(made) = &mut pending.request.behind
                 && !unanswered.contains(&made.needs)
-                && !self.rewind.back.contains_key(seq)
+                && !self.async_meta.replay.back.contains_key(seq)
             {
                 // It was made.
-                self.rewind.needed.remove(&(made.needs, *seq));
+                self.async_meta.replay.needed.remove(&(made.needs, *seq));
                 made.needs = 0;
             }
         }
@@ -126,28 +127,38 @@ impl SessionState {
 
     /// A change that waits for bytes of an inode and was sent already: the first one.
     pub fn sent_after_bytes_of(&self, ino: u64) -> Option<QueuePosition> {
-        let awaits = |seq: &u64| self.pending.get(seq).is_some_and(|pending| pending.awaits == Some(ino));
-        self.rewind.awaiting.iter().filter(|(_, seq)| awaits(seq)).map(|(place, _)| *place).min()
+        let awaits =
+            |seq: &u64| self.requests.pending.get(seq).is_some_and(|pending| pending.awaits == Some(ino));
+        self.async_meta.replay.awaiting.iter().filter(|(_, seq)| awaits(seq)).map(|(place, _)| *place).min()
     }
 
     /// When everything has come back, it goes to the front of the lane in its order, and commits to where they belong.
     pub fn go_on(&mut self, outcome: &mut Outcome) {
-        self.rewind.back.retain(|seq, _| self.pending.contains_key(seq));
+        self.async_meta.replay.back.retain(|seq, _| self.requests.pending.contains_key(seq));
         // Whether a commit that leads others was made is known before anything goes without its number.
-        let all = self.rewind.leaders.iter().all(|leader| self.rewind.back.contains_key(leader));
-        if self.rewind.back.values().any(|back| !back) || (!all && !self.rewind.is_idle()) {
+        let all = self
+            .async_meta
+            .replay
+            .leaders
+            .iter()
+            .all(|leader| self.async_meta.replay.back.contains_key(leader));
+        if self.async_meta.replay.back.values().any(|back| !back)
+            || (!all && !self.async_meta.replay.is_idle())
+        {
             return;
         }
-        let back = std::mem::take(&mut self.rewind.back);
+        let back = std::mem::take(&mut self.async_meta.replay.back);
         if !back.is_empty() {
-            self.rewind.sent_again += back.len() as u64;
+            self.async_meta.replay.sent_again += back.len() as u64;
             self.line_up(back.into_keys().rev());
         }
-        let pending =
-            |place: &QueuePosition| self.pending.values().any(|pending| pending.place == Some(*place));
-        let (sent, lost) =
-            std::mem::take(&mut self.rewind.lost).into_iter().partition(|(place, _)| pending(place));
-        self.rewind.lost = sent;
+        let pending = |place: &QueuePosition| {
+            self.requests.pending.values().any(|pending| pending.place == Some(*place))
+        };
+        let (sent, lost) = std::mem::take(&mut self.async_meta.replay.lost)
+            .into_iter()
+            .partition(|(place, _)| pending(place));
+        self.async_meta.replay.lost = sent;
         let lost: Vec<(QueuePosition, FsError)> = lost;
         for (place, error) in lost {
             self.after_bytes(place, Err(error), outcome);
@@ -158,29 +169,29 @@ impl SessionState {
     /// Takes requests back into the lane, the last one first.
     fn line_up(&mut self, back: impl Iterator<Item = u64>) {
         // Commits find their places by what waits for them.
-        self.lane.wait_again(|pending| pending.awaits);
+        self.async_meta.queue.wait_again(|pending| pending.awaits);
         let mut commits = Vec::new();
         for seq in back {
-            let Some(pending) = self.pending.remove(&seq) else { continue };
-            self.rewind.removed(seq, &pending);
+            let Some(pending) = self.requests.pending.remove(&seq) else { continue };
+            self.async_meta.replay.removed(seq, &pending);
             let pending = pending.again();
             let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
             let (touched, born) =
                 told.map(|(change, made)| tracker::touched(change, made)).unwrap_or_default();
             match pending.place {
                 Some(place) => {
-                    self.rewind.awaiting.remove(&place);
+                    self.async_meta.replay.awaiting.remove(&place);
                     let touched = touched.into_iter().chain(born).collect();
-                    self.lane.push_first(place, touched, pending.awaits, pending);
+                    self.async_meta.queue.push_first(place, touched, pending.awaits, pending);
                 }
                 None => commits.push(pending),
             }
         }
         commits.reverse();
-        commits.extend(self.lane.take(|pending| pending.place.is_none()));
+        commits.extend(self.async_meta.queue.take(|pending| pending.place.is_none()));
         for pending in commits {
             if let Some(mutation::Op::Commit(commit)) = change_in(&pending.request) {
-                self.lane.push_for(commit.ino, pending);
+                self.async_meta.queue.push_for(commit.ino, pending);
             }
         }
     }
@@ -192,14 +203,14 @@ impl SessionState {
         committed: &FsResult<Option<Attr>>,
         outcome: &mut Outcome,
     ) -> bool {
-        let Some(seq) = self.rewind.awaiting.remove(&place) else { return false };
-        if let Some(pending) = self.pending.get_mut(&seq) {
+        let Some(seq) = self.async_meta.replay.awaiting.remove(&place) else { return false };
+        if let Some(pending) = self.requests.pending.get_mut(&seq) {
             match committed {
                 // It was not made, and comes back.
-                Err(error) => self.rewind.lost.push((place, error.clone())),
+                Err(error) => self.async_meta.replay.lost.push((place, error.clone())),
                 Ok(attr) => {
                     pending.awaits = None;
-                    if self.rewind.back.contains_key(&seq) {
+                    if self.async_meta.replay.back.contains_key(&seq) {
                         outcome.mistaken.extend(pending.made_after(attr.and_then(|attr| attr.ctime)));
                     }
                 }

@@ -5,7 +5,8 @@ use crate::async_meta::tracker;
 use crate::async_meta::tracker::Barrier;
 use crate::session::classify::change_in;
 use crate::session::delegation::opens::Opens;
-use crate::session::requests::{LeaseRecall, Outcome, PendingRequest, Response, SessionState};
+use crate::session::requests::{LeaseRecall, Outcome, PendingRequest, Response};
+use crate::session::state::SessionState;
 use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, hold, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use tokio::sync::oneshot;
@@ -112,43 +113,39 @@ impl SessionState {
         let since = Instant::now();
         let (touched, born) = tracker::touched(&change, &made);
         // Leases end under the same lock as this runs under: from here on they end after the answer.
-        let leased = touched.iter().all(|ino| self.leases.may_write(InodeNo(*ino)));
+        let leased = touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino)));
         // Who removes the last name of an open file tells the master before that it is open.
-        let untold = |ino| self.quiet.has(ino) || self.behind.is_being_opened(ino);
+        let untold =
+            |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
         let opens_told = !loses_name(&change, &made).is_some_and(untold);
-        if !self.welcomed
-            || self.session != promise.session.get()
+        if !self.connection.welcomed
+            || self.identity.session != promise.session.get()
             || !leased
             || !opens_told
-            || !self.behind.is_allowed(since)
-            || (promise.after_bytes && self.lane.awaiting() + self.rewind.awaiting() >= AWAITING_MAX)
+            || !self.async_meta.tracker.is_allowed(since)
+            || (promise.after_bytes
+                && self.async_meta.queue.awaiting() + self.async_meta.replay.awaiting() >= AWAITING_MAX)
         {
             return Err(MustWait);
         }
-        let surplus = born.and_then(|ino| self.leases.born(InodeNo(ino), self.stream));
-        touched.iter().for_each(|ino| self.leases.used(InodeNo(*ino)));
-        let place = self.place(touched.iter().copied(), born);
+        let surplus = born.and_then(|ino| self.leasing.leases.born(InodeNo(ino), self.connection.stream));
+        touched.iter().for_each(|ino| self.leasing.leases.used(InodeNo(*ino)));
+        let place = self.async_meta.place(touched.iter().copied(), born);
         let request = in_order(cred, change, made);
         let mut pending = PendingRequest::new(request, since);
         (pending.promise, pending.place) = (Some(promise), Some(place));
         let awaits = promise.after_bytes.then_some(promise.ino.get());
-        self.lane.push(place, touched.into_iter().chain(born).collect(), awaits, pending);
+        self.async_meta.queue.push(place, touched.into_iter().chain(born).collect(), awaits, pending);
         self.release();
-        Ok((place, surplus.map(|(ino, held)| self.leaving(ino, held, None))))
-    }
-
-    /// The next place for a change that touches these inodes.
-    fn place(&mut self, touched: impl IntoIterator<Item = u64>, born: Option<u64>) -> QueuePosition {
-        let place = QueuePosition(self.next_place);
-        self.next_place += 1;
-        self.behind.add(place, touched, born);
-        place
+        Ok((place, surplus.map(|(ino, held)| self.leasing.leaving(ino, held, None))))
     }
 
     /// Whether the commit of a file goes between changes that programs were told of and that are not answered. If there are none, or no
     /// lease to do it under, it is sent like any other request.
     pub fn orders_commits(&self, ino: u64) -> bool {
-        self.broken.is_none() && self.behind.touches(ino) && self.leases.may_write(InodeNo(ino))
+        self.lifecycle.broken.is_none()
+            && self.async_meta.tracker.touches(ino)
+            && self.leasing.leases.may_write(InodeNo(ino))
     }
 
     /// Takes a commit that goes between others. `last_for`: changes that wait for it alone.
@@ -165,10 +162,10 @@ impl SessionState {
         let mut pending = PendingRequest::new(request, Instant::now());
         (pending.reply, pending.deadline) = (Some(reply), deadline);
         let mut outcome = Outcome::default();
-        pending.leads = last_for.iter().any(|place| self.lane.get(*place).is_some());
-        self.lane.push_for(ino, pending);
+        pending.leads = last_for.iter().any(|place| self.async_meta.queue.get(*place).is_some());
+        self.async_meta.queue.push_for(ino, pending);
         for place in last_for {
-            if let Some(pending) = self.lane.committed(*place) {
+            if let Some(pending) = self.async_meta.queue.committed(*place) {
                 pending.awaits = Some(ino);
                 outcome.mistaken.extend(pending.made_after(time));
             }
@@ -180,21 +177,21 @@ impl SessionState {
     /// Tells the master that files are open. What relies on that is to be sent after the answers.
     pub fn tell_opens(&mut self, opens: Opens) {
         // They may be very many: where nothing is held back they need not look for their places.
-        let at_once = self.lane.is_empty() && self.rewind.is_idle();
-        for open in self.quiet.take(opens) {
+        let at_once = self.async_meta.queue.is_empty() && self.async_meta.replay.is_idle();
+        for open in self.handles.delegated_opens.take(opens) {
             for _ in 0..open.count {
                 let op = hold::Op::Open(v1::Open { ino: open.ino, read: true, ..v1::Open::default() });
                 let op = Some(request::Op::Hold(v1::Hold { op: Some(op) }));
                 let cred = Some(open.reader.clone().unwrap_or_default());
                 let mut pending =
                     PendingRequest::new(Request { cred, op, ..Request::default() }, Instant::now());
-                let place = self.place([open.ino], None);
-                self.behind.opens(place, open.ino);
-                (pending.place, pending.birth) = (Some(place), self.behind.birth(open.ino));
+                let place = self.async_meta.place([open.ino], None);
+                self.async_meta.tracker.opens(place, open.ino);
+                (pending.place, pending.birth) = (Some(place), self.async_meta.tracker.birth(open.ino));
                 if at_once {
-                    self.number(pending);
+                    self.requests.number(pending);
                 } else {
-                    self.lane.push_for(open.ino, pending);
+                    self.async_meta.queue.push_for(open.ino, pending);
                 }
             }
         }
@@ -228,19 +225,19 @@ impl SessionState {
             matches!(change_in(&pending.request), Some(Unlink(_) | SetXattr(_) | RemoveXattr(_)))
         };
         match committed {
-            Err(error) if !self.lane.get(place).is_some_and(needs_none) => {
+            Err(error) if !self.async_meta.queue.get(place).is_some_and(needs_none) => {
                 let relies = |later: &PendingRequest| {
                     let told = change_in(&later.request).zip(later.request.behind.as_ref());
                     told.is_some_and(|(change, made)| loses_name(change, made).is_some())
                 };
-                for (place, pending) in self.lane.give_up(place, relies) {
-                    self.behind.ended(place);
-                    self.undo(&pending.request, &error, outcome);
+                for (place, pending) in self.async_meta.queue.give_up(place, relies) {
+                    self.async_meta.tracker.ended(place);
+                    self.async_meta.undo(&pending.request, &error, outcome);
                 }
             }
             committed => {
                 let attr = committed.ok().flatten();
-                if let Some(pending) = self.lane.committed(place) {
+                if let Some(pending) = self.async_meta.queue.committed(place) {
                     pending.awaits = None;
                     outcome.mistaken.extend(pending.made_after(attr.and_then(|attr| attr.ctime)));
                 }
@@ -252,7 +249,7 @@ impl SessionState {
     /// session in which they were sent first, under its lease: in a later one, the change would have come back.
     pub fn was_made_with_bytes(&self, promise: &PendingOp, body: &Body) {
         if let Some(version) = changed(body).1 {
-            self.leases.was_brought_to(promise.ino, version);
+            self.leasing.leases.was_brought_to(promise.ino, version);
         }
     }
 
@@ -260,7 +257,9 @@ impl SessionState {
     pub fn compare(&mut self, promise: &PendingOp, body: &Body, outcome: &mut Outcome) {
         match promise.check(body) {
             Prediction::Yes => return,
-            Prediction::AsVersion(version) => self.leases.corrected(promise.ino, promise.version, version),
+            Prediction::AsVersion(version) => {
+                self.leasing.leases.corrected(promise.ino, promise.version, version)
+            }
             Prediction::No => {}
         }
         outcome.mistaken.extend([promise.ino, promise.other]);
@@ -269,21 +268,9 @@ impl SessionState {
     /// What has to be answered before bytes of an inode are committed, or it is asked how the inode is for that: what programs were told
     /// of it before, but not what waits for these bytes.
     pub fn before_commit(&mut self, op: &request::Op, ino: u64) -> Barrier {
-        let before = self.before(op).max(self.behind.of(ino));
-        let waits = self.sent_after_bytes_of(ino).or_else(|| self.lane.after_bytes_of(ino));
+        let before = self.before(op).max(self.async_meta.tracker.of(ino));
+        let waits = self.sent_after_bytes_of(ino).or_else(|| self.async_meta.queue.after_bytes_of(ino));
         waits.map_or(before, |first| before.min(Barrier::before(first)))
-    }
-
-    /// Whoever was told that this was done is to hear that it was not. Bytes are sent again.
-    pub fn undo(&mut self, request: &Request, error: &FsError, outcome: &mut Outcome) {
-        if let (Some(made), Some(change)) = (request.behind, change_in(request))
-            && !matches!(change, mutation::Op::Commit(_))
-        {
-            let (touched, born) = tracker::touched(change, &made);
-            self.behind.refused(&touched, born, error, Instant::now());
-            let touched = touched.into_iter().chain(born).map(InodeNo).collect();
-            outcome.undone.push(FailedOp { change: change.clone(), made, touched, error: error.clone() });
-        }
     }
 }
 
@@ -390,13 +377,13 @@ mod tests {
         });
         assert_eq!(state.before(&question), Barrier::All(place));
         let before = state.before_commit(&question, FILE);
-        assert!(state.behind.is_over(before));
+        assert!(state.async_meta.tracker.is_over(before));
         // The program has written more since: no version of the file is older than the one before it.
         state.followed(place, Ok(Some(v1::Attr { ctime: at(6), ..v1::Attr::default() })));
         let requests = sent(&mut state);
         assert_eq!(requests.len(), 1);
         assert_eq!(requests[0].behind.expect("told").made, at(6));
-        assert!(state.lane.is_empty());
+        assert!(state.async_meta.queue.is_empty());
     }
 
     #[test]
@@ -405,8 +392,8 @@ mod tests {
         let place = rename(&mut state, FILE, true);
         let outcome = state.followed(place, Err(ErrorCode::ErrorNoSpace.into()));
         assert_eq!(outcome.undone.len(), 1);
-        assert!(sent(&mut state).is_empty() && state.behind.is_over(Barrier::All(place)));
-        let told = state.behind.untold.tell_change(FILE).expect_err("whoever asks next is told");
+        assert!(sent(&mut state).is_empty() && state.async_meta.tracker.is_over(Barrier::All(place)));
+        let told = state.async_meta.tracker.untold.tell_change(FILE).expect_err("whoever asks next is told");
         assert_eq!(told.code, ErrorCode::ErrorNoSpace);
     }
 
@@ -420,7 +407,7 @@ mod tests {
         let outcome = state.followed(place, Err(ErrorCode::ErrorNoSpace.into()));
         assert_eq!(outcome.undone.len(), 2);
         assert_eq!(sent(&mut state).len(), 1, "what is made later comes");
-        assert!(state.behind.untold.tell_sync(Some(OTHER)).is_err());
+        assert!(state.async_meta.tracker.untold.tell_sync(Some(OTHER)).is_err());
     }
 
     #[test]
@@ -472,7 +459,9 @@ mod tests {
         }
         state.received(answer(requests[1].seq, stale()));
         state.retry_deferred();
-        assert!(sent(&mut state).is_empty() && state.behind.is_over(state.behind.all()));
+        assert!(
+            sent(&mut state).is_empty() && state.async_meta.tracker.is_over(state.async_meta.tracker.all())
+        );
     }
 
     /// Tells those who wait.
@@ -494,7 +483,12 @@ mod tests {
         tell(state.expired(8));
         let earlier = vec![EarlierSession { session: 3, nonce: 7 }];
         assert!(
-            state.lane.iter_mut().map(|held| held.request.earlier.clone()).eq([earlier.clone(), earlier])
+            state
+                .async_meta
+                .queue
+                .iter_mut()
+                .map(|held| held.request.earlier.clone())
+                .eq([earlier.clone(), earlier])
         );
         assert_eq!([refused(&mut bare), refused(&mut bytes)], [ErrorCode::ErrorSessionExpired; 2]);
     }
@@ -509,7 +503,7 @@ mod tests {
         let later = Instant::now() + BOUND;
         tell(state.overdue(later, Some(BOUND), String::new));
         assert!(answer.try_recv().is_err());
-        state.disconnected("gone".to_owned());
+        state.connection.disconnected("gone".to_owned());
         tell(state.overdue(later, Some(BOUND), String::new));
         assert!(answer.try_recv().is_err());
         tell(state.overdue(later + BOUND, Some(BOUND), String::new));
@@ -576,7 +570,7 @@ mod tests {
         answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack));
         assert!(sent(&mut state).is_empty(), "all that comes back goes in its order");
         // The stream may break before the other one comes back: the master still knows that the commit was refused.
-        state.disconnected(String::new());
+        state.connection.disconnected(String::new());
         state.hello("n", "h", Duration::ZERO);
         state.welcome(&v1::Welcome { session: 3, ..v1::Welcome::default() }, &mut 0);
         let frame = state.frame(Duration::ZERO).expect("something to send");
@@ -589,7 +583,10 @@ mod tests {
             op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
         });
         let before = state.before_commit(&question, FILE);
-        assert!(state.behind.is_over(before), "whoever commits does not wait for what waits for him");
+        assert!(
+            state.async_meta.tracker.is_over(before),
+            "whoever commits does not wait for what waits for him"
+        );
         let _second = last_commit(&mut state, FILE, &[place]);
         let again = sent(&mut state);
         assert!(again.len() == 4 && is_commit(&again[0]));
@@ -615,12 +612,15 @@ mod tests {
         let _answer = last_commit(&mut state, FILE, &[place]);
         let requests = sent(&mut state);
         the_session_is_lost(&mut state);
-        assert_eq!((sent(&mut state).len(), state.leases.lost_at(InodeNo(FILE))), (2, Some(0)));
+        assert_eq!((sent(&mut state).len(), state.leasing.leases.lost_at(InodeNo(FILE))), (2, Some(0)));
         assert!(state.sent_after_bytes_of(FILE).is_some(), "whoever commits has to wait for the answer");
         let moved = Some(v1::Attr { ino: FILE, version: 9, ..v1::Attr::default() });
         let renamed = Body::Renamed(v1::Renamed { moved, replaced: None });
         reply(&mut state, requests[1].seq, renamed);
-        assert_eq!((state.sent_after_bytes_of(FILE), state.leases.lost_at(InodeNo(FILE))), (None, Some(9)));
+        assert_eq!(
+            (state.sent_after_bytes_of(FILE), state.leasing.leases.lost_at(InodeNo(FILE))),
+            (None, Some(9))
+        );
     }
 
     #[test]
@@ -635,7 +635,7 @@ mod tests {
         assert_eq!(needs(&requests)[2], requests[0].seq);
         let moved = Some(v1::Attr { ino: FILE, version: 12, ..v1::Attr::default() });
         reply(&mut state, requests[2].seq, Body::Renamed(v1::Renamed { moved, replaced: None }));
-        assert_eq!(state.leases.lost_at(InodeNo(FILE)), Some(0));
+        assert_eq!(state.leasing.leases.lost_at(InodeNo(FILE)), Some(0));
     }
 
     #[test]
@@ -664,7 +664,7 @@ mod tests {
         let mut state = connected();
         let place = rename(&mut state, FILE, true);
         let _answer = last_commit(&mut state, FILE, &[place]);
-        state.say_goodbye();
+        state.lifecycle.say_goodbye();
         let frame = state.frame(Duration::ZERO).expect("something to send");
         assert_eq!((frame.requests.len(), frame.goodbye), (2, None));
         frame.requests.iter().for_each(|request| drop(answer(&mut state, request, Ok(()))));
@@ -685,6 +685,9 @@ mod tests {
         );
         assert!(answer(&mut state, &requests[1], Err(ErrorCode::ErrorHeldBack)).undone.is_empty());
         assert_eq!(answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack)).undone.len(), 2);
-        assert!(state.behind.is_over(state.behind.all()) && state.rewind.is_idle());
+        assert!(
+            state.async_meta.tracker.is_over(state.async_meta.tracker.all())
+                && state.async_meta.replay.is_idle()
+        );
     }
 }

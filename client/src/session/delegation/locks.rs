@@ -7,7 +7,7 @@
 use super::opens::Opens;
 use crate::leases::{Kind, LeaseTerm, Leases};
 use crate::session::classify::locks_of;
-use crate::session::requests::SessionState;
+use crate::session::state::SessionState;
 use dfs_proto::v1::{ErrorCode, FileLocks, Lock, LockState, request};
 use dfs_proto::{FsResult, InodeNo};
 use std::collections::HashMap;
@@ -49,11 +49,11 @@ impl DelegatedLocks {
 impl SessionState {
     /// Does something about a file's locks that nobody else need know of. None: the master is to be asked.
     fn alone<T>(&mut self, ino: u64, decide: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
-        let term = *self.alone.files.get(&ino)?;
-        let leases = Arc::clone(&self.leases);
+        let term = *self.handles.delegated_locks.files.get(&ino)?;
+        let leases = Arc::clone(&self.leasing.leases);
         // Locks end with the last open file, so the master counts those of locked files.
-        let uncounted = self.quiet.has(ino) || self.behind.is_being_opened(ino);
-        if uncounted || self.is_over() {
+        let uncounted = self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
+        if uncounted || self.lifecycle.is_over() {
             return None;
         }
         leases.writing(InodeNo(ino), Some(term), || decide(self)).flatten()
@@ -62,28 +62,28 @@ impl SessionState {
     /// Takes a lock, or gives one up. None: the master is to be asked.
     pub fn lock_alone(&mut self, lock: &Lock) -> Option<FsResult<()>> {
         self.alone(lock.ino, |state| {
-            if state.held.count_locks() >= LOCKS_MAX {
+            if state.handles.reclaim.count_locks() >= LOCKS_MAX {
                 return None;
             }
-            if state.held.conflict(lock).is_some() {
+            if state.handles.reclaim.conflict(lock).is_some() {
                 // Who waits does so at the master, which sees when programs wait for each other.
                 return (!lock.wait).then(|| Err(ErrorCode::ErrorWouldBlock.into()));
             }
-            state.held.set_lock(lock);
-            state.alone.decided += 1;
+            state.handles.reclaim.set_lock(lock);
+            state.handles.delegated_locks.decided += 1;
             Some(Ok(()))
         })
     }
 
     /// The lock that is in the way of this one. None: the master is to be asked.
     pub fn conflict_alone(&mut self, lock: &Lock) -> Option<LockState> {
-        self.alone(lock.ino, |state| Some(state.held.conflict(lock).unwrap_or_default()))
+        self.alone(lock.ino, |state| Some(state.handles.reclaim.conflict(lock).unwrap_or_default()))
     }
 
     /// Gives up everything that an owner has on a file. False: the master is to be asked.
     pub fn release_alone(&mut self, ino: u64, owner: u64) -> bool {
         let release = |state: &mut Self| {
-            state.held.release_locks(ino, owner);
+            state.handles.reclaim.release_locks(ino, owner);
             Some(())
         };
         self.alone(ino, release).is_some()
@@ -93,19 +93,19 @@ impl SessionState {
     pub fn begin_alone(&mut self, ino: u64) {
         let asks = |op: &request::Op| locks_of(op) == Some(ino);
         // What others here have asked for meanwhile it has not decided yet.
-        let asked = self.locks_pending > 0
-            && self.pending.values().any(|pending| pending.request.op.as_ref().is_some_and(asks));
-        if !asked && self.leases.kind(InodeNo(ino)) == Some(Kind::Write) {
-            self.alone.begin(ino, &self.leases);
+        let asked = self.requests.locks_pending > 0
+            && self.requests.pending.values().any(|pending| pending.request.op.as_ref().is_some_and(asks));
+        if !asked && self.leasing.leases.kind(InodeNo(ino)) == Some(Kind::Write) {
+            self.handles.delegated_locks.begin(ino, &self.leasing.leases);
         }
     }
 
     /// From here on the master decides about a file's locks: it is told of them.
     pub fn tell_locks(&mut self, ino: u64) {
-        if self.alone.files.remove(&ino).is_some() {
+        if self.handles.delegated_locks.files.remove(&ino).is_some() {
             self.tell_opens(Opens::Of(ino));
-            let locks = self.held.locks_on(ino);
-            self.alone.news.push(FileLocks { ino, locks });
+            let locks = self.handles.reclaim.locks_on(ino);
+            self.handles.delegated_locks.news.push(FileLocks { ino, locks });
         }
     }
 }
@@ -171,7 +171,7 @@ mod tests {
         );
         assert!(state.lock_alone(&lock(FILE, 1, 0, Type::Unlock)).is_some_and(|done| done.is_ok()));
         assert!(!state.conflict_alone(&waits).expect("known").held);
-        assert!(state.release_alone(FILE, 1) && !state.has_locks_on(FILE));
+        assert!(state.release_alone(FILE, 1) && !state.handles.has_locks_on(FILE));
         assert_eq!(frame(&mut state), ClientFrame::default(), "nobody was told of any of this");
     }
 
@@ -198,7 +198,7 @@ mod tests {
         assert!(state.lock_alone(&lock(FILE, 2, 20, Type::Unlock)).is_none(), "somebody waits for it there");
         // And with the lease.
         let mut state = alone();
-        let term = state.leases.tenure(InodeNo(FILE));
+        let term = state.leasing.leases.tenure(InodeNo(FILE));
         let recall = v1::Recall { ino: FILE, grant: 0, keep: v1::LeaseKind::LeaseRead.into() };
         state.received(MasterFrame { recalls: vec![recall], ..MasterFrame::default() });
         assert!(state.lock_alone(&lock(FILE, 2, 20, Type::Unlock)).is_none());

@@ -294,13 +294,13 @@ fn locks_are_given_up_however_long_the_masters_are_silent() {
         let (locked, _a) = submit(&mut state, hold(hold::Op::Lock(lock(2))));
         sent(&mut state);
         done(answered(&mut state, vec![reply(locked, Body::Empty(v1::Empty {}))]));
-        state.disconnected("a:1: Connection refused".into());
+        state.connection.disconnected("a:1: Connection refused".into());
         let seq = too_late(&mut state, hold(op));
         assert_eq!(state.hello("n", "h", NOW).locks.len(), 1, "the master has not heard of it");
         state.welcome(&welcome(3), &mut 0);
         assert_eq!(sent(&mut state), [seq]);
         done(answered(&mut state, vec![reply(seq, Body::Empty(v1::Empty {}))]));
-        assert!(!state.has_locks_on(1));
+        assert!(!state.handles.has_locks_on(1));
     }
 }
 
@@ -320,7 +320,7 @@ fn a_program_that_is_not_there_for_its_lock_has_what_it_had_or_has_asked_for_sin
             (seq, answer)
         };
         let (first, _first) = take(&mut state, of(4, read));
-        state.held.taken(first);
+        state.handles.reclaim.taken(first);
         let (upgrade, _answer) = take(&mut state, lock(2));
         let _since = since.map(|since| take(&mut state, since));
         assert!(state.was_not_taken(upgrade) && !state.was_not_taken(upgrade));
@@ -338,7 +338,7 @@ async fn whose_time_is_up_is_told_the_cause() {
     state.submit(&Cred::default(), mutation(), Some(reply), Some(deadline), true);
     let (_, mut patient) = submit(&mut state, mutation());
     state.hello("n", "h", NOW);
-    state.cause = "a:1: Connection refused".into();
+    state.connection.cause = "a:1: Connection refused".into();
     assert_eq!(done(state.overdue(Instant::now(), None, String::new)), 0);
     tokio::time::advance(std::time::Duration::from_secs(1)).await;
     let outcome = state.overdue(Instant::now(), None, || "no answer within 1s".into());
@@ -371,7 +371,7 @@ async fn who_waits_for_a_lock_waits_as_long_as_masters_answer() {
     let late = |state: &mut SessionState, silence| done(state.overdue(Instant::now(), silence, String::new));
     tokio::time::advance(100 * second).await;
     assert_eq!(late(&mut state, Some(second)), 0, "the masters are there");
-    state.disconnected("a:1: Connection refused".into());
+    state.connection.disconnected("a:1: Connection refused".into());
     state.hello("n", "h", NOW);
     assert_eq!(late(&mut state, Some(second)), 0);
     tokio::time::advance(second).await;
@@ -382,7 +382,7 @@ async fn who_waits_for_a_lock_waits_as_long_as_masters_answer() {
     assert_eq!(error.code, ErrorCode::ErrorTimedOut);
     assert!(later.try_recv().is_err(), "it has only begun");
     tokio::time::advance(second).await;
-    state.disconnected("a:1: Connection refused".into());
+    state.connection.disconnected("a:1: Connection refused".into());
     assert_eq!(late(&mut state, Some(second)), 1, "further attempts that fail change nothing");
 }
 
@@ -393,18 +393,18 @@ fn after_a_lasting_failure_everybody_is_told() {
     let outcome = state.fail_all(&ErrorCode::ErrorVersion.into());
     assert_eq!((outcome.freed, done(outcome)), (1, 1));
     assert!(a.try_recv().expect("answered").result.is_err());
-    assert!(state.broken.is_some() && state.frame(NOW).is_none());
+    assert!(state.lifecycle.broken.is_some() && state.frame(NOW).is_none());
 }
 
 #[test]
 fn the_goodbye_follows_everything_else() {
     let mut state = connected();
     let (seq, _a) = submit(&mut state, mutation());
-    state.say_goodbye();
+    state.lifecycle.say_goodbye();
     assert!(state.has_work());
     let frame = state.frame(NOW).expect("last frame");
     assert_eq!((frame.requests[0].seq, frame.goodbye), (seq, Some(Goodbye {})));
-    assert!(state.goodbye_sent() && state.frame(NOW).is_none());
+    assert!(state.lifecycle.goodbye_sent() && state.frame(NOW).is_none());
 }
 
 #[test]
@@ -420,12 +420,15 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
         recalls: vec![recall, recall, unknown],
         ..MasterFrame::default()
     });
-    let term = state.leases.tenure(InodeNo(5));
+    let term = state.leasing.leases.tenure(InodeNo(5));
     assert!(term.is_some());
     assert_eq!(outcome.leaving, [LeaseRecall { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
     done(outcome);
     assert!(receiver.try_recv().is_ok());
-    assert_eq!((state.leases.kind(InodeNo(5)), state.leases.kind(InodeNo(6))), (None, Some(Kind::Read)));
+    assert_eq!(
+        (state.leasing.leases.kind(InodeNo(5)), state.leasing.leases.kind(InodeNo(6))),
+        (None, Some(Kind::Read))
+    );
     let returned = |ino, grant| LeaseReturn { ino, grant, ..LeaseReturn::default() };
     assert_eq!(state.frame(NOW).expect("not held").returned, [returned(9, 3)]);
     assert_eq!(state.give_back(InodeNo(5), term, None, || true), Ok(()));
@@ -445,12 +448,12 @@ fn leases_count_from_when_a_message_was_sent_that_the_master_confirmed() {
     let ttl = v1::Welcome { ttl_ms: 20_000, ..welcome(3) };
     state.hello("n", "h", NOW);
     state.welcome(&ttl, &mut 0);
-    let left = |state: &SessionState| state.leases.left();
+    let left = |state: &SessionState| state.leasing.leases.left();
     // NOW, the time to live and no margin yet: the clock of the test stands still there.
     assert_eq!(left(&state), Duration::from_secs(18));
-    state.want_keep_alive();
+    state.keep_alive.request();
     let alive = state.frame(NOW + Duration::from_secs(2)).expect("a keep-alive").keep_alive;
-    state.want_keep_alive();
+    state.keep_alive.request();
     state.frame(NOW + Duration::from_secs(4)).expect("another");
     state.received(MasterFrame { keep_alive: alive, ..MasterFrame::default() });
     assert_eq!(left(&state), Duration::from_secs(20));
@@ -466,11 +469,11 @@ fn the_master_hears_of_quiet_opens_before_it_needs_to_know_and_not_else() {
         vec![Reply { grant: 1, read_leases: vec![9, 10], ..reply(0, Body::Names(v1::Names::default())) }],
     );
     assert!(state.open_quietly(&cred, ino) && state.open_quietly(&cred, ino));
-    assert!(state.open_quietly(&cred, InodeNo(10)) && state.close_quietly(InodeNo(10)));
-    assert!(state.close_quietly(ino) && sent(&mut state).is_empty());
+    assert!(state.open_quietly(&cred, InodeNo(10)) && state.handles.close_quietly(InodeNo(10)));
+    assert!(state.handles.close_quietly(ino) && sent(&mut state).is_empty());
 
     // The lease goes: first the master is told, and has answered.
-    let term = state.leases.surrender(ino);
+    let term = state.leasing.leases.surrender(ino);
     state.give_back(ino, term, None, || true).expect("clean");
     let frame = state.frame(NOW).expect("something to send");
     let open = v1::Open { ino: 9, read: true, ..v1::Open::default() };
@@ -478,10 +481,10 @@ fn the_master_hears_of_quiet_opens_before_it_needs_to_know_and_not_else() {
     assert_eq!(frame.requests[0].op, Some(hold(hold::Op::Open(open))));
     assert_eq!((frame.requests[0].cred.as_ref(), frame.returned.len()), (Some(&cred), 0));
     let close = hold(hold::Op::Close(v1::Close { ino: 9 }));
-    assert!(!state.close_quietly(ino) && state.before(&close) != Barrier::Nothing);
+    assert!(!state.handles.close_quietly(ino) && state.before(&close) != Barrier::Nothing);
     answered(&mut state, vec![reply(frame.requests[0].seq, Body::Opened(v1::Opened::default()))]);
     assert_eq!(state.frame(NOW).expect("the lease").returned.len(), 1);
-    assert_eq!((state.before(&close), state.held.opens().len()), (Barrier::Nothing, 1));
+    assert_eq!((state.before(&close), state.handles.reclaim.opens().len()), (Barrier::Nothing, 1));
 }
 
 #[test]
@@ -499,7 +502,7 @@ fn who_removes_names_and_who_reconnects_says_first_what_is_open() {
     assert!(state.open_quietly(&Cred::default(), InodeNo(10)));
     let hello = state.hello("n", "h", NOW);
     assert_eq!(hello.opens.iter().map(|open| (open.ino, open.count)).collect::<Vec<_>>(), [(10, 1)]);
-    assert!(!state.close_quietly(InodeNo(10)), "it is told now");
+    assert!(!state.handles.close_quietly(InodeNo(10)), "it is told now");
 }
 
 /// Programs that have thousands of files open to read, as of libraries that each of them maps, and one that removes a name.
@@ -507,7 +510,7 @@ fn who_removes_names_and_who_reconnects_says_first_what_is_open() {
 fn a_stream_never_has_more_under_way_than_the_master_takes() {
     let mut state = connected();
     let most = 2 * limits::SESSION_WINDOW;
-    (0..=most).for_each(|_| state.quiet.open(9, &Cred::default()));
+    (0..=most).for_each(|_| state.handles.delegated_opens.open(9, &Cred::default()));
     assert_ne!(state.before(&mutation()), Barrier::Nothing);
     let all_sent = |state: &mut SessionState| {
         let mut all = Vec::new();

@@ -1,0 +1,344 @@
+//! Session state: everything that the session's one mutex protects, divided by what each part owns.
+
+use super::async_meta::replay::Replay;
+use super::async_meta::submit::FailedOp;
+use super::classify::change_in;
+use super::delegation::locks::DelegatedLocks;
+use super::delegation::opens::DelegatedOpens;
+use super::reclaim::ReclaimSet;
+use super::requests::{LeaseRecall, Outcome, PendingRequest};
+use crate::async_meta::ordered_queue::{OrderedQueue, QueuePosition};
+use crate::async_meta::tracker::{self, OpTracker};
+use crate::leases::{Kind, Leases};
+use dfs_proto::v1::{self, LeaseReturn, Request, mutation};
+use dfs_proto::{FsError, InodeNo};
+use lru::LruCache;
+use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long the client does not ask again for a write lease that was recalled. Without the pause, two clients
+/// would pass the lease back and forth.
+const CONTESTED: Duration = Duration::from_millis(100);
+const CONTESTED_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
+
+/// The protocol state of a session. It does no I/O.
+///
+/// `Shared` owns it behind one mutex, because one frame reads or changes all parts in a single step: a lease must not
+/// be returned between an operation's check of it and that operation's entry into the queue. Three parties take the
+/// mutex, and none awaits under it: callers that submit requests, the connection task that builds and receives frames,
+/// and the sweeper that enforces deadlines. What must happen after the mutex is released (waking callers, recalling
+/// leases) is returned as an [`Outcome`].
+///
+/// A method that needs one part belongs to that part. Transitions that span several are methods of this struct:
+///
+/// | file | transitions |
+/// |---|---|
+/// | `requests.rs` | submit a request, build a frame, receive a frame |
+/// | `reconnect.rs` | hello, welcome, time-outs, expiry, permanent failure |
+/// | `async_meta/` | submit and replay asynchronous metadata operations |
+/// | `delegation/locks.rs` | decide locks locally |
+pub(super) struct SessionState {
+    pub requests: RequestTable,
+    pub async_meta: AsyncOps,
+    pub handles: OpensAndLocks,
+    pub leasing: LeaseTraffic,
+    pub connection: Connection,
+    pub keep_alive: KeepAlive,
+    pub identity: Identity,
+    pub lifecycle: Lifecycle,
+}
+
+impl SessionState {
+    pub fn new(nonce: u64, cluster_id: String, leases: Arc<Leases>) -> Self {
+        Self {
+            requests: RequestTable {
+                next_seq: 1,
+                pending: BTreeMap::new(),
+                unsent: VecDeque::new(),
+                deferred: Vec::new(),
+                locks_pending: 0,
+            },
+            async_meta: AsyncOps {
+                queue: OrderedQueue::default(),
+                next_place: 1,
+                replay: Replay::default(),
+                tracker: OpTracker::default(),
+            },
+            handles: OpensAndLocks {
+                reclaim: ReclaimSet::default(),
+                delegated_opens: DelegatedOpens::default(),
+                delegated_locks: DelegatedLocks::default(),
+            },
+            leasing: LeaseTraffic {
+                leases,
+                returned: Vec::new(),
+                getattr_replies: Vec::new(),
+                contested: LruCache::new(CONTESTED_MAX),
+            },
+            connection: Connection {
+                stream: 0,
+                welcomed: false,
+                under_way: 0,
+                silent_since: Instant::now(),
+                waker: None,
+                gathers: false,
+                hurries: false,
+                leader: String::new(),
+                cause: "no answer".to_owned(),
+            },
+            keep_alive: KeepAlive {
+                last: 0,
+                due: false,
+                hello_at: Duration::ZERO,
+                alive_at: VecDeque::new(),
+                ttl: Duration::ZERO,
+            },
+            identity: Identity {
+                session: 0,
+                nonce,
+                cluster_id,
+                history: String::new(),
+                replicas: 0,
+                chunk_size: 0,
+            },
+            lifecycle: Lifecycle { goodbye: None, broken: None },
+        }
+    }
+}
+
+/// Requests that have a sequence number and no answer yet.
+pub(super) struct RequestTable {
+    pub next_seq: u64,
+    /// By sequence number. Boxed, because a request is large and the map moves its values often.
+    pub pending: BTreeMap<u64, Box<PendingRequest>>,
+    /// Sequence numbers, in the order in which they are sent.
+    pub unsent: VecDeque<u64>,
+    /// Requests that the master answered with "not now"; the next sweep sends them again.
+    pub deferred: Vec<u64>,
+    /// How many of the pending requests concern locks.
+    pub locks_pending: usize,
+}
+
+impl RequestTable {
+    /// Gives a request its number, with which it is sent after all others.
+    pub fn number(&mut self, mut pending: PendingRequest) -> u64 {
+        let seq = self.next_seq;
+        self.next_seq += 1;
+        tracing::trace!(seq, op = ?pending.request.op, behind = ?pending.request.behind, "a request");
+        pending.request.seq = seq;
+        self.pending.insert(seq, Box::new(pending));
+        self.unsent.push_back(seq);
+        seq
+    }
+
+    /// How many requests there were.
+    pub fn count(&self) -> u64 {
+        self.next_seq - 1
+    }
+
+    /// How many requests wait to be sent.
+    pub fn unsent_count(&self) -> usize {
+        self.unsent.len()
+    }
+}
+
+/// Asynchronous metadata operations, from their acknowledgement to the master's answer.
+pub(super) struct AsyncOps {
+    /// Acknowledged operations that cannot be sent yet, in program order.
+    pub queue: OrderedQueue<PendingRequest>,
+    /// The position of the next operation.
+    pub next_place: u64,
+    /// Operations that were sent together with a commit, and may have to be sent again.
+    pub replay: Replay,
+    /// Which operations are unanswered, and what must wait for them.
+    pub tracker: OpTracker,
+}
+
+impl AsyncOps {
+    /// The next place for a change that touches these inodes.
+    pub fn place(&mut self, touched: impl IntoIterator<Item = u64>, born: Option<u64>) -> QueuePosition {
+        let place = QueuePosition(self.next_place);
+        self.next_place += 1;
+        self.tracker.add(place, touched, born);
+        place
+    }
+
+    /// Whoever was told that this was done is to hear that it was not. Bytes are sent again.
+    pub fn undo(&mut self, request: &Request, error: &FsError, outcome: &mut Outcome) {
+        if let (Some(made), Some(change)) = (request.behind, change_in(request))
+            && !matches!(change, mutation::Op::Commit(_))
+        {
+            let (touched, born) = tracker::touched(change, &made);
+            self.tracker.refused(&touched, born, error, Instant::now());
+            let touched = touched.into_iter().chain(born).map(InodeNo).collect();
+            outcome.undone.push(FailedOp { change: change.clone(), made, touched, error: error.clone() });
+        }
+    }
+}
+
+/// The open files and locks of this session.
+pub(super) struct OpensAndLocks {
+    /// What the next hello reclaims.
+    pub reclaim: ReclaimSet,
+    /// Opens that the master does not know of.
+    pub delegated_opens: DelegatedOpens,
+    /// Files whose locks this client decides locally.
+    pub delegated_locks: DelegatedLocks,
+}
+
+impl OpensAndLocks {
+    /// One open less of those that the master does not know. False: it knows all that there are.
+    pub fn close_quietly(&mut self, ino: InodeNo) -> bool {
+        self.delegated_opens.close(ino.get())
+    }
+
+    /// Whether anybody here has locks on the inode.
+    pub fn has_locks_on(&self, ino: u64) -> bool {
+        self.reclaim.has_locks_on(ino)
+    }
+}
+
+/// The lease table, and the lease messages that wait for the next frame.
+pub(super) struct LeaseTraffic {
+    /// Shared with the caches. Its locks are taken after the session's mutex.
+    pub leases: Arc<Leases>,
+    /// Lease returns to send.
+    pub returned: Vec<LeaseReturn>,
+    /// Replies to getattr callbacks, to send.
+    pub getattr_replies: Vec<v1::Told>,
+    /// Inodes whose write leases were recalled recently, and when.
+    pub contested: LruCache<u64, Instant>,
+}
+
+impl LeaseTraffic {
+    /// Whether somebody else wanted a directory lately that this client could change on its own.
+    pub fn is_contested(&self, ino: u64, now: Instant) -> bool {
+        self.contested.peek(&ino).is_some_and(|at| now < *at + CONTESTED)
+    }
+
+    /// A lease that is given up from here on.
+    pub fn leaving(&self, ino: InodeNo, held: Kind, keep: Option<Kind>) -> LeaseRecall {
+        LeaseRecall { ino, held, keep, term: self.leases.tenure(ino) }
+    }
+
+    /// A lease is given up after a commit.
+    pub fn flush_first(&mut self, ino: InodeNo) {
+        if let Some(grant) = self.leases.flushing(ino) {
+            self.returned.push(LeaseReturn {
+                ino: ino.get(),
+                grant,
+                flushing: true,
+                ..LeaseReturn::default()
+            });
+        }
+    }
+
+    /// What a file looks like that the master asked about.
+    pub fn tell(&mut self, told: v1::Told) {
+        self.getattr_replies.push(told);
+    }
+}
+
+/// The current stream to the leader.
+pub(super) struct Connection {
+    /// The number of the stream that may send; an older stream ends itself.
+    pub stream: u64,
+    /// The master has welcomed the stream: requests may follow the hello.
+    pub welcomed: bool,
+    /// Requests sent on this stream and not answered.
+    pub under_way: usize,
+    /// Since when no welcomed stream exists.
+    pub silent_since: Instant,
+    /// Wakes the stream when there is something to send.
+    pub waker: Option<Waker>,
+    /// A batching timer runs; until it fires the stream sends nothing unless `hurries` is set.
+    pub gathers: bool,
+    /// The stream was woken and has not sent everything since.
+    pub hurries: bool,
+    /// The address of the master that last welcomed this session.
+    pub leader: String,
+    /// Why there is no stream, for the errors of requests that time out.
+    pub cause: String,
+}
+
+impl Connection {
+    /// Since when there is no master.
+    pub fn silent_since(&self) -> Option<Instant> {
+        (!self.welcomed).then_some(self.silent_since)
+    }
+
+    /// The stream has ended.
+    pub fn disconnected(&mut self, cause: String) {
+        if self.welcomed {
+            self.silent_since = Instant::now();
+        }
+        self.welcomed = false;
+        self.stream += 1;
+        self.cause = cause;
+    }
+}
+
+/// Keep-alives. Each answered one extends the leases, counted from when it was sent.
+pub(super) struct KeepAlive {
+    /// The number of the last keep-alive sent.
+    pub last: u64,
+    /// The next frame must carry a keep-alive.
+    pub due: bool,
+    /// When the hello was sent, on the boot clock.
+    pub hello_at: Duration,
+    /// The unanswered keep-alives: number and time sent.
+    pub alive_at: VecDeque<(u64, Duration)>,
+    /// How long the session outlives its last sign of life.
+    pub ttl: Duration,
+}
+
+impl KeepAlive {
+    pub fn request(&mut self) {
+        self.due = true;
+    }
+
+    /// How long the session outlives its last sign of life.
+    pub fn ttl(&self) -> Duration {
+        self.ttl
+    }
+}
+
+/// Which session of which cluster this is, and that cluster's default chunk policy.
+pub(super) struct Identity {
+    /// 0 before the first welcome and after an expiry.
+    pub session: u64,
+    pub nonce: u64,
+    pub cluster_id: String,
+    /// The identity of the cluster history that first welcomed this client; empty until then.
+    pub history: String,
+    pub replicas: u32,
+    pub chunk_size: u64,
+}
+
+/// Whether the session is closing or has failed permanently.
+pub(super) struct Lifecycle {
+    /// `Some(false)`: a goodbye is due. `Some(true)`: it was sent.
+    pub goodbye: Option<bool>,
+    /// Set once and never cleared: every call fails with it.
+    pub broken: Option<FsError>,
+}
+
+impl Lifecycle {
+    /// Whether the session has ended, or is about to.
+    pub fn is_over(&self) -> bool {
+        self.broken.is_some() || self.goodbye.is_some()
+    }
+
+    pub fn say_goodbye(&mut self) {
+        self.goodbye.get_or_insert(false);
+    }
+
+    /// Whether the goodbye is on its way.
+    pub fn goodbye_sent(&self) -> bool {
+        self.goodbye == Some(true)
+    }
+}
