@@ -1,25 +1,54 @@
-//! The file system as a library: one session with the masters, caches, write-behind, readahead. No FUSE in it.
+//! The dfs client library: the file system without a mount.
 //!
-//! A program makes a [`Client`] and calls it as it would call the kernel; `vfs/` has one family of operations a file.
-//! Metadata goes through `session/` to the leading master, bytes through `data/`, `write/` and `read/` to the chunk
-//! daemons, and what was learned lately is kept in `cache/`.
+//! Start with [`FileSystem`]. It offers path-based operations on behalf of a user, and opens [`File`]s.
+//!
+//! ```no_run
+//! use dfs_client::{ClientConfig, Cred, FileSystem, FsResult};
+//!
+//! async fn greet() -> FsResult<()> {
+//!     let fs = FileSystem::connect(ClientConfig::new(["master-1:7100"])).await?;
+//!     let alice = fs.as_user(Cred { uid: 1000, gid: 1000, groups: Vec::new() });
+//!     alice.write("/home/alice/hello", "hello, world").await?;
+//!     assert_eq!(alice.read("/home/alice/hello").await?, b"hello, world");
+//!     fs.shutdown().await
+//! }
+//! ```
+//!
+//! `examples/tour.rs` is a complete program.
+//!
+//! # Below the facade
+//!
+//! The mount and the `dfs` command use the inode-based [`Client`]. Other programs should not need these modules.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`vfs`] | POSIX operations on inodes |
+//! | [`session`] | the connection to the leading master: requests, retries, reconnects |
+//! | [`leases`] | which inodes this client may cache or buffer writes for |
+//! | `async_meta` | bookkeeping for metadata operations that return before the master has applied them |
+//! | [`cache`] | attributes, names and directory listings |
+//! | [`data`] | file contents: the read and write paths to the chunk daemons |
 
 mod async_meta;
 pub mod cache;
 mod compat;
 pub mod config;
 pub mod data;
+mod facade;
 pub mod leases;
 pub mod master;
 pub mod session;
 pub mod settings;
 pub mod vfs;
 
-pub use cache::Edition;
+#[doc(inline)]
 pub use config::ClientConfig;
-pub use data::read::ShortCircuitReads;
-pub use dfs_proto::v1::{self, Attr, Cred};
+pub use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
+pub use facade::{DirEntry, DirPage, File, FileSystem, OpenOptions};
+
+pub use cache::Edition;
+pub use data::read::ShortCircuitReads;
 pub use master::{Defaults, Master};
 pub use vfs::{Client, Closing, Entry, Kernel, OpenFile, OpenFlags, Privileges, SeekKind};
 

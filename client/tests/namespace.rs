@@ -1,5 +1,7 @@
 //! Names and attributes, from the client to a real master and back.
 
+mod compat;
+mod facade;
 mod support;
 
 use dfs_client::{Attr, Client, Cred, InodeNo, OpenFlags, Privileges, v1};

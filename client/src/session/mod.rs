@@ -291,7 +291,7 @@ impl Session {
         made: v1::Behind,
         promise: PendingOp,
     ) -> Option<QueuePosition> {
-        let submitted = self.shared.state().submit_behind(cred, change, made, promise);
+        let submitted = self.shared.state().submit_async(cred, change, made, promise);
         let (place, surplus) = submitted.ok()?;
         self.shared.wake_soon();
         if let Some(leaving) = surplus {

@@ -139,7 +139,7 @@ impl Client {
     /// How many changes of names and attributes programs were told of before the masters had made them.
     #[must_use]
     pub fn told_early(&self) -> u64 {
-        self.inner.behind.told.load(Ordering::Relaxed)
+        self.inner.async_meta.told.load(Ordering::Relaxed)
     }
 
     /// How many of them were sent again, as bytes that come before them were not committed with them.
@@ -169,11 +169,11 @@ impl Client {
 
 impl ClientState {
     /// Makes something in a directory. None: only the master can say what comes of it.
-    pub(super) fn create_behind(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
+    pub(super) fn create_async(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
         if what.anonymous || !self.tells_early(cred) || !may_make(cred, what) || !is_plain(&what.name) {
             return None;
         }
-        let mut order = self.behind.order();
+        let mut order = self.async_meta.order();
         let parent = InodeNo(what.parent);
         let mut dir = self.names_of(cred, parent)?;
         if self.cache.name(parent, &what.name)?.0.is_some() {
@@ -182,7 +182,7 @@ impl ClientState {
         let session = crate::Master::session(&*self.session);
         let (ino, more) = order.0.numbers.next(session);
         if let Some(buckets) = more {
-            self.behind.reserve(&self.session, buckets);
+            self.async_meta.reserve(&self.session, buckets);
         }
         let now = self.time_after(&[&dir]);
         let attr = dir.newborn(cred, what, ino?, now);
@@ -204,7 +204,7 @@ impl ClientState {
     }
 
     /// Removes a name. None: only the master can say what comes of it.
-    pub(super) fn remove_behind(
+    pub(super) fn remove_async(
         &self,
         cred: &Cred,
         parent: InodeNo,
@@ -214,7 +214,7 @@ impl ClientState {
         if !self.tells_early(cred) || !is_plain(name) {
             return None;
         }
-        let mut order = self.behind.order();
+        let mut order = self.async_meta.order();
         let mut dir = self.names_of(cred, parent)?;
         let Named { attr: victim, bytes } = self.loses_name(self.cache.name(parent, name)?.0?)?;
         if is_dir(&victim) != directory || (directory && victim.size > 0) {
@@ -237,7 +237,7 @@ impl ClientState {
     }
 
     /// Gives something another name, after all that was written to it. None: only the master can say what comes of it.
-    pub(super) fn rename_behind(
+    pub(super) fn rename_async(
         &self,
         cred: &Cred,
         (parent, name): (InodeNo, &[u8]),
@@ -247,7 +247,7 @@ impl ClientState {
         if !self.tells_early(cred) || !is_plain(name) || !is_plain(new_name) {
             return None;
         }
-        let mut order = self.behind.order();
+        let mut order = self.async_meta.order();
         let mut from = self.names_of(cred, parent)?;
         let mut to = self.names_of(cred, new_parent)?;
         let Named { attr: moved, bytes } = self.named(self.cache.name(parent, name)?.0?)?;
@@ -310,17 +310,11 @@ impl ClientState {
     }
 
     /// Gives a file one more name, after all that was written to it. None: only the master can say what comes of it.
-    pub(super) fn link_behind(
-        &self,
-        cred: &Cred,
-        ino: InodeNo,
-        parent: InodeNo,
-        name: &[u8],
-    ) -> Option<Attr> {
+    pub(super) fn link_async(&self, cred: &Cred, ino: InodeNo, parent: InodeNo, name: &[u8]) -> Option<Attr> {
         if !self.tells_early(cred) || !is_plain(name) {
             return None;
         }
-        let _order = self.behind.order();
+        let _order = self.async_meta.order();
         let mut dir = self.names_of(cred, parent)?;
         let Named { attr, bytes } = self.named(ino)?;
         if self.cache.name(parent, name)?.0.is_some() || is_dir(&attr) || attr.nlink >= LINK_MAX {
@@ -344,11 +338,11 @@ impl ClientState {
     }
 
     /// Sets mode, owner or times of something without bytes that are not committed. None: only the master can say what comes of it.
-    pub(super) fn set_behind(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
+    pub(super) fn set_async(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         if !self.tells_early(cred) {
             return None;
         }
-        let _order = self.behind.order();
+        let _order = self.async_meta.order();
         let mut attr = self.at_rest(InodeNo(change.ino))?;
         let now = self.time_after(&[&attr]);
         let set = AttrSet::of(change, now)?;
@@ -377,7 +371,7 @@ impl ClientState {
         }
         let names = self.cache.attr(dir).map(|(attr, _)| attr.size);
         let small = names.filter(|names| *names < ENTRIES_LEARNED_MAX as u64);
-        if !small.is_some_and(|names| self.behind.order().lists(dir, names, leases.now())) {
+        if !small.is_some_and(|names| self.async_meta.order().lists(dir, names, leases.now())) {
             return false;
         }
         let mut asked = None;
@@ -403,7 +397,7 @@ impl ClientState {
             return true;
         }
         let is_leased = |ino| self.session.leases().may_write(ino);
-        let mut order = self.behind.order();
+        let mut order = self.async_meta.order();
         // It may have been made by an earlier open, as dpkg opens again what it has unpacked, or moved since.
         let home = order.0.kept.home(file.ino).or_else(|| file.home());
         home.is_some_and(|dir| is_leased(dir) && order.0.kept.add(dir, file.ino, is_leased))
@@ -413,7 +407,7 @@ impl ClientState {
     pub(super) fn moved(&self, dir: InodeNo, ino: InodeNo) {
         let is_leased = |ino| self.session.leases().may_write(ino);
         // Also if that is not leased: the next close is to know where the file lies.
-        let added = self.behind.order().0.kept.add(dir, ino, is_leased);
+        let added = self.async_meta.order().0.kept.add(dir, ino, is_leased);
         let stays = (added && is_leased(dir)) || self.files.is_open(ino);
         if !stays {
             self.session.write_no_more(ino, || self.data.dirty(ino).is_none());
@@ -425,7 +419,7 @@ impl ClientState {
     pub(super) async fn take_entries(&self, dir: InodeNo) -> bool {
         let leases = self.session.leases();
         let Some(term) = leases.term(dir) else { return false };
-        let Some(cookie) = self.behind.order().next_page(dir, term) else { return false };
+        let Some(cookie) = self.async_meta.order().next_page(dir, term) else { return false };
         let ticket = self.cache.ticket();
         let question =
             v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: true, take: true };
@@ -438,7 +432,7 @@ impl ClientState {
                 self.cache.put_name(&ticket, dir, &entry.name, Some(InodeNo(entry.ino)));
             }
         }
-        let mut order = self.behind.order();
+        let mut order = self.async_meta.order();
         let alone = leases.may_write(dir);
         // Somebody else looks into it, too: its entries are shared as long as this lease lasts.
         let next = page.entries.last().filter(|_| alone && !page.end).map(|entry| entry.cookie);
@@ -460,7 +454,7 @@ impl ClientState {
             return false;
         }
         let leases = self.session.leases();
-        if leases.may_write(ino) || !self.behind.order().sets_many(leases.now()) {
+        if leases.may_write(ino) || !self.async_meta.order().sets_many(leases.now()) {
             return false;
         }
         let home = self.cache.home_of(ino).filter(|dir| !self.session.is_contested(*dir));
@@ -470,7 +464,7 @@ impl ClientState {
         };
         if !taken {
             // It takes a look at many names to know that.
-            self.behind.order().0.set_asked = None;
+            self.async_meta.order().0.set_asked = None;
         }
         taken && leases.may_write(ino)
     }
@@ -478,7 +472,7 @@ impl ClientState {
     /// Somebody else wants to look at a directory, or to change it: what is made in it is his to look at, too.
     pub(super) fn share_names(&self, dir: InodeNo) {
         let others = {
-            let mut order = self.behind.order();
+            let mut order = self.async_meta.order();
             order.0.taken.remove(&dir);
             let kept = &mut order.0.kept;
             let (dirs, others): (Vec<InodeNo>, Vec<InodeNo>) =
@@ -509,7 +503,7 @@ impl ClientState {
             let_go(&self.session, &self.data, InodeNo(made.ino));
         }
         for ino in touched.iter().copied() {
-            self.labels.forget(ino);
+            self.xattrs.forget(ino);
             self.cache.disown_attr(ino);
             self.files.linked(ino);
             if let Some(kernel) = self.kernel.get() {
@@ -519,7 +513,7 @@ impl ClientState {
     }
 
     /// Sets or removes an extended attribute, after all that was written to the inode. None: only the master can say what comes of it.
-    pub(super) fn label_behind(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
+    pub(super) fn xattr_async(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
         let (mutation::Op::SetXattr(v1::SetXattr { name, .. })
         | mutation::Op::RemoveXattr(v1::RemoveXattr { name, .. })) = change
         else {
@@ -528,7 +522,7 @@ impl ClientState {
         if !self.tells_early(cred) {
             return None;
         }
-        let _order = self.behind.order();
+        let _order = self.async_meta.order();
         let Named { attr, bytes } = self.named(ino)?;
         // A mode that is set later may reach the master before, with the bytes.
         let may = self.overlaid(attr).surely_lets_label(cred, name) && (!bytes || cred.is_root());
@@ -536,7 +530,7 @@ impl ClientState {
         let now = self.time_after(&[&attr]);
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let tell = || self.tell_early(cred, change.clone(), made, &attr, bytes);
-        let place = self.labels.change(&attr, term, change, tell)?;
+        let place = self.xattrs.change(&attr, term, change, tell)?;
         self.cache.did_beside_bytes(&attr, bytes, |attr| {
             attr.bare = false;
             attr.changed(now);
@@ -567,7 +561,7 @@ impl ClientState {
             after_bytes,
         };
         let place = self.session.change_behind(cred, change, made, promise)?;
-        self.behind.told.fetch_add(1, Ordering::Relaxed);
+        self.async_meta.told.fetch_add(1, Ordering::Relaxed);
         Some(place)
     }
 

@@ -20,6 +20,7 @@ pub use open_files::{OpenFile, OpenFlags, Privileges};
 pub use ops::locks::Closing;
 pub use ops::namespace::Entry;
 pub use ops::ranges::SeekKind;
+pub(crate) use ops::resolve::process_cred;
 
 use crate::async_meta::xattrs::KnownXattrs;
 use crate::cache::Cache;
@@ -62,11 +63,11 @@ struct ClientState {
     pub cache: Arc<Cache>,
     pub files: Arc<OpenFiles>,
     pub atimes: Atimes,
-    pub labels: KnownXattrs,
+    pub xattrs: KnownXattrs,
     pub background: Background,
-    pub behind: AsyncMeta,
-    pub walk: Statahead,
-    pub remains: RemovedInodes,
+    pub async_meta: AsyncMeta,
+    pub statahead: Statahead,
+    pub removed: RemovedInodes,
     pub closings: Arc<Closings>,
     /// Whoever caches what this client answers.
     pub kernel: OnceLock<Arc<dyn Kernel>>,
@@ -115,11 +116,11 @@ impl Client {
                 cache,
                 files: Arc::default(),
                 atimes: Atimes::default(),
-                labels: KnownXattrs::default(),
+                xattrs: KnownXattrs::default(),
                 background: Background::default(),
-                behind: AsyncMeta::default(),
-                walk: Statahead::default(),
-                remains: RemovedInodes::default(),
+                async_meta: AsyncMeta::default(),
+                statahead: Statahead::default(),
+                removed: RemovedInodes::default(),
                 closings: Arc::default(),
                 kernel: OnceLock::new(),
             }),

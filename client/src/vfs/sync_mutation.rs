@@ -30,7 +30,7 @@ impl ClientState {
         let (ticket, inos) = (self.cache.ticket(), touched.inos.clone());
         let mut underway = {
             // Who is told early of a change is so before this one, or sees that it is under way.
-            let _order = self.behind.order();
+            let _order = self.async_meta.order();
             MutationGuard::begin(&self.cache, touched)
         };
         let doubt = || self.doubt_in_kernel(inos);

@@ -103,7 +103,7 @@ impl SessionState {
     ///
     /// # Errors
     /// The program is to wait for the answer.
-    pub fn submit_behind(
+    pub fn submit_async(
         &mut self,
         cred: &Cred,
         change: mutation::Op,
@@ -258,7 +258,7 @@ impl SessionState {
         match promise.check(body) {
             Prediction::Yes => return,
             Prediction::AsVersion(version) => {
-                self.leasing.leases.corrected(promise.ino, promise.version, version)
+                self.leasing.leases.corrected(promise.ino, promise.version, version);
             }
             Prediction::No => {}
         }
@@ -342,7 +342,7 @@ mod tests {
     ) -> QueuePosition {
         let (ino, session) = (InodeNo(of), SessionId(3));
         let promise = PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes };
-        state.submit_behind(&Cred::default(), change, made, promise).expect("told").0
+        state.submit_async(&Cred::default(), change, made, promise).expect("told").0
     }
 
     fn commit(state: &mut SessionState, slices: usize) -> oneshot::Receiver<Response> {
@@ -428,7 +428,7 @@ mod tests {
         let promise =
             PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes: false };
         let unlink = mutation::Op::Unlink(v1::Unlink { parent: DIR, ..v1::Unlink::default() });
-        assert!(state.submit_behind(&Cred::default(), unlink, made, promise).is_err());
+        assert!(state.submit_async(&Cred::default(), unlink, made, promise).is_err());
     }
 
     #[test]

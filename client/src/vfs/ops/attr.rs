@@ -171,10 +171,10 @@ impl Client {
             return Ok(attr);
         }
         self.inner.session.before_change(&[], change.size.is_some()).await?;
-        let mut told = self.inner.set_behind(cred, &lighter);
+        let mut told = self.inner.set_async(cred, &lighter);
         let may_be_told = || AttrSet::of(&change, self.inner.master.now()).is_some();
         if told.is_none() && may_be_told() && self.inner.take_beside(cred, ino).await {
-            told = self.inner.set_behind(cred, &change);
+            told = self.inner.set_async(cred, &change);
         }
         if let Some(attr) = told {
             return Ok(self.inner.overlaid(attr));
@@ -198,7 +198,7 @@ impl Client {
             Ok(attr) => {
                 self.inner.cache.learn(&made.ticket, &attr);
                 // Removed, but not freed yet: then this is what is left of it.
-                self.inner.remains.keep(&attr);
+                self.inner.removed.keep(&attr);
                 if policy {
                     self.inner.follow_policy(&attr);
                 }
@@ -208,7 +208,7 @@ impl Client {
                 self.inner.cache.forget_attr(ino);
                 let is_left = error.code == ErrorCode::ErrorStale && self.inner.left_of(ino).is_some();
                 let changed = if is_left {
-                    self.inner.remains.change(cred, &change, self.inner.master.now())
+                    self.inner.removed.change(cred, &change, self.inner.master.now())
                 } else {
                     None
                 };
@@ -363,10 +363,10 @@ impl ClientState {
     /// What is left of a directory, FIFO, socket or device that is gone: a program may still have it. If somebody
     /// else has removed it, that is what was last known of it here.
     fn left_of(&self, ino: InodeNo) -> Option<Attr> {
-        self.remains.attr(ino).or_else(|| {
+        self.removed.attr(ino).or_else(|| {
             let last = Attr { nlink: 0, ..self.cache.last_attr(ino)? };
-            self.remains.keep(&last);
-            self.remains.attr(ino)
+            self.removed.keep(&last);
+            self.removed.attr(ino)
         })
     }
 

@@ -43,7 +43,7 @@ impl Client {
         let inner = &self.inner;
         let max = max.clamp(1, limits::DIR_PAGE_MAX);
         if cookie == 0 {
-            inner.walk.arrives(ino).await;
+            inner.statahead.arrives(ino).await;
         }
         // Before it is looked whether the page is believed: it is of this edition, or of a later one.
         let edition = inner.cache.edition(ino);
@@ -134,7 +134,7 @@ impl ClientState {
     fn walk_on(self: &Arc<Self>, cred: &Cred, dir: &v1::Attr, page: &v1::DirPage, max: u32) {
         let is_dir = |entry: &&v1::DirEntry| entry.kind == v1::Kind::Dir as i32;
         let within = page.entries.iter().filter(is_dir).map(|entry| InodeNo(entry.ino)).collect();
-        for (next, coming) in self.walk.listed(InodeNo(dir.ino), InodeNo(dir.parent), within) {
+        for (next, coming) in self.statahead.listed(InodeNo(dir.ino), InodeNo(dir.parent), within) {
             // What is known already is answered from the cache.
             if self.cache.page(next, 0, 1).is_some() {
                 continue;

@@ -404,7 +404,7 @@ impl ClientState {
     /// Opens a file to read of which everything is known here. None: the master is to be asked.
     fn open_unasked(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
         // Whoever removes its last name without a question has done so before this, or sees that it is open.
-        let _order = self.behind.order();
+        let _order = self.async_meta.order();
         let opens = self.may_read_unasked(cred, ino) && self.session.open_quietly(cred, ino);
         opens.then(|| self.files.opened(ino))
     }

@@ -28,9 +28,9 @@ impl Client {
         }
         let parent = InodeNo(what.parent);
         self.inner.session.before_change(&[parent], false).await?;
-        let mut made = self.inner.create_behind(cred, &what);
+        let mut made = self.inner.create_async(cred, &what);
         if made.is_none() && self.inner.learn_names(parent).await {
-            made = self.inner.create_behind(cred, &what);
+            made = self.inner.create_async(cred, &what);
         }
         if let Some(attr) = made {
             return Ok(Entry { attr: self.inner.overlaid(attr), created: true });
@@ -44,7 +44,7 @@ impl Client {
     #[must_use]
     pub fn create_at_once(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
         check_name(&what.name).ok().filter(|()| self.inner.session.lets_change(InodeNo(what.parent)))?;
-        self.inner.create_behind(cred, what).map(|attr| self.inner.overlaid(attr))
+        self.inner.create_async(cred, what).map(|attr| self.inner.overlaid(attr))
     }
 
     async fn create_asked(&self, cred: &Cred, what: v1::Create) -> FsResult<Entry> {
@@ -145,7 +145,7 @@ impl Client {
     #[must_use]
     pub fn remove_at_once(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> Option<()> {
         check_name(name).ok().filter(|()| self.inner.session.lets_change(parent))?;
-        self.inner.remove_behind(cred, parent, name, directory)
+        self.inner.remove_async(cred, parent, name, directory)
     }
 
     /// Renames, replacing what has the new name; or, with `exchange`, swaps two names. The bytes this client holds of
@@ -169,7 +169,7 @@ impl Client {
         let inner = &self.inner;
         inner.session.before_change(&[parent, new_parent], true).await?;
         let (old, new) = ((parent, name), (new_parent, new_name));
-        let told = || (!exchange).then(|| inner.rename_behind(cred, old, new, no_replace)).flatten();
+        let told = || (!exchange).then(|| inner.rename_async(cred, old, new, no_replace)).flatten();
         if told().is_some() {
             return Ok(());
         }
@@ -257,9 +257,9 @@ impl Client {
     ) -> FsResult<Attr> {
         check_name(new_name)?;
         self.inner.session.before_change(&[new_parent], false).await?;
-        let mut made = self.inner.link_behind(cred, ino, new_parent, new_name);
+        let mut made = self.inner.link_async(cred, ino, new_parent, new_name);
         if made.is_none() && self.inner.flush_for_names(ino).await? {
-            made = self.inner.link_behind(cred, ino, new_parent, new_name);
+            made = self.inner.link_async(cred, ino, new_parent, new_name);
         }
         if let Some(attr) = made {
             return Ok(self.inner.overlaid(attr));
@@ -307,9 +307,9 @@ impl ClientState {
     async fn remove(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
         check_name(name)?;
         self.session.before_change(&[parent], true).await?;
-        let mut removed = self.remove_behind(cred, parent, name, directory);
+        let mut removed = self.remove_async(cred, parent, name, directory);
         if removed.is_none() && self.lacks_entry(parent, name) && self.take_entries(parent).await {
-            removed = self.remove_behind(cred, parent, name, directory);
+            removed = self.remove_async(cred, parent, name, directory);
         }
         if removed.is_some() {
             return Ok(());
@@ -393,7 +393,7 @@ impl ClientState {
     }
 
     fn lost_name(&self, attr: &Attr) {
-        self.remains.keep(attr);
+        self.removed.keep(attr);
         let ino = InodeNo(attr.ino);
         if attr.nlink > 0 || self.files.unlinked(ino) {
             return;

@@ -99,7 +99,7 @@ impl Client {
     async fn change_xattr(&self, cred: &Cred, ino: InodeNo, change: mutation::Op) -> FsResult<()> {
         self.inner.session.before_change(&[], false).await?;
         let told = || {
-            let labelled = self.inner.label_behind(cred, ino, &change);
+            let labelled = self.inner.xattr_async(cred, ino, &change);
             labelled.or_else(|| self.inner.set_plain_acl(cred, ino, &change)).is_some()
         };
         let is_bare = || self.inner.cache.attr(ino).is_some_and(|(attr, _)| attr.bare);
@@ -109,11 +109,11 @@ impl Client {
         self.inner.settle_attrs(ino).await?;
         let (made, answer) = self.inner.change(cred, change, Touched::inode(ino)).await;
         // While it is under way nobody is told of another one early.
-        self.inner.labels.forget(ino);
+        self.inner.xattrs.forget(ino);
         match answer.and_then(entry) {
             Ok(attr) => {
                 self.inner.cache.learn(&made.ticket, &attr);
-                self.inner.remains.keep(&attr);
+                self.inner.removed.keep(&attr);
                 // The change may have been one of replicas or chunk size.
                 self.inner.follow_policy(&attr);
                 Ok(())
@@ -138,7 +138,7 @@ impl ClientState {
                 // Another thread may be about to change the other bits.
                 let mode = (attr.mode & !0o777 == 0).then(|| list.mode())?;
                 let chmod = v1::SetAttr { ino: ino.get(), mode: Some(mode), ..v1::SetAttr::default() };
-                self.set_with_bytes(cred, &chmod).or_else(|| self.set_behind(cred, &chmod)).map(drop)
+                self.set_with_bytes(cred, &chmod).or_else(|| self.set_async(cred, &chmod)).map(drop)
             }
             mutation::Op::RemoveXattr(remove) if [acl::ACCESS, acl::DEFAULT].contains(&&remove.name[..]) => {
                 let may = !self.is_squashed(cred) && (cred.is_root() || cred.uid == attr.uid);

@@ -1,0 +1,223 @@
+//! File handles of the facade: open options, positional reads and writes, sync and close.
+
+use super::FileSystem;
+use super::path::{self, at};
+use crate::{OpenFile, OpenFlags, Privileges};
+use bytes::Bytes;
+use dfs_proto::v1::{Attr, ErrorCode, Kind};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::fmt;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// How [`FileSystem::open`] opens a file. All options are off by default; set at least `read` or `write`.
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub struct OpenOptions {
+    flags: OpenFlags,
+    create: bool,
+    create_new: bool,
+    mode: u32,
+}
+
+impl Default for OpenOptions {
+    fn default() -> Self {
+        Self { flags: OpenFlags::default(), create: false, create_new: false, mode: 0o644 }
+    }
+}
+
+impl OpenOptions {
+    /// All options off, and mode `0o644`.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Allows [`File::read_at`].
+    pub fn read(mut self, read: bool) -> Self {
+        self.flags.read = read;
+        self
+    }
+
+    /// Allows [`File::write_at`].
+    pub fn write(mut self, write: bool) -> Self {
+        self.flags.write = write;
+        self
+    }
+
+    /// Truncates an existing file to length 0. Requires `write`.
+    pub fn truncate(mut self, truncate: bool) -> Self {
+        self.flags.truncate = truncate;
+        self
+    }
+
+    /// Creates the file if it does not exist. Requires `write`.
+    pub fn create(self, create: bool) -> Self {
+        Self { create, ..self }
+    }
+
+    /// Creates the file, and fails with `ErrorExists` if the name exists. Requires `write`.
+    pub fn create_new(self, create_new: bool) -> Self {
+        Self { create_new, ..self }
+    }
+
+    /// The permission bits of a file that is created.
+    pub fn mode(self, mode: u32) -> Self {
+        Self { mode, ..self }
+    }
+
+    fn check(self) -> FsResult<()> {
+        let why = if !self.flags.read && !self.flags.write {
+            "the options must include read or write"
+        } else if !self.flags.write && (self.flags.truncate || self.create || self.create_new) {
+            "the options truncate, create and create_new require write"
+        } else {
+            return Ok(());
+        };
+        Err(FsError::new(ErrorCode::ErrorInvalid, why))
+    }
+}
+
+impl FileSystem {
+    /// Opens a regular file. Permissions are checked now, not on later reads and writes.
+    ///
+    /// # Errors
+    /// `ErrorNotFound`, `ErrorExists`, `ErrorAccess`, `ErrorIsDir`; `ErrorLoop` for a symlink; `ErrorInvalid` for
+    /// another file type or contradictory options.
+    pub async fn open(&self, path: impl AsRef<[u8]>, options: OpenOptions) -> FsResult<File> {
+        let (fs, owned) = (self.clone(), path.as_ref().to_vec());
+        // An open that is cancelled halfway would never be released. A task always finishes, and drops its `File` if
+        // the caller has gone.
+        let task = tokio::spawn(async move {
+            let open = fs.open_inode(&owned, options).await?;
+            Ok(File { fs, open, path: owned, runtime: Handle::current(), released: false })
+        });
+        let opened =
+            task.await.unwrap_or_else(|error| Err(FsError::new(ErrorCode::ErrorIo, error.to_string())));
+        opened.map_err(at(path.as_ref()))
+    }
+
+    /// Opens a file for writing: truncates it, or creates it with mode `0o644`.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub async fn create(&self, path: impl AsRef<[u8]>) -> FsResult<File> {
+        self.open(path, OpenOptions::new().write(true).create(true).truncate(true)).await
+    }
+
+    async fn open_inode(&self, path: &[u8], options: OpenOptions) -> FsResult<Arc<OpenFile>> {
+        options.check()?;
+        let target = self.locate(path).await?.ok_or(ErrorCode::ErrorIsDir)?;
+        match self.lookup(&target).await {
+            Ok(_) if options.create_new => Err(ErrorCode::ErrorExists.into()),
+            Ok(attr) => match attr.kind() {
+                Kind::File => self.client.open(&self.cred, InodeNo(attr.ino), options.flags).await,
+                Kind::Dir => Err(ErrorCode::ErrorIsDir.into()),
+                Kind::Symlink => Err(FsError::new(ErrorCode::ErrorLoop, "symlinks are not followed")),
+                _ => Err(FsError::new(ErrorCode::ErrorInvalid, "not a regular file")),
+            },
+            Err(error)
+                if error.code == ErrorCode::ErrorNotFound && (options.create || options.create_new) =>
+            {
+                if target.wants_dir {
+                    return Err(FsError::new(ErrorCode::ErrorIsDir, "a file's path must not end with '/'"));
+                }
+                let what = target.create(Kind::File, options.mode, options.create_new);
+                Ok(self.client.create_open(&self.cred, what, options.flags).await?.1)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// An open regular file. It has no cursor, so several tasks can use it at once.
+///
+/// Writes are buffered. Call [`close`](Self::close) to learn whether they were stored. Dropping the handle also
+/// releases the file and stores its writes, in the background; [`FileSystem::sync`] or [`FileSystem::shutdown`] then
+/// reports a failure.
+///
+/// A write-back error belongs to the file, not the handle. The next write, sync or close through any writable handle
+/// of this session reports it.
+pub struct File {
+    fs: FileSystem,
+    open: Arc<OpenFile>,
+    /// The path at the time of the open, for messages.
+    path: Vec<u8>,
+    /// Runs the release of a dropped handle, which may be dropped on any thread.
+    runtime: Handle,
+    released: bool,
+}
+
+impl File {
+    /// Reads up to `len` bytes at `offset`. Returns fewer only at the end of the file.
+    ///
+    /// # Errors
+    /// `ErrorAccess` if the file was not opened for reading; `ErrorIo` if no replica has the data.
+    pub async fn read_at(&self, offset: u64, len: usize) -> FsResult<Bytes> {
+        // The client does not check this, and another user's open may have authorized the session to read.
+        let read = if self.open.flags.read {
+            self.fs.client.read(&self.open, offset, len).await
+        } else {
+            Err(FsError::new(ErrorCode::ErrorAccess, "the file is not open for reading"))
+        };
+        read.map_err(at(&self.path))
+    }
+
+    /// Writes all of `data` at `offset`. Waits while the write buffer is full. A gap before `offset` reads as zeros.
+    ///
+    /// # Errors
+    /// `ErrorAccess` if the file was not opened for writing; `ErrorFileTooBig`; the write-back error of an earlier write.
+    pub async fn write_at(&self, offset: u64, data: &[u8]) -> FsResult<()> {
+        let privileges = Privileges::of_writer(&self.fs.cred);
+        self.fs.client.write(&self.open, offset, data, &privileges).await.map_err(at(&self.path))
+    }
+
+    /// Returns the file's current attributes, including the effect of buffered writes.
+    ///
+    /// # Errors
+    /// `ErrorTimedOut`.
+    pub async fn stat(&self) -> FsResult<Attr> {
+        self.fs.client.getattr(self.open.ino).await.map_err(at(&self.path))
+    }
+
+    /// Waits until the file's data and this session's earlier namespace changes are durable. Does nothing on a read-only
+    /// handle, so that a reader cannot consume a writer's error.
+    ///
+    /// # Errors
+    /// A write-back error: `ErrorNoSpace`, `ErrorIo` or `ErrorTimedOut`.
+    pub async fn sync(&self) -> FsResult<()> {
+        self.fs.client.flush(&self.open).await.map_err(at(&self.path))
+    }
+
+    /// Calls [`sync`](Self::sync) and releases the file, also if the sync fails.
+    ///
+    /// # Errors
+    /// As [`sync`](Self::sync).
+    pub async fn close(mut self) -> FsResult<()> {
+        let synced = self.sync().await;
+        // `release` never suspends, so it cannot be cancelled after this flag is set.
+        self.released = true;
+        let released = self.fs.client.release(Arc::clone(&self.open)).await;
+        synced.and(released.map_err(at(&self.path)))
+    }
+}
+
+impl Drop for File {
+    fn drop(&mut self) {
+        if self.released {
+            return;
+        }
+        let (client, open) = (self.fs.client.clone(), Arc::clone(&self.open));
+        self.runtime.spawn(async move {
+            let ino = open.ino;
+            if let Err(error) = client.release(open).await {
+                tracing::debug!(%ino, %error, "the session ended before a dropped file was released");
+            }
+        });
+    }
+}
+
+impl fmt::Debug for File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "File({}, inode {})", path::show(&self.path), self.open.ino)
+    }
+}

@@ -1,0 +1,246 @@
+//! The facade: path-based access to the file system, on behalf of one user.
+//!
+//! It is a layer over the inode-based [`Client`]. That API leaves two jobs to the kernel, which the facade does
+//! itself: it resolves paths, and it checks permissions before it uses a cached name or directory listing.
+
+mod file;
+mod path;
+
+pub use file::{File, OpenOptions};
+
+use crate::{Client, ClientConfig, settings};
+use bytes::Bytes;
+use dfs_env::Env;
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Kind};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use path::{READ, SEARCH, at};
+use std::sync::Arc;
+
+/// How many bytes [`FileSystem::read`] requests at a time.
+const READ_STEP: usize = 4 << 20;
+
+/// A connection to a cluster, acting as one user. Clones are cheap and share one session and its caches.
+///
+/// # Paths
+///
+/// * A path is a byte string and need not be UTF-8. Names are compared byte for byte.
+/// * A path must start with `/`: there is no working directory. Repeated slashes count as one. A trailing slash
+///   requires a directory.
+/// * Relative or empty paths, the names `.` and `..`, and NUL bytes are refused with `ErrorInvalid`. A name above 255
+///   bytes or a path above 4096 bytes is refused with `ErrorNameTooLong`.
+/// * Symlinks are never followed. A symlink before the last name gives `ErrorNotDir`, and opening one gives
+///   `ErrorLoop`. [`stat`](Self::stat), [`rename`](Self::rename) and [`remove`](Self::remove) act on the link itself.
+///
+/// A path that starts with a directory's path therefore cannot resolve to anything outside that directory.
+///
+/// # Permissions
+///
+/// Every call is checked against the user's [`Cred`] as POSIX specifies, including ACLs, root squashing and search
+/// permission on each directory of the path. The cluster trusts the credential: the program must authenticate its
+/// users. No umask applies.
+///
+/// # Durability
+///
+/// Other clients see a change when its call returns, but it may not be durable yet. [`File::sync`],
+/// [`File::close`] after writing, and [`sync`](Self::sync) wait until it is. If the masters refuse a namespace change
+/// after its call has returned, the next change in that directory and the next [`sync`](Self::sync) report the error,
+/// whichever user of this session makes the call.
+///
+/// # Errors
+///
+/// Besides the errors that each method lists, a call can fail with the path errors above, with `ErrorNotFound`,
+/// `ErrorNotDir` or `ErrorAccess` for a directory of the path, and with `ErrorTimedOut` when the cluster does not
+/// answer within [`ClientConfig::operation_timeout`]. The message names the path.
+#[derive(Clone)]
+pub struct FileSystem {
+    client: Client,
+    cred: Arc<Cred>,
+}
+
+/// One name in a directory.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct DirEntry {
+    /// The name, without the directory's path.
+    pub name: Bytes,
+    /// The file type.
+    pub kind: Kind,
+    /// The attributes; `None` if the user may read the directory but not search it.
+    pub attr: Option<Attr>,
+}
+
+/// One page of a directory listing.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct DirPage {
+    /// In hash order, without `.` and `..`.
+    pub entries: Vec<DirEntry>,
+    /// The cursor for the next page; `None` on the last page.
+    pub next: Option<u64>,
+}
+
+impl FileSystem {
+    /// Connects to a cluster and acts as the user of this process. Requires a Tokio runtime.
+    ///
+    /// # Errors
+    /// No master accepts the session within [`ClientConfig::connect_timeout`]; the message says what each answered.
+    pub async fn connect(config: ClientConfig) -> FsResult<Self> {
+        let client = Client::connect(Env::real(), config).await?;
+        Ok(Self::from_client(client, crate::vfs::process_cred()))
+    }
+
+    /// As [`connect`](Self::connect), with the settings of `/etc/dfs/client.toml`, `DFS_MASTERS` and `DFS_AUTHORITY`.
+    ///
+    /// # Errors
+    /// `ErrorInvalid` if the settings are unusable or name no master, and those of [`connect`](Self::connect).
+    pub async fn connect_default() -> FsResult<Self> {
+        let config = settings::load(&Env::real(), None)
+            .map_err(|error| FsError::new(ErrorCode::ErrorInvalid, error.to_string()))?;
+        Self::connect(config).await
+    }
+
+    /// Uses the session of an existing client, acting as `cred`.
+    #[must_use]
+    pub fn from_client(client: Client, cred: Cred) -> Self {
+        Self { client, cred: Arc::new(cred) }
+    }
+
+    /// The same session, acting as another user. Sends nothing to the cluster.
+    #[must_use]
+    pub fn as_user(&self, cred: Cred) -> Self {
+        Self::from_client(self.client.clone(), cred)
+    }
+
+    /// The user on whose behalf calls are made.
+    #[must_use]
+    pub fn cred(&self) -> &Cred {
+        &self.cred
+    }
+
+    /// Returns the attributes of a file, directory or symlink.
+    ///
+    /// # Errors
+    /// `ErrorNotFound`.
+    pub async fn stat(&self, path: impl AsRef<[u8]>) -> FsResult<Attr> {
+        let path = path.as_ref();
+        self.resolve(path).await.map_err(at(path))
+    }
+
+    /// Lists one page of a directory. Pass `None` for the first page, then each page's [`DirPage::next`].
+    ///
+    /// `limit` is clamped to 1..=1024. A page can be shorter, and is longer if names at its end share a hash. Each name
+    /// that exists throughout the listing appears exactly once.
+    ///
+    /// # Errors
+    /// `ErrorNotDir`; `ErrorAccess` without read permission.
+    pub async fn list(&self, path: impl AsRef<[u8]>, cursor: Option<u64>, limit: u32) -> FsResult<DirPage> {
+        let path = path.as_ref();
+        let list = async {
+            let dir = self.resolve(path).await?;
+            self.require(&dir, READ).await?;
+            let with_attrs = match self.require(&dir, SEARCH).await {
+                Ok(()) => true,
+                Err(error) if error.code == ErrorCode::ErrorAccess => false,
+                Err(error) => return Err(error),
+            };
+            self.client.read_dir(&self.cred, InodeNo(dir.ino), cursor.unwrap_or(0), limit, with_attrs).await
+        };
+        let page = list.await.map_err(at(path))?;
+        let next = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
+        let entry = |entry: v1::DirEntry| DirEntry { kind: entry.kind(), name: entry.name, attr: entry.attr };
+        Ok(DirPage { entries: page.entries.into_iter().map(entry).collect(), next })
+    }
+
+    /// Creates a directory with the permission bits `mode`. Its parent must exist.
+    ///
+    /// # Errors
+    /// `ErrorExists`; `ErrorAccess` without write permission on the parent.
+    pub async fn mkdir(&self, path: impl AsRef<[u8]>, mode: u32) -> FsResult<Attr> {
+        let path = path.as_ref();
+        let mkdir = async {
+            let target = self.locate(path).await?.ok_or(ErrorCode::ErrorExists)?;
+            Ok(self.client.create(&self.cred, target.create(Kind::Dir, mode, true)).await?.attr)
+        };
+        mkdir.await.map_err(at(path))
+    }
+
+    /// Renames atomically, and replaces what is at `to`.
+    ///
+    /// # Errors
+    /// As rename(2); `ErrorInvalid` if either path is the root.
+    pub async fn rename(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> FsResult<()> {
+        let (from, to) = (from.as_ref(), to.as_ref());
+        let rename = async {
+            let old = self.locate(from).await?.ok_or_else(path::is_root)?;
+            let new = self.locate(to).await?.ok_or_else(path::is_root)?;
+            if (old.wants_dir || new.wants_dir) && self.lookup(&old).await?.kind() != Kind::Dir {
+                return Err(ErrorCode::ErrorNotDir.into());
+            }
+            self.client.rename(&self.cred, old.dir, old.name, new.dir, new.name, false, false).await
+        };
+        rename.await.map_err(|error| error.during(format!("{} to {}", path::show(from), path::show(to))))
+    }
+
+    /// Removes a file, a symlink or an empty directory. An open file stays usable until it is closed.
+    ///
+    /// # Errors
+    /// `ErrorNotFound`, `ErrorNotEmpty`; `ErrorAccess` without write permission on the parent; `ErrorNotPermitted` in
+    /// a sticky directory; `ErrorInvalid` for the root.
+    pub async fn remove(&self, path: impl AsRef<[u8]>) -> FsResult<()> {
+        let path = path.as_ref();
+        let remove = async {
+            let target = self.locate(path).await?.ok_or_else(path::is_root)?;
+            if self.lookup(&target).await?.kind() == Kind::Dir {
+                self.client.rmdir(&self.cred, target.dir, target.name).await
+            } else {
+                self.client.unlink(&self.cred, target.dir, target.name).await
+            }
+        };
+        remove.await.map_err(at(path))
+    }
+
+    /// Reads a whole file into memory. The result is not a snapshot if the file is written meanwhile.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open) and [`File::read_at`].
+    pub async fn read(&self, path: impl AsRef<[u8]>) -> FsResult<Vec<u8>> {
+        let file = self.open(path, OpenOptions::new().read(true)).await?;
+        let mut contents = Vec::new();
+        loop {
+            let piece = file.read_at(contents.len() as u64, READ_STEP).await?;
+            contents.extend_from_slice(&piece);
+            if piece.len() < READ_STEP {
+                return file.close().await.map(|()| contents);
+            }
+        }
+    }
+
+    /// Creates or truncates a file, writes `contents`, and waits until they are durable.
+    ///
+    /// Readers can see the partly written file. To replace a file atomically, write to another name and rename it.
+    ///
+    /// # Errors
+    /// Those of [`create`](Self::create), [`File::write_at`] and [`File::close`].
+    pub async fn write(&self, path: impl AsRef<[u8]>, contents: impl AsRef<[u8]>) -> FsResult<()> {
+        let file = self.create(path).await?;
+        let written = file.write_at(0, contents.as_ref()).await;
+        written.and(file.close().await)
+    }
+
+    /// Waits until all earlier writes and namespace changes of this session, by any user, are durable.
+    ///
+    /// # Errors
+    /// The first write-back error or deferred error that has not been reported.
+    pub async fn sync(&self) -> FsResult<()> {
+        self.client.sync().await
+    }
+
+    /// Flushes everything and ends the session, for all clones and open files. Call it before the program exits, or
+    /// buffered writes and acknowledged namespace changes can be lost.
+    ///
+    /// # Errors
+    /// Something could not be stored within the operation time-out. The session ends regardless.
+    pub async fn shutdown(&self) -> FsResult<()> {
+        self.client.shutdown().await
+    }
+}

@@ -1,0 +1,134 @@
+//! Path resolution: validates a path and walks it from the root, checking search permission on each directory.
+
+use super::FileSystem;
+use bytes::Bytes;
+use dfs_proto::limits::{NAME_MAX, PATH_MAX};
+use dfs_proto::v1::{self, Attr, ErrorCode, Kind};
+use dfs_proto::{FsError, FsResult, InodeNo};
+
+/// Permission bits, as in access(2).
+pub(super) const READ: u32 = 4;
+pub(super) const SEARCH: u32 = 1;
+/// How many bytes of a path an error message shows.
+const SHOWN_MAX: usize = 512;
+
+/// The last name of a path, in a directory that the user may search. The name need not exist.
+pub(super) struct Target<'p> {
+    pub dir: InodeNo,
+    pub name: &'p [u8],
+    /// The path ends with a slash.
+    pub wants_dir: bool,
+}
+
+impl Target<'_> {
+    /// The request that creates this name.
+    pub fn create(&self, kind: Kind, mode: u32, exclusive: bool) -> v1::Create {
+        v1::Create {
+            parent: self.dir.get(),
+            name: Bytes::copy_from_slice(self.name),
+            kind: kind.into(),
+            mode: mode & 0o7777,
+            exclusive,
+            ..v1::Create::default()
+        }
+    }
+}
+
+impl FileSystem {
+    /// Walks to the directory that holds a path's last name. `None`: the path is the root.
+    pub(super) async fn locate<'p>(&self, path: &'p [u8]) -> FsResult<Option<Target<'p>>> {
+        let names = split(path)?;
+        let Some((name, parents)) = names.split_last() else { return Ok(None) };
+        let mut dir = self.client.getattr(InodeNo::ROOT).await?;
+        self.require(&dir, SEARCH).await?;
+        for parent in parents {
+            dir = self.client.lookup(&self.cred, InodeNo(dir.ino), parent).await?;
+            self.require(&dir, SEARCH).await?;
+        }
+        Ok(Some(Target { dir: InodeNo(dir.ino), name, wants_dir: path.ends_with(b"/") }))
+    }
+
+    pub(super) async fn lookup(&self, target: &Target<'_>) -> FsResult<Attr> {
+        let attr = self.client.lookup(&self.cred, target.dir, target.name).await?;
+        if target.wants_dir { directory(&attr).map(|()| attr) } else { Ok(attr) }
+    }
+
+    pub(super) async fn resolve(&self, path: &[u8]) -> FsResult<Attr> {
+        match self.locate(path).await? {
+            Some(target) => self.lookup(&target).await,
+            None => self.client.getattr(InodeNo::ROOT).await,
+        }
+    }
+
+    /// Checks that `dir` is a directory on which the user has a permission.
+    ///
+    /// All users share the client's caches, and a cache hit checks nothing, so this must precede every lookup and
+    /// listing. The mode bits can grant the permission locally; the master evaluates ACLs and decides every denial.
+    pub(super) async fn require(&self, dir: &Attr, permission: u32) -> FsResult<()> {
+        directory(dir)?;
+        let user = self.client.taken_for(&self.cred);
+        let granted = if user.is_root() {
+            permission
+        } else if user.uid == dir.uid {
+            dir.mode >> 6
+        } else if dir.has_acl {
+            0
+        } else if user.gid == dir.gid || user.groups.contains(&dir.gid) {
+            dir.mode >> 3
+        } else {
+            dir.mode
+        };
+        if granted & permission == permission {
+            return Ok(());
+        }
+        self.client.access(&self.cred, InodeNo(dir.ino), permission).await
+    }
+}
+
+fn directory(attr: &Attr) -> FsResult<()> {
+    match attr.kind() {
+        Kind::Dir => Ok(()),
+        Kind::Symlink => Err(FsError::new(ErrorCode::ErrorNotDir, "symlinks are not followed")),
+        _ => Err(ErrorCode::ErrorNotDir.into()),
+    }
+}
+
+/// Validates a path and returns its names.
+fn split(path: &[u8]) -> FsResult<Vec<&[u8]>> {
+    let invalid = |why| Err(FsError::new(ErrorCode::ErrorInvalid, why));
+    let too_long = |what, most| {
+        Err(FsError::new(ErrorCode::ErrorNameTooLong, format!("a {what} may have at most {most} bytes")))
+    };
+    if path.len() > PATH_MAX {
+        return too_long("path", PATH_MAX);
+    }
+    if !path.starts_with(b"/") {
+        return invalid("a path must start with '/'");
+    }
+    if path.contains(&0) {
+        return invalid("a path must not contain a NUL byte");
+    }
+    let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
+    if names.iter().any(|name| matches!(*name, b"." | b"..")) {
+        return invalid("a path must not contain the names '.' or '..'");
+    }
+    if names.iter().any(|name| name.len() > NAME_MAX) {
+        return too_long("name", NAME_MAX);
+    }
+    Ok(names)
+}
+
+pub(super) fn is_root() -> FsError {
+    FsError::new(ErrorCode::ErrorInvalid, "the root directory cannot be removed, renamed or replaced")
+}
+
+/// A path for messages: quoted, on one line, and of bounded length.
+pub(super) fn show(path: &[u8]) -> String {
+    let shown = String::from_utf8_lossy(&path[..path.len().min(SHOWN_MAX)]);
+    format!("{shown:?}{}", if path.len() > SHOWN_MAX { "..." } else { "" })
+}
+
+/// Adds a path to an error's message.
+pub(super) fn at(path: &[u8]) -> impl FnOnce(FsError) -> FsError {
+    move |error| error.during(show(path))
+}

@@ -1,0 +1,52 @@
+//! Programs written against release 9fe006f still build and run. Do not adapt these files to a newer API.
+
+mod paths;
+
+use crate::support::{Cluster, Shape};
+use dfs_client::{Client, ClientConfig, Cred, InodeNo, OpenFlags, Privileges, ReadsHere, v1};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_program_for_the_first_release_runs() {
+    let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
+    let config = ClientConfig::new(cluster.addresses());
+    let client = Client::connect(dfs_env::Env::real(), config).await.expect("connect");
+    let cred = Cred::default();
+    let what = v1::Create {
+        parent: InodeNo::ROOT.get(),
+        name: "old".into(),
+        kind: v1::Kind::File.into(),
+        mode: 0o644,
+        ..v1::Create::default()
+    };
+    let flags =
+        OpenFlags { read: true, write: true, append: false, truncate: false, exec: false, sync: false };
+    let (entry, file) = client.create_open(&cred, what, flags).await.expect("create");
+    assert!(entry.created);
+    client.write(&file, 0, b"hello", &Privileges::Keep).await.expect("write");
+    client.fsync(file.ino).await.expect("fsync");
+    assert_eq!(client.read(&file, 0, 100).await.expect("read"), b"hello"[..]);
+    let _: Option<dfs_client::leases::Term> = client.lease_term(file.ino);
+    let ReadsHere { all, at_once } = client.reads_here();
+    assert!(at_once <= all);
+    client.release(file).await.expect("release");
+    assert_eq!(client.resolve_as(&cred, b"/old").await.expect("resolve").size, 5);
+    client.unlink(&cred, InodeNo::ROOT, b"old").await.expect("unlink");
+    client.shutdown().await.expect("shutdown");
+}
+
+#[test]
+fn the_write_core_takes_a_policy_of_the_first_release() {
+    use dfs_client::write::{Policy, Settings, Waiter, core::Core};
+    let second = std::time::Duration::from_secs(1);
+    let settings = Settings {
+        memory: 1 << 20,
+        append_progress: second,
+        operation_timeout: second,
+        write_behind: second,
+    };
+    let policy = Policy { replicas: 2, chunk_size: 1 << 20 };
+    let mut core = Core::new(settings, policy);
+    core.set_policy(InodeNo(2), policy);
+    assert_eq!(core.used(), 0);
+    let _ = Waiter::Change(dfs_client::session::Place(1));
+}
