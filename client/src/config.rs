@@ -1,4 +1,4 @@
-//! What a client needs to know to reach a cluster and how much memory and patience it has.
+//! Client configuration: how to reach a cluster, and the client's memory limits and time-outs.
 
 use dfs_env::Env;
 use dfs_proto::limits;

@@ -1,4 +1,4 @@
-//! What the data plane and the file system operations need of a master: one session that reconnects by itself.
+//! Master interface: what the data plane and the VFS need from a session that reconnects by itself.
 
 use crate::async_meta::ordered_queue::QueuePosition;
 use async_trait::async_trait;

@@ -1,5 +1,5 @@
-//! Reads `client.toml`, and `DFS_MASTERS` and `DFS_AUTHORITY` from the environment, which win over the file's `masters` and
-//! `authority_file`.
+//! Settings file: loads `client.toml`. The environment variables `DFS_MASTERS` and `DFS_AUTHORITY` override its
+//! `masters` and `authority_file`.
 
 use crate::ClientConfig;
 use dfs_env::Env;

@@ -1,5 +1,5 @@
-//! Programs are told of changes before the masters have made them: what they are told is what the masters make of it, and others
-//! never see anything else.
+//! Asynchronous metadata operations: the outcome acknowledged to a program is the one that the master produces, and
+//! other clients never see a different one.
 
 mod support;
 

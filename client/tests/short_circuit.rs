@@ -1,4 +1,4 @@
-//! Chunks that lie on the client's machine.
+//! Short-circuit reads of chunks on the client's machine.
 
 mod support;
 

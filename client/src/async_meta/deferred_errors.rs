@@ -1,7 +1,9 @@
-//! What was not done although a program was told so, until those hear of it whom it concerns. Pure.
+//! Deferred errors: failures of asynchronous metadata operations, kept until they are reported to an application.
+//! No I/O.
 //!
-//! Whoever changes names next where it happened is told, so that a program does not build on what is not there; and so is whoever syncs
-//! next, whoever else was told before: a sync that finds nothing wrong says that everything is as it was done.
+//! The next namespace change in the affected directory reports the error, so that a program does not build on
+//! something that does not exist. The next sync reports it too, even if a change already has: a successful sync
+//! must mean that every acknowledged operation took effect.
 
 use dfs_proto::{FsError, FsResult};
 use lru::LruCache;
@@ -10,6 +12,7 @@ use std::num::NonZeroUsize;
 /// Inodes that are remembered for each kind of listener, those of the latest failures: of most nobody ever asks again, as they were never made.
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
+/// Unreported failures, kept separately for the next change, the next sync and the shutdown.
 #[derive(Debug)]
 pub(crate) struct DeferredErrors {
     changes: LruCache<u64, FsError>,

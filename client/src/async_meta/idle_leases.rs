@@ -1,4 +1,5 @@
-//! What is leased to write although nobody has it open, by the directory in which it lies. Pure.
+//! Idle leases: write leases that the client retains on inodes that are not open, indexed by directory. They let it
+//! rename and remove those inodes asynchronously. No I/O.
 
 use dfs_proto::InodeNo;
 use std::collections::{HashMap, HashSet};
@@ -8,6 +9,7 @@ const MAX: usize = 65_536;
 /// It is worth a look at all of them to get rid of so many.
 const WORTH: usize = MAX / 8;
 
+/// Inodes with an idle write lease, by directory.
 #[derive(Debug, Default)]
 pub(crate) struct IdleLeases {
     by_dir: HashMap<InodeNo, HashSet<InodeNo>>,

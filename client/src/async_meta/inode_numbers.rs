@@ -1,4 +1,5 @@
-//! Numbers for new inodes that a session may give without asking. Pure.
+//! Inode number preallocation: ranges that the master has reserved for this session, so that a create needs no
+//! round trip. No I/O.
 
 use dfs_proto::SessionId;
 use dfs_proto::limits::RESERVED_BUCKETS_MAX;
@@ -9,6 +10,7 @@ use std::ops::Range;
 /// meanwhile.
 const FEW: u64 = 256;
 
+/// The reserved inode numbers of the current session, and the state of the next reservation.
 #[derive(Debug, Default)]
 pub(crate) struct InodeNumbers {
     ranges: VecDeque<Range<u64>>,

@@ -1,19 +1,22 @@
-//! Changes that programs were told of, until they may be sent. They keep their order, and one that names a file whose bytes are on
-//! their way comes after these; so does everything that was told after it. Pure.
+//! Ordered queue of asynchronous metadata operations that cannot be sent yet. No I/O.
+//!
+//! Operations keep their program order. One that names a file with uncommitted data waits for that data, and so
+//! does every later operation.
 //!
 //! ```text
-//!   told:  create a ── link a b ── unlink a ── create c ── link c d
+//!   order: create a ── link a b ── unlink a ── create c ── link c d
 //!                      └ waits until the bytes of a are committed └ and this for those of c
 //! ```
 //!
-//! What waits for bytes may go together with their last commit: the master then makes it only if it has made that.
+//! An operation that waits for data may be sent together with the last commit of that data. The master then applies
+//! it only if the commit succeeded.
 //!
-//! A commit waits for nothing that waits for it: it has its place after what was done to its file before, and before the first
-//! change that waits for its bytes. What such a change waits for therefore never waits for anything behind that change.
+//! The queue cannot deadlock. A commit is placed after the earlier operations on its file and before the first
+//! operation that waits for its data, so nothing that an operation waits for depends on a later entry.
 
 use std::collections::VecDeque;
 
-/// The place of a change among those that others wait for.
+/// The position of an asynchronous metadata operation in program order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueuePosition(pub u64);
 
@@ -27,7 +30,7 @@ struct Queued<T> {
     request: T,
 }
 
-/// What is held back, in the order in which it is to be sent.
+/// Requests that are held back, in the order in which they must be sent.
 #[derive(Debug)]
 pub(crate) struct OrderedQueue<T> {
     held: VecDeque<Queued<T>>,

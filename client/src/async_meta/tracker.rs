@@ -1,7 +1,9 @@
-//! Changes that programs were told of before the masters: which are not answered yet, and what has to wait for them. Pure.
+//! Dependency tracking for asynchronous metadata operations: which are unanswered, and which requests must wait for
+//! them. No I/O.
 //!
-//! They are sent in their order (`lane.rs`), and the master carries them out in that order. Whatever else names an inode that one of them
-//! touches is sent after its answer: it is to find what the program has been told.
+//! The session sends the operations in program order (`ordered_queue.rs`), and the master applies them in that
+//! order. Any other request that names an inode touched by one of them is sent after its answer, so that the
+//! request sees what the application has already seen.
 
 use super::deferred_errors::DeferredErrors;
 use super::ordered_queue::QueuePosition;
@@ -24,7 +26,7 @@ const UNBORN_MAX: usize = 4096;
 /// Inodes that are remembered beyond those that matter, before they are looked through.
 const STALE_MAX: usize = 4 * BEHIND_MAX;
 
-/// What has to be answered before something else may be sent.
+/// The asynchronous operations that must be answered before a request may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Barrier {
     Nothing,
@@ -41,6 +43,7 @@ impl Barrier {
     }
 }
 
+/// The unanswered asynchronous metadata operations, indexed by the inodes that they touch.
 #[derive(Debug, Default)]
 pub(crate) struct OpTracker {
     unanswered: BTreeSet<QueuePosition>,

@@ -1,5 +1,5 @@
-//! Which extended attributes something has, as far as this client set them all itself under its write lease: what comes of the next change is
-//! known here then. Pure.
+//! Xattr names of inodes whose extended attributes this client set entirely by itself, under its write lease. With
+//! the full set known, the client can predict the outcome of the next change and make it asynchronously. No I/O.
 
 use crate::leases::LeaseTerm;
 use bytes::Bytes;
@@ -20,6 +20,7 @@ const VALUE_MAX: usize = 4096;
 /// The names, since the lease was got in this term.
 type Names = (LeaseTerm, BTreeSet<Bytes>);
 
+/// The complete xattr names of recently changed inodes.
 pub(crate) struct KnownXattrs(Mutex<LruCache<InodeNo, Names>>);
 
 impl Default for KnownXattrs {

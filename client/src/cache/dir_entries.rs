@@ -1,9 +1,11 @@
-//! Entries of directories that nobody else changes meanwhile: the first ones of each, up to a cookie, in the order in which the master
-//! lists them, and all of them if this client has made the directory or has read it to its end. Such a directory is listed
-//! without a question, and what it does not hold is known, too: filling a directory asks before each name whether it is free.
+//! Directory entry cache, for directories that no other client is changing.
 //!
-//! A directory's version tells whether that still holds. One more than the version known before, after a change by this client, means
-//! that nobody else changed anything in between.
+//! It holds a prefix of each directory, up to a cookie, in the master's listing order. The prefix is complete if
+//! this client created the directory or listed it to the end. A complete directory is listed without a query and
+//! also answers negative lookups, which matters because a program that fills a directory looks up each name first.
+//!
+//! The directory's version validates the entries. If a mutation by this client raised the version by exactly one,
+//! no other client changed the directory in between.
 
 use crate::leases::LeaseTerm;
 use bytes::Bytes;
@@ -63,7 +65,7 @@ impl Directory {
     }
 }
 
-/// The directories that were used last.
+/// The cached entries of the most recently used directories.
 pub struct DirEntries {
     /// What the cluster makes cookies with. Who is not told lists nothing from here, and any other key will do.
     hash_key: Option<[u8; 16]>,

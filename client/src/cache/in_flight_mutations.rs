@@ -1,5 +1,5 @@
-//! This client's own changes that are under way. Others may see what one did before its answer is here; so what it touches
-//! is asked at the master until then, and for a while longer when no answer came.
+//! In-flight mutations of this client. Other clients can see a mutation's effect before its answer arrives here, so
+//! the cache is bypassed for what it touches until then, and for a while longer if no answer comes.
 
 use dfs_proto::InodeNo;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -54,7 +54,7 @@ struct MutationList {
     doubts: Vec<Mutation>,
 }
 
-/// All of them.
+/// The mutations that are in flight, or were abandoned recently.
 #[derive(Default)]
 pub struct InFlightMutations {
     count: AtomicUsize,

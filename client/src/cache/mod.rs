@@ -1,13 +1,16 @@
-//! Attributes and names that were learned under leases, believed as long as these last: an attribute under the inode's, a name
-//! under its directory's.
+//! Metadata cache: attributes and names, valid while a lease lasts. Attributes depend on the inode's lease, a name
+//! on its directory's.
 //!
-//! Four rules keep an answer from going back in time:
-//! * An attribute never replaces one of a later [`Attr::version`].
-//! * A question that was under way when a change by this client to the same inode or directory ended may have been
-//!   answered from before that change: its answer is not kept. Each question takes a [`Ticket`] first, each change
-//!   leaves its stamp when it ends ([`Cache::changed`]). What was kept while the change was under way, it replaces.
-//! * An answer is believed under a lease only if the master looked no earlier than when it gave the lease ([`Ticket::at`]).
-//! * What a change by this client touches is not believed before that is answered (`doubts.rs`).
+//! Four rules keep a lookup from returning older data than an earlier one:
+//! * Attributes never replace those of a later [`Attr::version`].
+//! * A query that was in flight when this client finished a mutation of the same inode or directory may have been
+//!   answered from before the mutation, so its response is not cached. Each query takes a [`Ticket`] first, and
+//!   each mutation leaves a stamp when it ends ([`Cache::changed`]). The mutation replaces what was cached while it
+//!   was in flight.
+//! * A response is cached under a lease only if the master read its state no earlier than it granted the lease
+//!   ([`Ticket::at`]).
+//! * Entries that an in-flight mutation of this client touches are bypassed until it is answered
+//!   (`in_flight_mutations.rs`).
 
 mod dir_entries;
 mod in_flight_mutations;
@@ -52,7 +55,7 @@ impl Ticket {
     }
 }
 
-/// What is known of attributes and names. Bounded; the least recently used go first.
+/// The attribute and name cache. It is bounded, with LRU eviction.
 pub struct Cache {
     leases: Arc<Leases>,
     clock: AtomicU64,
@@ -102,8 +105,8 @@ struct CachedAttr {
     term: Option<LeaseTerm>,
 }
 
-/// How many changes of an inode's names wait until bytes of it are committed. What is known of the inode has these changes already, and
-/// the answers to the commits do not.
+/// For each inode, how many namespace changes wait for its data to be committed. The cached attributes already
+/// include these changes; the answers to the commits do not.
 #[derive(Default)]
 struct PendingNameChanges {
     of: Mutex<HashMap<InodeNo, u64>>,
@@ -149,15 +152,15 @@ struct CachedName {
     term: Option<LeaseTerm>,
 }
 
-/// What a directory's names are as of: the lease, and how many changes by this client there were.
+/// The version of a cached directory listing: the lease term, and this client's count of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Edition {
     pub term: LeaseTerm,
     pub changes: u64,
 }
 
-/// A change by this client: nothing that it touches is believed before this is dropped, after its answer was learned; and for
-/// a while longer if it was not answered.
+/// Marks a mutation as in flight. The cache is bypassed for what it touches until the guard is dropped, after the
+/// answer was cached, and for a while longer if there was no answer.
 pub struct MutationGuard {
     cache: Arc<Cache>,
     doubt: u64,

@@ -1,5 +1,7 @@
-//! The data plane: file bytes in and out. Writes wait in memory and go to chunks behind the program's back
-//! ([`crate::data::write`]); reads come from chunks, caches, and what is not committed yet ([`crate::data::read`]).
+//! Data plane: moves file contents between the client and the chunk daemons.
+//!
+//! Writes are buffered in memory and written back to chunks in the background ([`write`](mod@write)). Reads combine
+//! chunks, caches and uncommitted writes ([`read`]).
 
 pub mod read;
 pub(crate) mod streams;
@@ -75,7 +77,7 @@ impl Hooks for ToReader {
     }
 }
 
-/// File bytes of one client.
+/// The read and write paths of one client.
 pub struct DataPlane {
     writer: Arc<Writer>,
     reader: Arc<Reader>,

@@ -1,4 +1,4 @@
-//! Long-lived streams to chunk daemons: one for appends and a few for reads an address.
+//! Streams to chunk daemons: for each address, one long-lived stream for appends and a few for reads.
 
 use dfs_env::{Env, rpc};
 use dfs_proto::checksum::unit_checksums;

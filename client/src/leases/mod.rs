@@ -1,16 +1,17 @@
-//! The leases that this client holds: what of its caches may be believed, and which files it may keep written bytes of.
+//! Lease table: which cached data this client may use, and for which files it may buffer writes.
 //!
 //! ```text
-//!            granted with an answer                recalled                 given up: flushed, dropped here and in the kernel
-//!  nothing ─────────────────────────▶ held ──────────────────────▶ leaving ───────────────────────▶ nothing (or read)
-//!                                      │  nothing is believed from here on, no new bytes are kept ──┘
-//!                                      └──── the deadline passes: as if nothing were held, until the master is heard again
+//!            granted with an answer           recalled            flushed; client and kernel caches invalidated
+//!  none ───────────────────────────▶ held ───────────────▶ returning ───────────────────────────▶ none (or read)
+//!                                     │                    (no cache hits, no new buffered writes)
+//!                                     └── the deadline passes: treated as none until the master answers again
 //! ```
 //!
-//! What is cached under a lease carries its *term*: a number that a lease gets when it begins. It is believed as long as the
-//! inode's lease has this number, so that ending a lease ends everything under it in one step.
+//! Each lease gets a number when it begins, its *term* (unrelated to Raft's terms). A cache entry carries the term
+//! under which it was stored and is valid while the inode's lease has that term. Ending a lease thus invalidates
+//! all of its entries in one step.
 //!
-//! Nothing here does I/O. The session tells of grants and recalls in the order in which they came.
+//! This module does no I/O. The session reports grants and recalls in the order in which they arrived.
 
 #[doc(hidden)]
 pub use crate::compat::leases::*;
@@ -60,7 +61,7 @@ impl Kind {
     }
 }
 
-/// Numbers the times that an inode was leased: what was learned in one is not believed in another.
+/// Identifies one continuous period of holding a lease. Data cached in one term is invalid in any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTerm(u64);
 
@@ -71,7 +72,7 @@ impl LeaseTerm {
     }
 }
 
-/// When the master looked at what it answered: on which stream, and after how many changes.
+/// When the master read the state behind a response: on which stream, and after how many changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub stream: u64,
@@ -124,7 +125,7 @@ impl HeldLease {
     }
 }
 
-/// Bytes came to be kept under a lease that was about to end.
+/// A lease cannot be returned yet, because writes were buffered under it meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unclean;
 
@@ -135,7 +136,7 @@ pub struct Asserted {
     pub write: Vec<u64>,
 }
 
-/// All of them.
+/// The leases that this client holds, sharded by inode.
 pub struct Leases {
     clock: Arc<dyn Clock>,
     shards: Vec<Mutex<LruCache<InodeNo, HeldLease>>>,

@@ -1,4 +1,4 @@
-//! Leases on a clock that a test moves.
+//! Test support: a lease table on a clock that the test advances.
 
 use super::*;
 use std::time::SystemTime;

@@ -1,3 +1,5 @@
+//! Tests of the lease table.
+
 use super::testing::{SEEN, leases};
 use super::*;
 

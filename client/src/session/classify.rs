@@ -1,4 +1,5 @@
-//! What kind of request or answer something is. Pure.
+//! Request classification: predicates on requests and replies that the session uses for ordering and retries. No
+//! I/O.
 
 use dfs_proto::v1::{self, Reply, Request, answer::Body, hold, mutation, request};
 

@@ -1,4 +1,5 @@
-//! The session's stream: connects to the leader, sends what waits, hands out answers, and does so again when it breaks.
+//! Connection task: connects to the leader, sends queued requests, delivers answers, and reconnects when the stream
+//! breaks.
 
 use super::leader_discovery::LeaderDiscovery;
 use super::requests::named_leader;

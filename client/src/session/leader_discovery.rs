@@ -1,4 +1,4 @@
-//! Which master to try next, and after how long.
+//! Leader discovery: which master to try next, and with what backoff.
 
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{FsError, limits};
@@ -23,7 +23,7 @@ enum Tried {
     Refused(FsError),
 }
 
-/// The masters' addresses and what came of trying them since the last success.
+/// The masters' addresses, and the result of each attempt since the last success.
 pub(super) struct LeaderDiscovery {
     /// Those of the settings, which are tried whatever the cluster says.
     settings: Vec<String>,

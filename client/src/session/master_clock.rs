@@ -1,4 +1,4 @@
-//! The master's time, as a client knows it. Pure.
+//! Clock synchronization: the client's monotonic estimate of the master's time. No I/O.
 
 use dfs_proto::v1::Timestamp;
 use std::time::Duration;
@@ -6,7 +6,8 @@ use std::time::Duration;
 /// Frames are late by different times: only whoever was ahead of all of them for so long is ahead of the master.
 const LONG: Duration = Duration::from_secs(5);
 
-/// It never runs backwards, and it is never before a time that the master has told. Whoever is ahead runs at half speed until he is not.
+/// Never runs backwards, and is never behind a time that the master has reported. While it is ahead of the master,
+/// it runs at half speed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MasterClock {
     then: Timestamp,

@@ -1,13 +1,13 @@
-//! The session with the cluster: one long-lived stream to the leading master, for all calls of this client.
+//! Client session: one long-lived stream to the leading master, shared by all calls of this client.
 //!
-//! A call puts its request where the stream picks it up (`requests::SessionState`), wakes the stream and waits for its answer.
-//! `link` keeps the stream alive, `route` knows which master to try next. A lost stream, a lost leader, a restarted
-//! cluster are pauses: requests are kept and sent again until the operation time-out.
+//! A call adds its request to the session state (`state.rs`), wakes the stream and waits for the answer.
+//! `connection.rs` keeps the stream alive, and `leader_discovery.rs` picks the master to try. A lost stream, a new
+//! leader or a restarted cluster only pauses a call: the session resends its request until the operation time-out.
 //!
-//! When the master has closed the session because it was silent for too long, a new one is opened and
-//! [`Master::session_changed`] tells. Then locks are lost (a warning is logged), files stay open, and a change that was sent
-//! and not answered is sent again under the old session's name: it gets the answer of then, or is made now (commits are fenced
-//! and repeated by the data plane).
+//! If the master expires the session because it was silent for too long, the client opens a new one and signals
+//! [`Master::session_changed`]. Locks are then lost, with a warning in the log, and files stay open. An unanswered
+//! mutation is resent with the old session's identity: the master returns the recorded answer or applies it now.
+//! Commits are fenced, and the data plane repeats them.
 
 mod async_meta;
 mod classify;
@@ -43,7 +43,8 @@ use std::time::Duration;
 use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-/// A session. Dropping it ends the connection; the master expires the session later. See [`Session::goodbye`].
+/// A session with the leading master. Dropping it closes the connection, and the master expires the session later;
+/// [`Session::goodbye`] ends it at once.
 pub struct Session {
     shared: Arc<Shared>,
 }

@@ -1,9 +1,9 @@
-//! What a session asserts again after it reconnects: its open files and its locks.
+//! Reclaim: the open files and locks that a session asserts again after it reconnects.
 
 use dfs_proto::v1::{Cred, HeldLock, Lock, LockState, OpenFile, lock::Type};
 use std::collections::BTreeMap;
 
-/// Open files and locks as the master's answers told.
+/// The open files and locks that the master has confirmed.
 #[derive(Debug, Default)]
 pub(super) struct ReclaimSet {
     opens: BTreeMap<u64, OpenFile>,

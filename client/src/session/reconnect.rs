@@ -1,7 +1,7 @@
-//! How a session lives on over lost streams, elections and silence, and how it ends.
+//! Reconnect and expiry: how a session survives lost streams, elections and silence, and how it ends.
 //!
-//! A new stream says what the session holds, and sends everything again that was not answered. A session that was silent for too long is
-//! lost with its locks and leases; what it had asked for goes on in the next one.
+//! On a new stream the client reclaims what the session holds and resends every unanswered request. A session that
+//! was silent for too long expires with its locks and leases; its requests continue in the next session.
 
 use super::async_meta::replay::Replay;
 use super::classify::{

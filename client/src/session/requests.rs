@@ -1,4 +1,4 @@
-//! The session's memory, without I/O: which requests wait, which are on their way, what their answers mean.
+//! Request state machine: submits requests, builds frames and interprets answers. No I/O.
 //!
 //! ```text
 //!             submit                frame               answered
@@ -7,12 +7,12 @@
 //!                          └──── stream lost ─────┘   same sequence numbers, in their order
 //! ```
 //!
-//! A request is kept until its answer has come, its time is up, or its session has expired, and is sent again under the
-//! same sequence number after a reconnect: the master answers a repeated mutation from its record (I6). So a failover
-//! of the masters is a pause, not an error.
+//! A request is kept until it is answered, times out, or its session expires. After a reconnect it is sent again
+//! under the same sequence number, and the master answers a repeated mutation from its deduplication record
+//! (invariant I6). A failover of the masters is therefore a pause, not an error.
 //!
-//! `lowest_unanswered` speaks of mutations only: the master keeps no answers of anything else, and a lock that waits for
-//! hours must not make it keep the answers of everything since.
+//! `lowest_unanswered` covers only mutations. The master records no other answers, and a lock request that waits
+//! for hours must not force it to keep every later answer.
 
 use super::async_meta::submit::{FailedOp, PendingOp};
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
@@ -38,7 +38,7 @@ const UNDER_WAY_MAX: usize = 2 * limits::SESSION_WINDOW;
 
 pub(super) type Answered = oneshot::Sender<Response>;
 
-/// What the master said.
+/// The result of a request, with what the cache needs to know about it.
 #[derive(Debug)]
 pub struct Response {
     pub result: FsResult<Body>,
@@ -55,7 +55,7 @@ impl Response {
     }
 }
 
-/// A caller and what he is to be told, once no lock is held any more.
+/// A response and its caller, to be delivered after the session's mutex is released.
 pub(super) struct Completion {
     pub reply: Answered,
     pub heard: Response,
@@ -63,7 +63,7 @@ pub(super) struct Completion {
     pub got: Option<u64>,
 }
 
-/// What the caller of [`SessionState::answered`] has to do.
+/// The effects of a state transition, which `Shared::settle` carries out after the mutex is released.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub completions: Vec<Completion>,
@@ -81,7 +81,7 @@ pub(super) struct Outcome {
     pub mistaken: Vec<InodeNo>,
 }
 
-/// What the master wants of this client by itself.
+/// Work that the session hands to the VFS layer: lease recalls, getattr callbacks, flushes and invalidations.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SessionEvent {
     Leave(LeaseRecall),
@@ -95,7 +95,7 @@ pub enum SessionEvent {
     Doubt(InodeNo),
 }
 
-/// A lease is to be given up, down to `keep`. Nothing is believed beyond that any more.
+/// A lease that must be returned, or downgraded to `keep`. The cache already treats it as downgraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRecall {
     pub ino: InodeNo,
@@ -106,6 +106,7 @@ pub struct LeaseRecall {
     pub term: Option<LeaseTerm>,
 }
 
+/// A request that has not been answered yet.
 pub(super) struct PendingRequest {
     pub request: Request,
     /// `None`: nobody waits for the answer.

@@ -1,4 +1,5 @@
-//! What the session's calls share with its stream: which requests wait for what, what the masters have said, the time.
+//! Shared session handle: the mutex around the session state, the request window (flow control), batching and
+//! deadlines. Callers and the connection task both use it.
 
 use super::master_clock::MasterClock;
 use super::requests::{Answered, Outcome, SessionEvent};
@@ -28,6 +29,7 @@ const GATHERED_MAX: usize = 64;
 /// other in the kernel, in one directory, would else add up their time-outs.
 const HOPELESS: Duration = Duration::from_millis(200);
 
+/// What callers, the connection task and the sweeper share.
 pub struct Shared {
     pub env: Env,
     pub masters: Vec<String>,
@@ -291,7 +293,7 @@ impl Shared {
     /// unanswered requests stay as they are for the right master.
     ///
     /// Also refuses what a leader of a lower term says than one that welcomed this client: its cluster has been restored since, or has
-    /// another leader. Terms rise, over restores, too (`docs/OPERATIONS.md`), so nobody who is rightly there is refused.
+    /// another leader. Terms rise, over restores, too (`docs/operations/recover.md`), so nobody who is rightly there is refused.
     pub fn of_this_history(&self, first: &MasterFrame) -> Result<(), String> {
         let (ours, theirs) = (self.state().identity.history.clone(), history_of(first));
         if !ours.is_empty() && !theirs.is_empty() && ours != theirs {

@@ -124,7 +124,7 @@ pub(super) struct RequestTable {
 }
 
 impl RequestTable {
-    /// Gives a request its number, with which it is sent after all others.
+    /// Assigns the next sequence number to a request and queues it behind all others.
     pub fn number(&mut self, mut pending: PendingRequest) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
@@ -135,7 +135,7 @@ impl RequestTable {
         seq
     }
 
-    /// How many requests there were.
+    /// How many requests this client has submitted.
     pub fn count(&self) -> u64 {
         self.next_seq - 1
     }
@@ -159,7 +159,7 @@ pub(super) struct AsyncOps {
 }
 
 impl AsyncOps {
-    /// The next place for a change that touches these inodes.
+    /// Assigns the next position to an operation that touches these inodes.
     pub fn place(&mut self, touched: impl IntoIterator<Item = u64>, born: Option<u64>) -> QueuePosition {
         let place = QueuePosition(self.next_place);
         self.next_place += 1;
@@ -167,7 +167,7 @@ impl AsyncOps {
         place
     }
 
-    /// Whoever was told that this was done is to hear that it was not. Bytes are sent again.
+    /// Records that an acknowledged operation failed. Commits are left to the write path, which resends their data.
     pub fn undo(&mut self, request: &Request, error: &FsError, outcome: &mut Outcome) {
         if let (Some(made), Some(change)) = (request.behind, change_in(request))
             && !matches!(change, mutation::Op::Commit(_))
@@ -191,12 +191,12 @@ pub(super) struct OpensAndLocks {
 }
 
 impl OpensAndLocks {
-    /// One open less of those that the master does not know. False: it knows all that there are.
+    /// Closes one delegated open. False: there is none, so the master must be informed.
     pub fn close_quietly(&mut self, ino: InodeNo) -> bool {
         self.delegated_opens.close(ino.get())
     }
 
-    /// Whether anybody here has locks on the inode.
+    /// Whether any owner in this client has locks on the inode.
     pub fn has_locks_on(&self, ino: u64) -> bool {
         self.reclaim.has_locks_on(ino)
     }
@@ -215,17 +215,17 @@ pub(super) struct LeaseTraffic {
 }
 
 impl LeaseTraffic {
-    /// Whether somebody else wanted a directory lately that this client could change on its own.
+    /// Whether the inode's write lease was recalled recently.
     pub fn is_contested(&self, ino: u64, now: Instant) -> bool {
         self.contested.peek(&ino).is_some_and(|at| now < *at + CONTESTED)
     }
 
-    /// A lease that is given up from here on.
+    /// Describes the recall of a lease in its current term.
     pub fn leaving(&self, ino: InodeNo, held: Kind, keep: Option<Kind>) -> LeaseRecall {
         LeaseRecall { ino, held, keep, term: self.leases.tenure(ino) }
     }
 
-    /// A lease is given up after a commit.
+    /// Informs the master that a lease will be returned after a commit.
     pub fn flush_first(&mut self, ino: InodeNo) {
         if let Some(grant) = self.leases.flushing(ino) {
             self.returned.push(LeaseReturn {
@@ -237,7 +237,7 @@ impl LeaseTraffic {
         }
     }
 
-    /// What a file looks like that the master asked about.
+    /// Queues the reply to a getattr callback.
     pub fn tell(&mut self, told: v1::Told) {
         self.getattr_replies.push(told);
     }
@@ -266,7 +266,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Since when there is no master.
+    /// Since when no master is connected; `None` while one is.
     pub fn silent_since(&self) -> Option<Instant> {
         (!self.welcomed).then_some(self.silent_since)
     }

@@ -1,17 +1,20 @@
-//! Changes of names and attributes that programs are told of before the masters: under write leases on everything that they touch
-//! what comes of them is known here, by the rules that the masters go by (`dfs_proto::attr`).
+//! Asynchronous metadata operations, VFS side: decides whether a namespace or attribute change can be acknowledged
+//! before the master applies it, and applies it to the caches.
+//!
+//! With write leases on every inode involved, the client computes the outcome by the same rules as the master
+//! (`dfs_proto::attr`).
 //!
 //! ```text
-//!   program ──── mkdir ────▶ known here? leased to write? ──no──▶ asked of the master, waited for
-//!        ◀──── done ───────────── yes: the caches have it, it is on its way
-//!                                        │ in their order; others who want a lease wait for the answers
-//!                                        ▼
-//!                                     master ── refused (no room, the session was lost) ──▶ forgotten here and in the kernel;
-//!                                                                                           told by fsync and the next change there
+//!   program ── mkdir ──▶ cached, and write-leased? ──no──▶ synchronous request to the master
+//!        ◀──── done ──────── yes: caches updated, operation queued
+//!                              │ in program order; lease recalls wait for the answers
+//!                              ▼
+//!                           master ── refused (no space, session lost) ──▶ client and kernel caches invalidated;
+//!                                                                          fsync and the next change there fail
 //! ```
 //!
-//! What a crash leaves is what was done up to a moment: the master carries them out one after the other. `fsync`, of whatever file or
-//! directory, waits for all of them.
+//! The master applies the operations in order, so a crash leaves a prefix of them. `fsync` on any file or directory
+//! waits for all of them.
 
 use super::lease_recall::let_go;
 use super::open_files::FileState;
@@ -61,8 +64,8 @@ struct Named {
     bytes: bool,
 }
 
-/// What there is to remember. Its lock is taken before those of the caches and the session; while it is held, no other change of
-/// names begins here.
+/// The VFS state for asynchronous metadata operations. Its lock is taken before those of the caches and the
+/// session; while it is held, no other namespace change starts in this client.
 #[derive(Clone, Default)]
 pub(super) struct AsyncMeta {
     state: Arc<Mutex<AsyncState>>,

@@ -1,4 +1,5 @@
-//! Access times: relatime (mount(8)), sent lazily and many at a time. They recall nobody and advance no version.
+//! Access times: relatime semantics (mount(8)), sent lazily in batches. An update recalls no lease and advances no
+//! version.
 
 use super::{Client, ClientState, OpenFile, own_cred};
 use dfs_proto::InodeNo;

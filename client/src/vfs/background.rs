@@ -1,4 +1,4 @@
-//! Work that goes on after the call that began it has returned: the flush of a file that was closed.
+//! Background tasks that outlive the call that started them, such as the flush of a closed file.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
-//! Stands between the data plane and the session.
+//! Commit observer: intercepts the data plane's commits on their way to the session.
 //!
-//! * The attribute cache sees commits before the data plane drops the bytes they cover: so the size that a program sees never
-//!   falls back to that of an older answer.
-//! * Bytes that were kept under a write lease are committed under it. When it was lost with its session, they may be
-//!   committed in the next one only if nobody else has changed the file in between; else they are lost, and whoever wrote them
-//!   is told.
+//! * It updates the attribute cache before the data plane drops the committed data, so the size that a program sees
+//!   never falls back to an older value.
+//! * Data buffered under a write lease is committed under that lease. If the lease was lost with its session, the
+//!   data is committed in the next session only if no other client has changed the file. Otherwise the writer gets
+//!   a write-back error.
 
 use super::own_cred;
 use crate::cache::{Cache, MutationGuard, Touched};
@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
+/// A [`Master`] that forwards to the session and applies commits to the attribute cache.
 pub(super) struct CommitObserver {
     session: Arc<Session>,
     cache: Arc<Cache>,

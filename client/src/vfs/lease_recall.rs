@@ -1,5 +1,5 @@
-//! Giving leases up: what was kept under them is committed, what was cached is dropped, here and in the kernel; then the
-//! master is told. And taking write leases.
+//! Lease recall and return: commits the data buffered under a lease, invalidates the client's and the kernel's
+//! caches, and then returns the lease to the master. This module also acquires leases.
 
 use super::{Client, ClientState, own_cred, unexpected};
 use crate::data::DataPlane;
@@ -40,14 +40,14 @@ const LOOK_WAIT: Duration = Duration::from_secs(5);
 const FILES_AT_ONCE: usize = 64;
 const DIRS_AT_ONCE: usize = 16_384;
 
-/// Whoever keeps caches of its own behind this client: the kernel.
+/// A cache above this client, such as the kernel's, that must be invalidated when a lease ends.
 pub trait Kernel: Send + Sync + 'static {
     /// Drops what is cached of an inode: its attributes, a file's bytes, a directory's names. Returns when nothing of it is
     /// believed any more.
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()>;
 }
 
-/// An error for whoever wrote, from one who flushes for somebody else. It is kept also when he is sent home in the middle.
+/// Keeps a write-back error for the writer while another task flushes the file, even if that task is cancelled.
 struct WriterErrorGuard<'d> {
     data: &'d DataPlane,
     ino: InodeNo,

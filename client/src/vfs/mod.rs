@@ -1,8 +1,11 @@
-//! The operations on files, one family a file: what a program calls instead of the kernel.
+//! Virtual file system (VFS) layer: POSIX operations on inodes, offered by [`Client`].
 //!
-//! A request goes from here to the session (metadata) or to the data plane (bytes). The order rules of DESIGN section 5
-//! are kept here: whatever names an inode in a way that shows after a crash (a new size or time, a rename, a link, a
-//! copy by reference) first flushes the bytes this client holds of it.
+//! `ops/` has one file for each family of system calls; the files beside it hold the mechanisms that they share. An
+//! operation goes to the session (metadata) or the data plane (file contents).
+//!
+//! This layer enforces crash ordering. An operation whose effect on an inode is visible after a crash (a new size
+//! or time, a rename, a link, a copy by reference) takes effect only after the data that this client has buffered
+//! for the inode.
 
 mod async_meta;
 mod atime;
@@ -48,12 +51,16 @@ const TOUCH_INTERVAL: Duration = Duration::from_secs(3);
 /// How long the end of a session, and the last access times, may take once everything is flushed.
 const COURTESY: Duration = Duration::from_secs(2);
 
-/// A client of one cluster. Cheap to clone; all clones are one session.
+/// An inode-based client of one cluster. Clones are cheap and share one session.
+///
+/// Calls that the cache can answer do not check directory permissions, because the kernel does so for a mount. A
+/// program that acts for several users should use [`crate::FileSystem`].
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<ClientState>,
 }
 
+/// The components of a client, shared by its clones and its background tasks.
 struct ClientState {
     pub config: ClientConfig,
     pub session: Arc<Session>,

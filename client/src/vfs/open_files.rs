@@ -1,4 +1,4 @@
-//! What this client has open: one [`OpenFile`] an open, one [`FileState`] an inode.
+//! Open file table: one [`OpenFile`] for each open, one [`FileState`] for each open inode.
 
 use crate::data::read::ReadState;
 use dfs_proto::InodeNo;

@@ -1,6 +1,8 @@
-//! What is left of removed directories, FIFOs, sockets and devices. The kernel opens these without asking, so nobody
-//! else knows that a program still has one: its attributes live on here, for `fstat`, `fchmod` and the like of this
-//! client's programs, and nothing else of it does.
+//! Attributes of removed directories, FIFOs, sockets and devices.
+//!
+//! The kernel opens these without calling the file system, so the master cannot know that a program still holds
+//! one. This client keeps the attributes, and nothing else, for its own programs' `fstat`, `fchmod` and similar
+//! calls.
 
 use crate::data::write::attrs::AttrSet;
 use dfs_proto::InodeNo;
@@ -12,6 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// The least recently used are forgotten; what asks for them then gets ESTALE.
 const INODES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 
+/// The last attributes of removed inodes, with LRU eviction.
 pub struct RemovedInodes(Mutex<LruCache<InodeNo, Attr>>);
 
 impl Default for RemovedInodes {

@@ -1,8 +1,9 @@
-//! Which directories whoever walks through a tree will list next.
+//! Statahead: predicts which directories a tree walk will list next, so that the client can prefetch them.
 //!
-//! `find`, `ls -R`, `grep -r` and `rsync` list a directory, then what lies in it, one after the other, and each time wait for the master.
-//! Whoever has listed two directories beside each other will list those that follow, and whoever went below one of them will do so with the
-//! others: these are asked for ahead. Who does otherwise costs little: only so many are ever asked for and not listed.
+//! `find`, `ls -R`, `grep -r` and `rsync` list one directory after another and wait for the master each time. A
+//! program that has listed two sibling directories is expected to list the following ones, and one that descended
+//! into a sibling is expected to descend into the others. A wrong guess is cheap, because the number of prefetched
+//! but unlisted directories is bounded.
 
 use dfs_proto::InodeNo;
 use lru::LruCache;
@@ -32,7 +33,7 @@ struct Level {
     deep: bool,
 }
 
-/// The walks through this client's trees.
+/// The tree walks that this client has observed.
 pub(super) struct Statahead(Mutex<Steps>);
 
 /// What is gone once the answer for a directory that was asked for ahead has come.

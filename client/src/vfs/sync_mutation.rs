@@ -1,4 +1,5 @@
-//! Has changes made at the master, and sees to it that nobody here believes meanwhile what was before them.
+//! Synchronous mutations: sends a change to the master, and keeps the client's and the kernel's caches from serving
+//! the old state while it is in flight.
 
 use super::ClientState;
 use crate::cache::{MutationGuard, Ticket, Touched};

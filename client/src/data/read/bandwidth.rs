@@ -1,7 +1,7 @@
-//! How quickly answers come to this client, whoever sends them. Pure.
+//! Bandwidth estimation for this client's own link, across all chunk daemons. No I/O.
 //!
-//! Where its own link is slow all answers are late, and that is no daemon's fault. To ask another one, or to ask
-//! again, makes them later still: every answer crosses the link, also when nobody waits for it any more.
+//! On a slow link every reply is late, and no daemon is at fault. Hedging or retrying makes it worse, because each
+//! reply crosses the link even if nothing waits for it any more.
 
 use super::readahead::BLOCK;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ struct Estimate {
     rate: Option<u64>,
 }
 
-/// The default knows nothing yet.
+/// The estimated bandwidth of this client's link, and the bytes in flight on it.
 #[derive(Debug, Default)]
 pub(crate) struct Bandwidth(Mutex<Estimate>);
 

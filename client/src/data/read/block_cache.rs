@@ -1,4 +1,4 @@
-//! Bytes of chunks in memory. A chunk's bytes never change, so nothing here ever grows stale.
+//! Block cache: chunk data in memory. Chunk data is immutable, so entries never need invalidation.
 
 use bytes::Bytes;
 use dfs_proto::ChunkId;

@@ -1,4 +1,4 @@
-//! Where chunks live, and the right to read them.
+//! Chunk location cache: each chunk's replicas and the access token for reading it.
 
 use crate::master::Master;
 use dfs_env::Env;
@@ -10,7 +10,8 @@ use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Where a chunk is used: a slice of an inode, at an offset of the file. Whoever has the inode open to read may read it.
+/// A use of a chunk: a slice of an inode at a file offset. A session that has the inode open for reading may read
+/// the chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChunkRef {
     pub(crate) chunk: ChunkId,
@@ -23,6 +24,7 @@ const CHUNKS: usize = 65_536;
 
 type Known = lru::LruCache<ChunkId, (Arc<ChunkAccess>, Duration)>;
 
+/// The locations and tokens of recently used chunks.
 pub(crate) struct ChunkLocations {
     env: Env,
     master: Arc<dyn Master>,

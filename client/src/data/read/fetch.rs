@@ -1,4 +1,4 @@
-//! Gets verified bytes of a chunk from whichever replica has them, soonest.
+//! Hedged reads: fetches verified chunk data from whichever replica delivers it first.
 
 use super::block_cache::Run;
 use super::chunk_locations::{ChunkLocations, ChunkRef};

@@ -1,7 +1,8 @@
-//! Which chunk files of this machine are worth bringing into its memory whole. Pure.
+//! Hot chunk detection: picks the local chunk files that are worth prefetching whole into the page cache. No I/O.
 //!
-//! A disk gives a megabyte in one piece in the time of a few short reads here and there. So a chunk that has had a short read for each of its
-//! megabytes within a second is asked for whole, and the next ones need neither the disk nor a thread that waits for it.
+//! A disk delivers one contiguous megabyte in the time of a few short random reads. A chunk that gets one short
+//! read for each of its megabytes within a second is therefore prefetched. Later reads then need neither the disk
+//! nor a thread that waits for it.
 
 use lru::LruCache;
 use std::hash::Hash;

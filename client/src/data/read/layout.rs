@@ -1,4 +1,5 @@
-//! Which chunk bytes a file's bytes are: committed slices as the master told them, changed by this client's own commits.
+//! Layout cache: maps file ranges to chunk ranges. It holds the committed slices that the master returned, updated
+//! by this client's own commits.
 
 use crate::leases::{LeaseTerm, Leases};
 use dfs_proto::InodeNo;
@@ -108,7 +109,7 @@ pub struct Layouts {
     leases: Option<Arc<Leases>>,
 }
 
-/// When a question was asked: an answer that a change has overtaken is not kept.
+/// Taken before a layout query. A response that a later change has overtaken is not cached.
 #[derive(Clone, Copy, Debug)]
 pub struct LayoutTicket(u64);
 

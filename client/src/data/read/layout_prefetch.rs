@@ -1,7 +1,7 @@
-//! Whether whoever opens a file will open those beside it, too. Pure.
+//! Layout prefetch: predicts whether a program that opens a file will open its neighbours too. No I/O.
 //!
-//! Files that were made one after the other have numbers in a row, and are mostly read that way: the master is then asked once for a
-//! *block* of them where their bytes are, in place of once for each.
+//! Files created one after another have consecutive inode numbers and are usually read in that order. The client
+//! then asks the master once for the layouts of a whole *block* of inodes, instead of once for each file.
 
 use dfs_proto::InodeNo;
 use dfs_proto::limits::INODES_BESIDE;

@@ -1,13 +1,13 @@
-//! The read side: which chunk bytes a file's bytes are, and how they come here, verified, before they are asked for.
+//! Read path: maps file ranges to chunk ranges, fetches and verifies the data, and reads ahead.
 //!
 //! ```text
-//! read ─▶ layout (layout.rs) ─▶ parts ─▶ cached run (cache.rs) ────────────────────────────▶ bytes
-//!                                  └───▶ a fetch in flight, or a new one ─▶ replicas ────────┘
-//!         readahead (ahead.rs) ────────▶   (fetch.rs, peers.rs, access.rs)
+//! read ─▶ layout.rs ─▶ parts ─▶ block_cache.rs ───────────────────────────────────────────────▶ bytes
+//!                         └───▶ single_flight.rs ─▶ fetch.rs ─▶ replicas ─────────────────────────┘
+//!         readahead.rs ───────▶                     (chunk_locations.rs, replica_selection.rs)
 //! ```
 //!
-//! Sequential reads are fetched in blocks of a megabyte of the file, so that a read that lies in one block is a slice
-//! of what came from the network; random ones as they are.
+//! Sequential reads fetch 1 MiB blocks of the file, so a read within one block is a slice of the network buffer and
+//! needs no copy. Random reads fetch only the requested range.
 
 pub(crate) mod bandwidth;
 pub mod block_cache;
@@ -64,7 +64,7 @@ const LAYOUT_ANSWERS_MAX: usize = 1024;
 /// How many times a read asks anew where bytes are that have moved.
 const LAYOUTS_MAX: usize = 3;
 
-/// The read side with its I/O.
+/// The read path: its caches, predictors and I/O.
 pub(crate) struct Reader {
     master: Arc<dyn Master>,
     layouts: Layouts,

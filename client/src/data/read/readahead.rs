@@ -1,4 +1,4 @@
-//! Whether an open file is read in order, and how far ahead to read. Pure.
+//! Readahead: detects sequential access to an open file and sizes the window. No I/O.
 
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! Chunk daemons as this client knows them: streams, how quickly they answer, and which ones to ask first.
+//! Replica selection: tracks each chunk daemon's streams, latency and failures, and ranks the replicas for a read.
 
 use super::bandwidth::Bandwidth;
 use super::short_circuit::{Files, Locality, ShortCircuit};

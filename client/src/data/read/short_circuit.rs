@@ -1,7 +1,8 @@
-//! Chunks that lie on this machine: sealed ones are read without their daemon, which tells with its first answer where they are.
+//! Short-circuit reads: the client reads sealed chunks on its own machine directly from their files. The chunk
+//! daemon's first reply says where the files are.
 //!
-//! A sealed file never changes, and is verified here as the daemon would. Whatever is not as it should be is the daemon's business: a
-//! chunk that is gone or not sealed yet, a disk that is slow. So it is asked as if nothing were here.
+//! A sealed file is immutable, and the client verifies it as the daemon would. If anything is unusual (a missing or
+//! unsealed chunk, a slow disk), the client falls back to a normal read from the daemon.
 
 use super::SHORT;
 use super::block_cache::Run;
@@ -91,7 +92,7 @@ impl Files {
     }
 }
 
-/// How often bytes came from chunk files of this machine, without a daemon.
+/// How many reads were served from local chunk files, without a daemon.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShortCircuitReads {
     /// From its disks or its memory.
@@ -100,7 +101,7 @@ pub struct ShortCircuitReads {
     pub at_once: u64,
 }
 
-/// Reads from this machine's disks.
+/// Reads chunk files from this machine's disks.
 pub(crate) struct ShortCircuit {
     env: Env,
     /// Tells this machine from others.

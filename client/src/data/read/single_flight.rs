@@ -1,4 +1,4 @@
-//! Fetches that are under way: who needs the same bytes waits for the same fetch.
+//! Single-flight: concurrent reads of the same chunk range share one fetch.
 
 use super::block_cache::Run;
 use bytes::Bytes;
@@ -29,6 +29,7 @@ struct FetchTable {
     next: u64,
 }
 
+/// The fetches in flight, by chunk and offset.
 #[derive(Default)]
 pub(crate) struct SingleFlight(Mutex<FetchTable>);
 

@@ -1,7 +1,7 @@
-//! Whether what lies beside a small piece of a chunk will be read soon, too. Pure.
+//! Small-file readahead: predicts whether the data next to a small piece of a chunk will be read soon. No I/O.
 //!
-//! Files that were written one after the other lie so in a chunk, and are mostly read that way: a whole *region* then takes one fetch in
-//! place of one for each of them.
+//! Files written one after another are adjacent in a chunk and are usually read in that order. One fetch of a whole
+//! *region* then replaces one fetch for each file.
 
 use super::SHORT;
 use dfs_proto::ChunkId;

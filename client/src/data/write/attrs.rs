@@ -1,5 +1,5 @@
-//! Attributes that a program set on a file with bytes that are not committed: they go to the master with the bytes, in
-//! one command. Unpacking an archive writes a file, sets its times, owner and mode, and closes it. Pure.
+//! Buffered attribute changes: attributes set on a file with uncommitted data go to the master in the same commit.
+//! This serves archive extraction, which writes a file, sets its times, owner and mode, and closes it. No I/O.
 
 use super::RunNo;
 use dfs_proto::cred::{PRIVILEGED, SET_GID};

@@ -1,13 +1,14 @@
-//! What is done when chunk daemons run out of room.
+//! Backpressure when chunk daemons run out of space.
 //!
-//! A record that is refused costs its chunk, and what of a chunk is not committed is cut off with it. Who went on as ever would
-//! send the same bytes into the same room again and again, and no cluster would ever be full. So once a daemon had no room, the
-//! less there is the less is sent behind bytes that are not committed, in the end one record at a time. Then all room is used,
-//! and the masters say that there is no more.
+//! A refused record ends its chunk, and the chunk's uncommitted data is discarded with it. A client that kept its
+//! usual window would resend the same data into the same space forever, and the cluster would never fill. So once a
+//! daemon has reported a lack of space, the client lowers its limit on uncommitted data in flight as free space
+//! shrinks, down to one record at a time. All space then gets used, and the masters report that the cluster is
+//! full.
 //!
-//! They say so only if waiting does not help: no daemon is away that may have some, and no chunk is about to be deleted. Bytes
-//! that wait for a chunk are given up when the masters have said it for [`FULL_MS`], on a hard mount too. As long as they say
-//! something else, the bytes wait for the operation time-out, as for a cluster that does not answer.
+//! The masters report that only if waiting cannot help: no absent daemon may have space, and no chunk is about to
+//! be deleted. Data that waits for a chunk fails when they have reported it for [`FULL_MS`], even on a hard mount.
+//! With any other refusal the data waits for the operation time-out, as for an unresponsive cluster.
 
 use super::PoolPolicy;
 use super::chunk::{OpenChunk, Pool};

@@ -1,4 +1,4 @@
-//! The chunks that this session appends to, and the pools that they are taken from. Pure.
+//! Open chunks that this session appends to, and the pools of preallocated chunks that supply them. No I/O.
 
 use super::PoolPolicy;
 use super::backpressure::Full;

@@ -1,9 +1,9 @@
-//! Whether what was written may be stored after close(2) has returned.
+//! Close policy: decides whether close(2) may return before the file's data is stored.
 //!
-//! A program that does not fsync is told of an error by its next call on the file, and close is the last one. So close waits whenever
-//! anything suggests that the bytes might not get where they should (a refusal, a connection that broke), and whenever nothing was
-//! heard for a moment that suggests that they will: a cluster that has just lost its power says nothing. While answers come in all the
-//! time, nobody needs to wait for a small file, and many of them are stored side by side.
+//! A program that does not fsync learns of an error from its next call on the file, and close is the last one. So
+//! close waits after any sign of trouble (a refusal, a broken connection). It also waits if no recent reply shows
+//! that the cluster is healthy, because a cluster that has just lost power sends nothing. While replies keep
+//! arriving, close does not wait for a small file, and many such files are stored in parallel.
 
 use super::PoolPolicy;
 use super::core::Core;
@@ -18,7 +18,7 @@ const RECENT: Duration = Duration::from_millis(200);
 /// For how long a failure is remembered.
 const REMEMBERED: Duration = Duration::from_secs(10);
 
-/// How it went lately.
+/// The time of the last failure and of the last successful commit.
 #[derive(Debug, Default)]
 pub(super) struct RecentHealth {
     failed_at: Option<Duration>,

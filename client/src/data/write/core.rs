@@ -1,5 +1,5 @@
-//! What becomes of written bytes, decided without I/O: events in, [`Action`]s out. The chunks' side of it stands in
-//! `dispatch.rs`.
+//! Write-back state machine: events in, [`Action`]s out, no I/O. This file handles inodes and commits;
+//! `dispatch.rs` handles chunks.
 
 use super::attrs::{AttrSet, PendingAttrs};
 use super::chunk::{OpenChunk, Pool};
@@ -40,7 +40,8 @@ pub struct Dirty {
     pub set: Option<(AttrSet, Timestamp)>,
 }
 
-/// The state of the write side. One owner; every event is a method, its consequences wait in `actions`.
+/// The state machine of the write path. It has one owner. Each event is a method, and its effects collect in
+/// `actions`.
 #[derive(Debug)]
 pub struct Core {
     pub(super) settings: Settings,
@@ -654,7 +655,7 @@ impl Core {
                 // The answer does not say which chunk was fenced, so all that the commit named are given up.
                 let chunks: BTreeSet<ChunkId> = commit.records.iter().map(|record| record.chunk).collect();
                 let tell = error.code == ErrorCode::ErrorStaleEpoch;
-                // If somebody else has changed the inode meanwhile, the next commit is refused as a whole (`vfs/observer.rs`).
+                // If somebody else has changed the inode meanwhile, the next commit is refused as a whole (`vfs/commit_observer.rs`).
                 self.take_back(ino, commit);
                 for chunk in chunks {
                     self.give_up(chunk, &[], &error, tell, now);

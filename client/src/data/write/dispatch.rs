@@ -1,4 +1,5 @@
-//! Which chunk takes which record, and what becomes of chunks: the other half of [`Core`].
+//! Record dispatch: assigns records to chunks, and allocates, seals and abandons chunks. This is the chunk half of
+//! [`Core`].
 
 use super::chunk::{
     CHUNKS_MAX, CONGESTED_BYTES, KEEP_WHOLE, OPEN_MAX, OpenChunk, SEALS_MAX, STRIPES, Spare, WINDOW_ALL,

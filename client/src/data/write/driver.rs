@@ -1,4 +1,5 @@
-//! Carries out what the write side's core decides: streams to daemons, commits and allocations at the master, timers.
+//! I/O driver of the write path: executes the state machine's actions (appends to daemons, commits and allocations
+//! at the master) and runs its timers.
 
 use super::Under;
 use super::attrs::AttrSet;
@@ -59,7 +60,7 @@ impl WriterState {
     }
 }
 
-/// The write side with its I/O.
+/// The write path's state machine together with its I/O.
 pub(crate) struct Writer {
     env: Env,
     master: Arc<dyn Master>,

@@ -1,11 +1,13 @@
-//! Errors of lost bytes on their way to the programs that wait for them. One that was killed, or waited for too long, hears nothing. If that is so
-//! for all that waited, the error comes back for whoever asks next; if one of them heard it, nobody hears it twice.
+//! Write-back errors: delivers the error for lost data to the callers that wait for it.
+//!
+//! A caller that was killed or timed out receives nothing. If no waiter received the error, it is kept for the next
+//! call on the file. If one did, it is not reported again.
 
 use dfs_proto::{FsError, InodeNo};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Those that have come back. Its lock is taken after all others, and nothing is done under it.
+/// Errors that no waiter received. Its lock is taken after all others, and nothing is called under it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnreportedErrors(Arc<Mutex<Vec<(InodeNo, FsError)>>>);
 
@@ -32,7 +34,7 @@ impl Drop for Source {
     }
 }
 
-/// An error that somebody is to hear of; each who waited has a clone.
+/// The error for lost data, on its way to a caller. Each waiter holds a clone.
 #[derive(Clone, Debug)]
 pub struct WriteBackError(Arc<Source>);
 

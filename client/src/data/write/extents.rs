@@ -1,4 +1,4 @@
-//! The dirty bytes of one inode: what its file shows beyond what is committed. Pure.
+//! Dirty extents: the uncommitted byte ranges of one inode, which reads overlay on the committed data. No I/O.
 
 use super::RunNo;
 use bytes::Bytes;

@@ -1,15 +1,16 @@
-//! Small records that somebody waits for go to every replica of their chunk at once.
+//! Client fan-out: small records that a caller waits for go to all replicas of their chunk in parallel.
 //!
-//! Others go to the first replica, who forwards them: so a stream passes the client's network once. A small record loses more time on that way
-//! than its bytes are worth. No record may overtake another one, so a chunk changes from one way to the other only while
-//! nothing is owed. A stream that waits for that lets nothing else into the burst.
+//! Other records use chain replication: the first replica forwards them, so a stream crosses the client's link
+//! once. For a small record the extra hop costs more than the extra bytes. Records must not overtake each other, so
+//! a chunk switches between the two modes only while no acknowledgement is outstanding. A stream that waits for the
+//! switch closes the current fan-out (a *burst*) to further records.
 
 use dfs_proto::v1::{AppendReply, Replica};
 
 /// Bytes of a burst.
 pub const BURST_BYTES: u64 = 64 << 10;
 
-/// What a replica has said that it holds.
+/// What a replica has acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaProgress {
     pub length: u64,
@@ -36,7 +37,7 @@ impl From<&AppendReply> for ReplicaProgress {
     }
 }
 
-/// Records of a chunk on their way to each replica.
+/// The progress of each replica during one fan-out.
 #[derive(Debug)]
 pub struct FanOut {
     /// Up to where the chunk was there before.

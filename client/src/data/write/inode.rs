@@ -1,4 +1,4 @@
-//! One inode's way from unsent bytes to a commit. Pure.
+//! Write-back state of one inode, from unsent data to its commit. No I/O.
 
 use super::attrs::{AttrSet, PendingAttrs};
 use super::commit::prepared::{Fate, Prepared, PreparedSlices};

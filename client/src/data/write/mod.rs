@@ -1,5 +1,5 @@
-//! The write side: bytes wait in memory, are packed into records of open chunks, and become part of their files by
-//! commits that name only what is on disk on every replica.
+//! Write path: buffers writes in memory, appends them as records to open chunks, and commits them to their files. A
+//! commit names only data that is on disk on every replica.
 //!
 //! ```text
 //!            write()                cut: 1 MiB full,             dispatch: a chunk has room
@@ -12,14 +12,16 @@
 //!                      dropped from memory ◀────────────── committed ◀──── commit in flight (one an inode)
 //! ```
 //!
-//! [`core::Core`] decides (events in, [`Action`]s out, no runtime, no clock); `driver::Writer` acts. The invariants:
+//! [`core::Core`] decides (events in, [`Action`]s out, no runtime, no clock), and `driver::Writer` does the I/O.
+//! The invariants:
 //!
-//! * every byte written stays in memory until the master has committed it, or until the error that replaces it is
-//!   kept to be reported: a chunk that fails costs time, never bytes;
-//! * an inode's records are committed in the order in which they were cut, so a later write is never undone by an
-//!   earlier one that took longer;
-//! * a commit is made only when every replica has the records on disk that it names (`prepared.rs` has one noted before);
-//! * memory is bounded: unsent bytes + every run and record that is not committed.
+//! * Written data stays in memory until the master has committed it, or until an error is recorded in its place. A
+//!   failed chunk costs time, never data.
+//! * An inode's records are committed in the order in which they were cut, so a slow earlier write never overwrites
+//!   a later one.
+//! * A commit takes effect only when every replica has its records on disk (`commit/prepared.rs` prepares one
+//!   earlier).
+//! * Memory is bounded. The bound covers unsent data and every uncommitted run and record.
 
 pub mod attrs;
 mod backpressure;
@@ -44,7 +46,7 @@ use dfs_proto::v1;
 use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId};
 use std::time::Duration;
 
-/// What allows bytes to be kept.
+/// The lease that allows a write to be buffered.
 #[derive(Clone, Copy)]
 pub enum Under<'l> {
     /// A write lease that is not being given up.
@@ -86,7 +88,7 @@ impl From<Policy> for PoolPolicy {
     }
 }
 
-/// Who waits until bytes are committed.
+/// A caller that waits for data to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Waiter {
     /// A flush, which tells its caller of errors.
@@ -114,7 +116,7 @@ pub struct Settings {
     pub write_behind: Duration,
 }
 
-/// What the core wants done.
+/// I/O that the state machine requests from the driver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Send an append to a replica of its chunk, in this order. The checksums are still to be filled in.

@@ -1,8 +1,9 @@
-//! Packs: short pieces that go to one chunk at the same time travel, and lie on the disks, as one record. Pure.
+//! Record packing: short pieces bound for one chunk at the same time are sent and stored as one record, a *pack*.
+//! No I/O.
 //!
-//! What a record costs a daemon hardly depends on its length while that is short, so small files that are gathered, and writes here and there
-//! in one file, share that. A replica has a record whole or not at all, and is cut only between two: so a commit names the end of the pack,
-//! wherever in it its own bytes are.
+//! A daemon's cost for a short record hardly depends on its length, so batched small files and scattered writes to
+//! one file share that cost. A replica holds a record entirely or not at all, and is truncated only between
+//! records. A commit therefore names the end of the pack, wherever its own data lies within it.
 
 use super::Action;
 use super::core::Core;

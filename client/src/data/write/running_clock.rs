@@ -1,11 +1,12 @@
-//! The time that the write side reckons by. It stands still while this process does not run, as when its machine sleeps: nobody else is
-//! late then. Pure.
+//! Running-time clock for the write path's time-outs. It stops while this process does not run, for example during
+//! a suspend, so that the pause is not blamed on a server. No I/O.
 
 use std::time::Duration;
 
 /// While there is something to look after, time is looked at many times a second. So each look lets no more pass than this.
 const MOST: Duration = Duration::from_secs(1);
 
+/// The boot clock, minus the time during which the process did not run.
 #[derive(Debug)]
 pub(super) struct RunningClock {
     /// On the boot clock.

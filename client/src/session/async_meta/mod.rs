@@ -1,4 +1,5 @@
-//! session/async_meta
+//! Asynchronous metadata operations, session side: submission and replay. The bookkeeping is in the crate's
+//! top-level `async_meta/`.
 
 pub(super) mod replay;
 pub(super) mod submit;

@@ -1,8 +1,9 @@
-//! Changes that are sent together with the bytes they come after, and what is done when those were not committed.
+//! Replay of asynchronous metadata operations that were sent together with a commit that did not succeed.
 //!
-//! Each names the last commit that was sent before it and is not answered (`Behind.needs`). The master makes it only if it has made that:
-//! so if a commit is not made, nothing is that was sent after it. All of that comes back, and then to the front of the lane, where names wait
-//! for their bytes, under new numbers. Until then nothing that was told later is sent.
+//! Each operation names the last unanswered commit sent before it (`Behind.needs` on the wire), and the master
+//! applies it only if that commit succeeded. A failed commit therefore holds back everything sent after it. The
+//! session collects those operations and returns them to the front of the ordered queue, where they wait for their
+//! data again and get new sequence numbers. Until then it sends no later operation.
 
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
@@ -13,6 +14,7 @@ use dfs_proto::v1::{Attr, mutation};
 use dfs_proto::{FsError, FsResult, limits};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+/// Tracks operations that were sent together with a commit, until their outcome is known.
 #[derive(Debug, Default)]
 pub(in crate::session) struct Replay {
     /// Commits that lead changes and are not answered.

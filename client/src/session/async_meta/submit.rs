@@ -1,4 +1,5 @@
-//! Changes that a program is told of before the masters have made them: on their way into the stream, and what becomes of them.
+//! Submission of asynchronous metadata operations: queues each one, compares the master's answer with the predicted
+//! outcome, and records failures.
 
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker;
@@ -15,11 +16,11 @@ use tokio::time::Instant;
 /// Changes that wait for bytes, at most: whoever syncs anything waits for them.
 const AWAITING_MAX: usize = 1024;
 
-/// A program cannot be told of a change before the master has made it.
+/// The operation cannot be asynchronous: the caller must wait for the master.
 #[derive(Debug)]
 pub(in crate::session) struct MustWait;
 
-/// A change that a program was told of, and that was not made.
+/// An asynchronous metadata operation that failed after it was acknowledged.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FailedOp {
     pub change: mutation::Op,
@@ -29,7 +30,7 @@ pub struct FailedOp {
     pub error: FsError,
 }
 
-/// What a program is told before it is so.
+/// The predicted outcome of an asynchronous metadata operation, as acknowledged to the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingOp {
     /// In which it is to be made so.
@@ -73,7 +74,7 @@ fn changed(body: &Body) -> (Option<v1::Attr>, Option<u64>) {
     }
 }
 
-/// Whether something has come as a program was told.
+/// Whether the master's answer matches the predicted outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Prediction {
     Yes,

@@ -1,8 +1,9 @@
-//! Locks that are taken and given up here, without a question to the master.
+//! Delegated locks: advisory locks that the client grants and releases without contacting the master.
 //!
-//! Whoever has the write lease on a file and all of its locks may decide about them alone: the master says so with a lock that it
-//! gives, and has the lease back before it gives anybody else one, or tells of one. With the lease, or ahead of the next question about
-//! the file's locks, it is told which there are. So a database that one machine uses costs no message for its locks.
+//! A client that holds a file's write lease and all of its locks may decide about them locally. The master signals
+//! this when it grants a lock, and recalls the lease before it grants or reports a lock to another client. The
+//! client sends its current locks when it returns the lease, or ahead of its next lock request for that file. A
+//! database that only one machine uses thus needs no messages for locking.
 
 use super::opens::Opens;
 use crate::leases::{Kind, LeaseTerm, Leases};
@@ -18,7 +19,7 @@ const FILES_MAX: usize = 1024;
 /// Locks of this client up to which that is done: the master has the last word on how many there may be.
 const LOCKS_MAX: usize = 4096;
 
-/// The files, each with the term of the lease under which that is so, and what the master is to be told of others.
+/// The files whose locks are delegated, each with its lease term, and the lock reports due to the master.
 #[derive(Debug, Default)]
 pub(in crate::session) struct DelegatedLocks {
     files: HashMap<u64, LeaseTerm>,

@@ -1,11 +1,11 @@
-//! Files that programs have open to read, and of which the master has not been told: a lease keeps their inodes. It is told when the lease
-//! goes, or when something is asked that only an open file allows. Pure.
+//! Delegated opens: read-only opens that the master does not know of, because a lease keeps the inode alive. The
+//! client registers them when it returns the lease, or before a request that requires an open file. No I/O.
 
 use dfs_proto::operation::Effect;
 use dfs_proto::v1::{Cred, OpenFile, hold, mutation, query, request};
 use std::collections::BTreeMap;
 
-/// By inode: on whose behalf, and how many times.
+/// By inode: the opener's credential and the number of opens.
 #[derive(Debug, Default)]
 pub(in crate::session) struct DelegatedOpens(BTreeMap<u64, (Cred, u32)>);
 

@@ -1,4 +1,4 @@
-//! lookup, getattr, setattr, access.
+//! Attribute operations: lookup, getattr, setattr, access.
 
 use crate::cache::Touched;
 use crate::data::AttrSet;

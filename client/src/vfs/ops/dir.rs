@@ -1,4 +1,4 @@
-//! Reading directories.
+//! Directory listing: readdir and readdirplus.
 
 use crate::cache::Edition;
 use crate::vfs::{Client, ClientState, unexpected};

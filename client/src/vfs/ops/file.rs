@@ -1,4 +1,4 @@
-//! open, read, write, append, flush, fsync, release.
+//! File I/O: open, read, write, append, flush, fsync, release.
 
 use super::attr::{check_end, is_dense};
 use crate::data::read::ANY_VERSION;
@@ -278,7 +278,7 @@ impl Client {
     }
 
     /// What close(2) does: an error of a write in the background is reported, and what was written is on its way. Waits until it is
-    /// durable unless it is little, the file has no holes, and everything goes well (`write/weather.rs`): then that takes some
+    /// durable unless it is little, the file has no holes, and everything goes well (`data/write/close_policy.rs`): then that takes some
     /// milliseconds more, and an error is for whoever writes or syncs the file next.
     ///
     /// # Errors

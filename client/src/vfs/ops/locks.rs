@@ -1,5 +1,5 @@
-//! Advisory locks: fcntl and flock, held at the master, or by the session as long as nobody else uses the file (`session/alone.rs`).
-//! The session asserts them again after a failover.
+//! Advisory locks: fcntl and flock. The master holds them, or the session does while no other client uses the file
+//! (`session/delegation/locks.rs`). The session reclaims them after a failover.
 
 use crate::vfs::{Client, ClientState, own_cred, unexpected};
 use dfs_proto::v1::{self, ErrorCode, answer, hold};

@@ -1,4 +1,4 @@
-//! vfs/ops
+//! File system operations of `Client`, one file for each family of system calls.
 
 pub(super) mod attr;
 pub(super) mod dir;

@@ -1,4 +1,4 @@
-//! create, mkdir, symlink, mknod, unlink, rmdir, rename, link, readlink.
+//! Namespace operations: create, mkdir, symlink, mknod, unlink, rmdir, rename, link, readlink.
 
 use crate::cache::{Ticket, Touched};
 use crate::vfs::{
@@ -386,7 +386,7 @@ impl ClientState {
         self.lost_name(attr);
     }
 
-    /// The same of one that is leased to write, and was this before; `after_bytes`: see [`Cache::did_beside_bytes`].
+    /// The same of one that is leased to write, and was this before; `after_bytes`: see [`crate::cache::Cache::did_beside_bytes`].
     pub(in crate::vfs) fn did_lose_name(&self, before: &Attr, after_bytes: bool, now: v1::Timestamp) {
         let attr = self.cache.did_beside_bytes(before, after_bytes, |attr| attr.loses_name(now));
         self.lost_name(&attr);

@@ -1,4 +1,4 @@
-//! fallocate, lseek for data and holes, copy_file_range.
+//! Byte range operations: fallocate, lseek for data and holes, copy_file_range.
 
 use super::attr::check_end;
 use crate::cache::Touched;

@@ -1,4 +1,4 @@
-//! Paths, for callers without a kernel in front of them.
+//! Path resolution at the master, in one query, for callers that have no kernel to walk paths for them.
 
 use crate::vfs::{Client, entry};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Space and numbers of files.
+//! File system statistics (statfs): space and file counts.
 
 use crate::vfs::{Client, own_cred, unexpected};
 use dfs_proto::FsResult;

@@ -1,4 +1,4 @@
-//! Extended attributes.
+//! Extended attribute (xattr) operations: get, set, list, remove.
 
 use crate::cache::Touched;
 use crate::vfs::{Client, ClientState, entry, unexpected};

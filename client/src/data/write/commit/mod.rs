@@ -1,4 +1,4 @@
-//! Turns the synced records of an inode into the slices of one commit. Pure.
+//! Commit construction: turns an inode's synced records into the slices of one commit. No I/O.
 
 pub(super) mod prepared;
 

@@ -1,13 +1,16 @@
-//! Commits that are sent beside their bytes: whoever syncs a small write waits for the daemons' disks and the masters' logs at the same time.
-//! That takes a commit more, so it is done only while nobody else's bytes are on their way, as for [`super::burst`]. What the masters make of
-//! such a commit stands in `master/src/state/ops/prepared.rs`.
+//! Prepared commits: the commit is sent in parallel with its data, so that an fsync of a small write waits for the
+//! daemons' disks and the masters' logs at the same time.
+//!
+//! This costs an extra commit, so the client does it only while no other file's data is in flight, as for fan-out
+//! (`fan_out.rs`). The master's half is in `master/src/state/ops/prepared.rs`.
 //!
 //! ```text
 //!   append + sync ─▶ every replica ─┐
 //!   Commit{prepare} ─▶ masters ─────┴─▶ fsync returns      next commit, or 50 ms later: Commit{confirms}
 //! ```
 //!
-//! Until it is made the bytes stay here as if they were not committed: reads find them, and the lease is not given back.
+//! Until the commit is confirmed, the client treats the data as uncommitted: reads find it in memory, and the lease
+//! is not returned.
 
 use crate::data::write::RunNo;
 use crate::data::write::Waiter;
