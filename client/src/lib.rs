@@ -45,7 +45,7 @@ pub mod vfs;
 pub use config::ClientConfig;
 pub use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
-pub use facade::{DirEntry, DirPage, File, FileSystem, OpenOptions};
+pub use facade::{File, FileSystem, ListEntry, ListPage, OpenOptions};
 
 pub use cache::Edition;
 pub use data::read::ShortCircuitReads;

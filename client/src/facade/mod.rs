@@ -60,7 +60,7 @@ pub struct FileSystem {
 /// One name in a directory.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-pub struct DirEntry {
+pub struct ListEntry {
     /// The name, without the directory's path.
     pub name: Bytes,
     /// The file type.
@@ -72,9 +72,9 @@ pub struct DirEntry {
 /// One page of a directory listing.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-pub struct DirPage {
+pub struct ListPage {
     /// In hash order, without `.` and `..`.
-    pub entries: Vec<DirEntry>,
+    pub entries: Vec<ListEntry>,
     /// The cursor for the next page; `None` on the last page.
     pub next: Option<u64>,
 }
@@ -126,14 +126,14 @@ impl FileSystem {
         self.resolve(path).await.map_err(at(path))
     }
 
-    /// Lists one page of a directory. Pass `None` for the first page, then each page's [`DirPage::next`].
+    /// Lists one page of a directory. Pass `None` for the first page, then each page's [`ListPage::next`].
     ///
     /// `limit` is clamped to 1..=1024. A page can be shorter, and is longer if names at its end share a hash. Each name
     /// that exists throughout the listing appears exactly once.
     ///
     /// # Errors
     /// `ErrorNotDir`; `ErrorAccess` without read permission.
-    pub async fn list(&self, path: impl AsRef<[u8]>, cursor: Option<u64>, limit: u32) -> FsResult<DirPage> {
+    pub async fn list(&self, path: impl AsRef<[u8]>, cursor: Option<u64>, limit: u32) -> FsResult<ListPage> {
         let path = path.as_ref();
         let list = async {
             let dir = self.resolve(path).await?;
@@ -147,8 +147,9 @@ impl FileSystem {
         };
         let page = list.await.map_err(at(path))?;
         let next = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
-        let entry = |entry: v1::DirEntry| DirEntry { kind: entry.kind(), name: entry.name, attr: entry.attr };
-        Ok(DirPage { entries: page.entries.into_iter().map(entry).collect(), next })
+        let entry =
+            |entry: v1::DirEntry| ListEntry { kind: entry.kind(), name: entry.name, attr: entry.attr };
+        Ok(ListPage { entries: page.entries.into_iter().map(entry).collect(), next })
     }
 
     /// Creates a directory with the permission bits `mode`. Its parent must exist.

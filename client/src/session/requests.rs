@@ -642,4 +642,5 @@ pub(super) fn named_leader(frame: &MasterFrame) -> Option<String> {
 }
 
 #[cfg(test)]
+#[path = "requests_tests.rs"]
 mod tests;
