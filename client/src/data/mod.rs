@@ -1,29 +1,35 @@
-//! The data plane: file bytes in and out. Writes wait in memory and go to chunks behind the program's back
-//! ([`crate::write`]); reads come from chunks, caches, and what is not committed yet ([`crate::read`]).
+//! Data plane: moves file contents between the client and the chunk daemons.
+//!
+//! Writes are buffered in memory and written back to chunks in the background ([`write`](mod@write)). Reads combine
+//! chunks, caches and uncommitted writes ([`read`]).
 
-pub(crate) mod links;
+pub mod read;
+pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
+pub mod write;
 
+use crate::async_meta::ordered_queue::QueuePosition;
+#[doc(hidden)]
+pub use crate::compat::data::*;
 use crate::leases::Leases;
 use crate::master::Master;
-use crate::read::layout::Asked;
-use crate::read::{ReadState, Reader};
-use crate::session::Place;
-pub use crate::write::Under;
-use crate::write::driver::{Hooks, Writer};
-use crate::write::{PoolPolicy, Settings};
 use bytes::{Bytes, BytesMut};
 use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_proto::v1::{self, Attr};
 use dfs_proto::{ChunkId, FsResult, InodeNo};
+use read::layout::LayoutTicket;
+use read::{ReadState, Reader};
 use std::sync::Arc;
 use std::time::Duration;
+pub use write::Under;
+use write::driver::{Hooks, Writer};
+use write::{PoolPolicy, Settings};
 
-pub use crate::write::attrs::AttrSet;
-pub use crate::write::core::Dirty;
-pub use crate::write::unheard::Loss;
+pub use write::attrs::AttrSet;
+pub use write::core::Dirty;
+pub use write::errors::WriteBackError;
 
 /// The data plane's settings.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +77,7 @@ impl Hooks for ToReader {
     }
 }
 
-/// File bytes of one client.
+/// The read and write paths of one client.
 pub struct DataPlane {
     writer: Arc<Writer>,
     reader: Arc<Reader>,
@@ -141,7 +147,7 @@ impl DataPlane {
     ///
     /// # Errors
     /// As [`DataPlane::flush`].
-    pub async fn sync(&self, ino: InodeNo, plain: Option<u64>) -> Result<(), Loss> {
+    pub async fn sync(&self, ino: InodeNo, plain: Option<u64>) -> Result<(), WriteBackError> {
         self.writer.sync(ino, plain).await
     }
 
@@ -159,7 +165,7 @@ impl DataPlane {
     ///
     /// # Errors
     /// An earlier error of the inode, once.
-    pub fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, Loss> {
+    pub fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, WriteBackError> {
         self.writer.leave(ino, size)
     }
 
@@ -229,7 +235,7 @@ impl DataPlane {
     }
 
     /// This change comes after everything that was written to the inode so far, which is stored soon: [`Master::followed`] is told then.
-    pub fn follow(&self, ino: InodeNo, place: Place) {
+    pub fn follow(&self, ino: InodeNo, place: QueuePosition) {
         self.writer.follow(ino, place);
     }
 
@@ -302,7 +308,7 @@ impl DataPlane {
 
     /// To be called before the master is asked something that it answers with a layout, too.
     #[must_use]
-    pub fn asking(&self) -> Asked {
+    pub fn asking(&self) -> LayoutTicket {
         self.reader.asking()
     }
 
@@ -313,7 +319,7 @@ impl DataPlane {
     }
 
     /// Takes note of an answer of the master about the file from its beginning ([`v1::Opened`]).
-    pub fn learn_layout(&self, ino: InodeNo, layout: &v1::Layout, asked: Asked) {
+    pub fn learn_layout(&self, ino: InodeNo, layout: &v1::Layout, asked: LayoutTicket) {
         self.reader.learn_layout(ino, layout, asked);
     }
 
@@ -347,7 +353,7 @@ impl DataPlane {
 
     /// How often bytes were read from this machine's disks, without a daemon.
     #[must_use]
-    pub fn reads_here(&self) -> crate::ReadsHere {
+    pub fn reads_here(&self) -> crate::ShortCircuitReads {
         self.reader.reads_here()
     }
 

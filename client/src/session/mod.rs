@@ -1,50 +1,50 @@
-//! The session with the cluster: one long-lived stream to the leading master, for all calls of this client.
+//! Client session: one long-lived stream to the leading master, shared by all calls of this client.
 //!
-//! A call puts its request where the stream picks it up (`requests::State`), wakes the stream and waits for its answer.
-//! `link` keeps the stream alive, `route` knows which master to try next. A lost stream, a lost leader, a restarted
-//! cluster are pauses: requests are kept and sent again until the operation time-out.
+//! A call adds its request to the session state (`state.rs`), wakes the stream and waits for the answer.
+//! `connection.rs` keeps the stream alive, and `leader_discovery.rs` picks the master to try. A lost stream, a new
+//! leader or a restarted cluster only pauses a call: the session resends its request until the operation time-out.
 //!
-//! When the master has closed the session because it was silent for too long, a new one is opened and
-//! [`Master::session_changed`] tells. Then locks are lost (a warning is logged), files stay open, and a change that was sent
-//! and not answered is sent again under the old session's name: it gets the answer of then, or is made now (commits are fenced
-//! and repeated by the data plane).
+//! If the master expires the session because it was silent for too long, the client opens a new one and signals
+//! [`Master::session_changed`]. Locks are then lost, with a warning in the log, and files stay open. An unanswered
+//! mutation is resent with the old session's identity: the master returns the recorded answer or applies it now.
+//! Commits are fenced, and the data plane repeats them.
 
-mod alone;
-mod behind;
-mod held;
-mod kinds;
-mod lane;
-mod life;
-mod link;
-mod quiet;
+mod async_meta;
+mod classify;
+mod connection;
+mod delegation;
+mod leader_discovery;
+mod master_clock;
+mod reclaim;
+mod reconnect;
 mod requests;
-mod rewind;
-mod route;
 mod shared;
-mod time;
-mod told;
-mod untold;
+mod state;
 
-use crate::leases::{Kind, Leases, Term, Unclean};
+pub use crate::async_meta::ordered_queue::QueuePosition;
+use crate::async_meta::tracker::Barrier;
+#[doc(hidden)]
+pub use crate::compat::session::*;
+use crate::leases::{Kind, LeaseTerm, Leases, Unclean};
 use crate::{ClientConfig, Defaults, Master};
+pub use async_meta::submit::{FailedOp, PendingOp};
 use async_trait::async_trait;
-use behind::After;
 use dfs_env::{Env, runtime};
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp, answer, hold, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId, limits};
-pub use lane::Place;
-pub use requests::{Heard, Leaving, Wanted};
-use requests::{Outcome, State};
+use requests::Outcome;
+pub use requests::{LeaseRecall, Response, SessionEvent};
 use shared::Shared;
+use state::SessionState;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{SemaphorePermit, TryAcquireError, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
-pub use told::{Promise, Undone};
 
-/// A session. Dropping it ends the connection; the master expires the session later. See [`Session::goodbye`].
+/// A session with the leading master. Dropping it closes the connection, and the master expires the session later;
+/// [`Session::goodbye`] ends it at once.
 pub struct Session {
     shared: Arc<Shared>,
 }
@@ -60,14 +60,14 @@ impl Session {
     pub async fn connect(
         env: Env,
         config: &ClientConfig,
-    ) -> FsResult<(Arc<Self>, mpsc::UnboundedReceiver<Wanted>)> {
+    ) -> FsResult<(Arc<Self>, mpsc::UnboundedReceiver<SessionEvent>)> {
         if config.masters.is_empty() {
             return Err(FsError::new(ErrorCode::ErrorInvalid, "no masters are configured"));
         }
         let (wanted, wants) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared::new(env, config, wanted));
         let (connected, swept) = (Arc::clone(&shared), Arc::downgrade(&shared));
-        tokio::spawn(runtime::lasting(move || link::run(Arc::clone(&connected))));
+        tokio::spawn(runtime::lasting(move || connection::run(Arc::clone(&connected))));
         tokio::spawn(runtime::lasting(move || shared::sweep(swept.clone())));
         // From here dropping the session stops both tasks.
         let session = Arc::new(Self { shared: Arc::clone(&shared) });
@@ -87,7 +87,7 @@ impl Session {
                 format!(
                     "no master took the session within {:?}: {}",
                     config.connect_timeout,
-                    shared.state().cause
+                    shared.state().connection.cause
                 ),
             )),
         }
@@ -98,8 +98,8 @@ impl Session {
         let mut finished = self.shared.finished.subscribe();
         let connected = {
             let mut state = self.shared.state();
-            state.say_goodbye();
-            state.welcomed
+            state.lifecycle.say_goodbye();
+            state.connection.welcomed
         };
         self.shared.wake();
         if connected && timeout(bound, finished.wait_for(|finished| *finished)).await.is_err() {
@@ -111,7 +111,7 @@ impl Session {
     /// The cluster's name.
     #[must_use]
     pub fn cluster_id(&self) -> String {
-        self.shared.state().cluster_id.clone()
+        self.shared.state().identity.cluster_id.clone()
     }
 
     /// Whether the master takes what root does here for nobody's.
@@ -123,7 +123,7 @@ impl Session {
     /// Whether somebody else wanted a directory lately that this client could change on its own: it would not keep it for long.
     #[must_use]
     pub fn is_contested(&self, dir: InodeNo) -> bool {
-        self.shared.state().is_contested(dir.get(), Instant::now())
+        self.shared.state().leasing.is_contested(dir.get(), Instant::now())
     }
 
     /// Whether the master knows commits that are only to be noted.
@@ -141,13 +141,13 @@ impl Session {
     /// The master that the session was last connected to.
     #[must_use]
     pub fn leader(&self) -> String {
-        self.shared.state().leader.clone()
+        self.shared.state().connection.leader.clone()
     }
 
     /// Whether a master is listening, as far as is known.
     #[must_use]
     pub fn is_connected(&self) -> bool {
-        self.shared.state().welcomed
+        self.shared.state().connection.welcomed
     }
 
     /// Whether an owner has locks on an inode, or an answer that is on its way may give him some.
@@ -165,7 +165,7 @@ impl Session {
     /// How many locks were taken or given up without asking the master.
     #[must_use]
     pub fn locked_alone(&self) -> u64 {
-        self.shared.state().alone.decided
+        self.shared.state().handles.delegated_locks.decided
     }
 
     /// The lock that is in the way of this one, as is known here. None: the master is to be asked.
@@ -183,7 +183,7 @@ impl Session {
     /// Whether anybody here has locks on an inode.
     #[must_use]
     pub fn has_locks_on(&self, ino: InodeNo) -> bool {
-        self.shared.state().has_locks_on(ino.get())
+        self.shared.state().handles.has_locks_on(ino.get())
     }
 
     /// The leases that this client holds.
@@ -194,7 +194,7 @@ impl Session {
 
     /// Nothing is believed under a read lease any more, which comes back after a commit of what the kernel wrote back under it.
     pub fn flush_first(&self, ino: InodeNo) {
-        self.shared.state().flush_first(ino);
+        self.shared.state().leasing.flush_first(ino);
         self.shared.wake();
     }
 
@@ -206,7 +206,7 @@ impl Session {
     pub fn give_back(
         &self,
         ino: InodeNo,
-        term: Option<Term>,
+        term: Option<LeaseTerm>,
         keep: Option<Kind>,
         clean: impl FnOnce() -> bool,
     ) -> Result<(), Unclean> {
@@ -223,18 +223,18 @@ impl Session {
 
     /// Answers a question of the master about a file.
     pub fn tell(&self, told: v1::Told) {
-        self.shared.state().tell(told);
+        self.shared.state().leasing.tell(told);
         self.shared.wake();
     }
 
     /// How many changes were sent again, as bytes that come before them were not committed with them.
     pub fn sent_again(&self) -> u64 {
-        self.shared.state().rewind.sent_again
+        self.shared.state().async_meta.replay.sent_again
     }
 
     /// How many requests there were.
     pub fn requests(&self) -> u64 {
-        self.shared.state().requests()
+        self.shared.state().requests.count()
     }
 
     /// Opens a file to read without telling the master, if a lease keeps its inode. False: the master is to be asked.
@@ -248,7 +248,7 @@ impl Session {
     /// # Errors
     /// As [`Session::hold_later`].
     pub async fn close(&self, ino: InodeNo) -> FsResult<()> {
-        if self.shared.state().close_quietly(ino) {
+        if self.shared.state().handles.close_quietly(ino) {
             return Ok(());
         }
         self.hold_later(&Cred::default(), hold::Op::Close(v1::Close { ino: ino.get() })).await
@@ -260,7 +260,7 @@ impl Session {
     /// When the session is broken.
     pub async fn hold_later(&self, cred: &Cred, hold: hold::Op) -> FsResult<()> {
         let op = request::Op::Hold(v1::Hold { op: Some(hold) });
-        if self.shared.state().before(&op) == After::Nothing {
+        if self.shared.state().before(&op) == Barrier::Nothing {
             match self.shared.window.try_acquire() {
                 Ok(place) => return self.shared.send_in(place, cred, op),
                 Err(TryAcquireError::Closed) => return Err(self.shared.gone()),
@@ -290,9 +290,9 @@ impl Session {
         cred: &Cred,
         change: v1::mutation::Op,
         made: v1::Behind,
-        promise: Promise,
-    ) -> Option<Place> {
-        let submitted = self.shared.state().submit_behind(cred, change, made, promise);
+        promise: PendingOp,
+    ) -> Option<QueuePosition> {
+        let submitted = self.shared.state().submit_async(cred, change, made, promise);
         let (place, surplus) = submitted.ok()?;
         self.shared.wake_soon();
         if let Some(leaving) = surplus {
@@ -302,7 +302,7 @@ impl Session {
     }
 
     /// Makes stored bytes part of a file, before the changes that were told to come after them.
-    pub async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[Place]) -> Heard {
+    pub async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[QueuePosition]) -> Response {
         let (shared, ino) = (&self.shared, commit.ino);
         let deadline = shared.deadline();
         let ordered = {
@@ -323,11 +323,11 @@ impl Session {
                 self.try_call(cred, op, |state, op| state.before_commit(op, ino)).await
             }
         };
-        answer.unwrap_or_else(Heard::nothing)
+        answer.unwrap_or_else(Response::nothing)
     }
 
     /// The bytes that a change was told to come after are committed, and the inode is like this since; or they are lost.
-    pub fn followed(&self, place: Place, committed: FsResult<Option<v1::Attr>>) {
+    pub fn followed(&self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
         let outcome = self.shared.state().followed(place, committed);
         self.shared.settle(outcome);
     }
@@ -337,7 +337,7 @@ impl Session {
     /// # Errors
     /// When the session is broken, or the master does not answer within the operation time-out.
     pub async fn caught_up(&self) -> FsResult<()> {
-        self.shared.catch_up(|state| state.behind.all(), self.shared.deadline()).await
+        self.shared.catch_up(|state| state.async_meta.tracker.all(), self.shared.deadline()).await
     }
 
     /// To be called before a change that may be told early. Whoever is about to change these directories is told, once, of a change of them that
@@ -350,21 +350,22 @@ impl Session {
     pub async fn before_change(&self, dirs: &[InodeNo], takes_away: bool) -> FsResult<()> {
         let (crowd, untold) = {
             let mut state = self.shared.state();
-            dirs.iter().try_for_each(|dir| state.behind.untold.tell_change(dir.get()))?;
-            (state.behind.crowd(), state.behind.untold.count())
+            dirs.iter().try_for_each(|dir| state.async_meta.tracker.untold.tell_change(dir.get()))?;
+            (state.async_meta.tracker.crowd(), state.async_meta.tracker.untold.count())
         };
-        if crowd == After::Nothing {
+        if crowd == Barrier::Nothing {
             return Ok(());
         }
         self.shared.catch_up(|_| crowd, self.shared.deadline()).await?;
-        if takes_away { self.shared.state().behind.untold.since(untold) } else { Ok(()) }
+        if takes_away { self.shared.state().async_meta.tracker.untold.since(untold) } else { Ok(()) }
     }
 
     /// Whether [`Session::before_change`] of a directory has nothing to tell, and nothing to wait for.
     #[must_use]
     pub fn lets_change(&self, dir: InodeNo) -> bool {
         let state = self.shared.state();
-        state.behind.untold.lets_change(dir.get()) && state.behind.crowd() == After::Nothing
+        state.async_meta.tracker.untold.lets_change(dir.get())
+            && state.async_meta.tracker.crowd() == Barrier::Nothing
     }
 
     /// Tells whoever syncs an inode, or everything, of a change that was not made although a program was told so, once.
@@ -372,17 +373,17 @@ impl Session {
     /// # Errors
     /// Why it was not made.
     pub fn tell_sync(&self, ino: Option<InodeNo>) -> FsResult<()> {
-        self.shared.state().behind.untold.tell_sync(ino.map(InodeNo::get))
+        self.shared.state().async_meta.tracker.untold.tell_sync(ino.map(InodeNo::get))
     }
 
     /// The program that [`Session::tell_sync`] was for is not there any more: somebody else is to hear it.
     pub fn not_heard(&self, ino: InodeNo, error: &FsError) {
-        self.shared.state().behind.untold.is_to_hear(&[ino.get()], error);
+        self.shared.state().async_meta.tracker.untold.is_to_hear(&[ino.get()], error);
     }
 
     /// A program was told of an error of an inode, whatever the error was.
     pub fn heard_of(&self, ino: InodeNo) {
-        self.shared.state().behind.untold.heard_of(ino.get());
+        self.shared.state().async_meta.tracker.untold.heard_of(ino.get());
     }
 
     /// Tells, when the client ends, of a change that was not made although a program was told so, if no program has heard of it since.
@@ -390,7 +391,7 @@ impl Session {
     /// # Errors
     /// Why it was not made.
     pub fn tell_end(&self) -> FsResult<()> {
-        self.shared.state().behind.untold.tell_end()
+        self.shared.state().async_meta.tracker.untold.tell_end()
     }
 
     /// Waits until those are made that touch an inode, as long as it takes.
@@ -398,7 +399,7 @@ impl Session {
     /// # Errors
     /// When the session is broken.
     pub async fn caught_up_with(&self, ino: InodeNo) -> FsResult<()> {
-        self.shared.catch_up(|state| state.behind.of(ino.get()), None).await
+        self.shared.catch_up(|state| state.async_meta.tracker.of(ino.get()), None).await
     }
 
     /// Waits until those are made that touch an inode and rely on a lease of this session.
@@ -406,11 +407,11 @@ impl Session {
     /// # Errors
     /// When the session is broken.
     pub async fn leased_changes_made(&self, ino: InodeNo) -> FsResult<()> {
-        self.shared.catch_up(|state| state.behind.leased(ino.get()), None).await
+        self.shared.catch_up(|state| state.async_meta.tracker.leased(ino.get()), None).await
     }
 
     /// As [`Master::mutate`], and what may be cached of the answer.
-    pub async fn change(&self, cred: &Cred, change: v1::mutation::Op) -> Heard {
+    pub async fn change(&self, cred: &Cred, change: v1::mutation::Op) -> Response {
         self.call(cred, request::Op::Mutation(v1::Mutation { op: Some(change) })).await
     }
 
@@ -421,11 +422,11 @@ impl Session {
         change: v1::mutation::Op,
         bound: Duration,
         overdue: impl FnOnce(),
-    ) -> Heard {
+    ) -> Response {
         let op = request::Op::Mutation(v1::Mutation { op: Some(change) });
-        let sent = match self.send(cred, op, State::before).await {
+        let sent = match self.send(cred, op, SessionState::before).await {
             Ok(sent) => sent,
-            Err(error) => return Heard::nothing(error),
+            Err(error) => return Response::nothing(error),
         };
         let mut answer = pin!(sent.answer());
         let answer = match timeout(bound, answer.as_mut()).await {
@@ -435,23 +436,23 @@ impl Session {
                 answer.await
             }
         };
-        answer.unwrap_or_else(Heard::nothing)
+        answer.unwrap_or_else(Response::nothing)
     }
 
     /// As [`Master::query`], and what may be cached of the answer.
-    pub async fn ask(&self, cred: &Cred, question: v1::query::Op) -> Heard {
+    pub async fn ask(&self, cred: &Cred, question: v1::query::Op) -> Response {
         self.call(cred, request::Op::Query(v1::Query { op: Some(question) })).await
     }
 
     /// As [`Master::hold`], and what may be cached of the answer.
-    pub async fn get(&self, cred: &Cred, hold: hold::Op) -> Heard {
+    pub async fn get(&self, cred: &Cred, hold: hold::Op) -> Response {
         self.call(cred, request::Op::Hold(v1::Hold { op: Some(hold) })).await
     }
 
     /// Asks how an inode is whose bytes are about to be committed. Does not wait for the changes that wait for these bytes.
-    pub async fn ask_before_commit(&self, cred: &Cred, op: request::Op, ino: InodeNo) -> Heard {
-        let after = |state: &mut State, op: &request::Op| state.before_commit(op, ino.get());
-        self.try_call(cred, op, after).await.unwrap_or_else(Heard::nothing)
+    pub async fn ask_before_commit(&self, cred: &Cred, op: request::Op, ino: InodeNo) -> Response {
+        let after = |state: &mut SessionState, op: &request::Op| state.before_commit(op, ino.get());
+        self.try_call(cred, op, after).await.unwrap_or_else(Response::nothing)
     }
 
     /// Waits until it is known which of the changes were made that were sent together with an inode's bytes.
@@ -459,20 +460,20 @@ impl Session {
     /// # Errors
     /// As [`Session::change`].
     pub async fn names_are_settled(&self, ino: InodeNo) -> FsResult<()> {
-        let settled = |state: &State| state.sent_after_bytes_of(ino.get()).is_none();
+        let settled = |state: &SessionState| state.sent_after_bytes_of(ino.get()).is_none();
         self.shared.until(settled, self.shared.deadline()).await
     }
 
-    async fn call(&self, cred: &Cred, op: request::Op) -> Heard {
-        self.try_call(cred, op, State::before).await.unwrap_or_else(Heard::nothing)
+    async fn call(&self, cred: &Cred, op: request::Op) -> Response {
+        self.try_call(cred, op, SessionState::before).await.unwrap_or_else(Response::nothing)
     }
 
     async fn try_call(
         &self,
         cred: &Cred,
         op: request::Op,
-        after: impl FnOnce(&mut State, &request::Op) -> After,
-    ) -> FsResult<Heard> {
+        after: impl FnOnce(&mut SessionState, &request::Op) -> Barrier,
+    ) -> FsResult<Response> {
         self.send(cred, op, after).await?.answer().await
     }
 
@@ -481,7 +482,7 @@ impl Session {
         &self,
         cred: &Cred,
         mut op: request::Op,
-        after: impl FnOnce(&mut State, &request::Op) -> After,
+        after: impl FnOnce(&mut SessionState, &request::Op) -> Barrier,
     ) -> FsResult<Sent<'_>> {
         let shared = &*self.shared;
         let mut waits = match &op {
@@ -489,7 +490,7 @@ impl Session {
             _ => None,
         };
         let deadline = shared.deadline();
-        if kinds::gives_up_locks(&op) {
+        if classify::gives_up_locks(&op) {
             // Nobody else does, and others may wait for the lock and have taken all places: it is sent sooner or later, whatever its program
             // is told.
             let (reply, answer) = oneshot::channel();
@@ -497,27 +498,27 @@ impl Session {
             shared.wake();
             return Ok(Sent { shared, answer, lock: None, _reserved: None });
         }
-        let untold = shared.state().behind.untold.count();
+        let untold = shared.state().async_meta.tracker.untold.count();
         shared.catch_up(|state| after(state, &op), deadline).await?;
         {
             let state = shared.state();
-            if let Some(error) = state.behind.unborn(&op) {
+            if let Some(error) = state.async_meta.tracker.unborn(&op) {
                 return Err(error.clone());
             }
             // It may rely on what was not made meanwhile: what it takes away may be all that is left.
-            if kinds::takes_away(&op) {
-                state.behind.untold.since(untold)?;
+            if classify::takes_away(&op) {
+                state.async_meta.tracker.untold.since(untold)?;
             }
         }
         // What is urgent has places of its own, whatever programs wait for.
-        let reserved = if kinds::is_urgent(&op) {
+        let reserved = if classify::is_urgent(&op) {
             Some(shared.place(&shared.reserve, deadline).await?)
         } else {
             shared.place(&shared.window, deadline).await?.forget();
             None
         };
         if waits == Some(true) && shared.window.available_permits() < limits::SESSION_WINDOW_FREE {
-            kinds::take_out_wait(&mut op);
+            classify::take_out_wait(&mut op);
             waits = Some(false);
         }
         let (reply, answer) = oneshot::channel();
@@ -532,7 +533,7 @@ impl Session {
 /// A request that is on its way.
 struct Sent<'s> {
     shared: &'s Shared,
-    answer: oneshot::Receiver<Heard>,
+    answer: oneshot::Receiver<Response>,
     /// Its number if it asks for a lock, and whether it waits for that.
     lock: Option<(u64, bool)>,
     /// Its place, if that is not one of the window.
@@ -540,10 +541,10 @@ struct Sent<'s> {
 }
 
 impl Sent<'_> {
-    async fn answer(mut self) -> FsResult<Heard> {
+    async fn answer(mut self) -> FsResult<Response> {
         let answer = (&mut self.answer).await;
         if let Some((seq, _)) = self.lock.take() {
-            self.shared.state().held.taken(seq);
+            self.shared.state().handles.reclaim.taken(seq);
         }
         answer.map_err(|_| self.shared.gone())
     }
@@ -579,11 +580,16 @@ impl Master for Session {
         Self::change(self, cred, change).await.result
     }
 
-    async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[Place]) -> FsResult<answer::Body> {
+    async fn commit(
+        &self,
+        cred: &Cred,
+        commit: v1::Commit,
+        last_for: &[QueuePosition],
+    ) -> FsResult<answer::Body> {
         Self::commit(self, cred, commit, last_for).await.result
     }
 
-    fn followed(&self, _: InodeNo, place: Place, committed: FsResult<Option<v1::Attr>>) {
+    fn followed(&self, _: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
         Self::followed(self, place, committed);
     }
 
@@ -605,7 +611,7 @@ impl Master for Session {
 
     fn defaults(&self) -> Defaults {
         let state = self.shared.state();
-        Defaults { replicas: state.replicas, chunk_size: state.chunk_size }
+        Defaults { replicas: state.identity.replicas, chunk_size: state.identity.chunk_size }
     }
 
     fn session_changed(&self) -> watch::Receiver<SessionId> {

@@ -24,14 +24,14 @@ fn welcome(session: u64) -> v1::Welcome {
     v1::Welcome { session, cluster_id: "c".into(), ..v1::Welcome::default() }
 }
 
-fn connected() -> State {
-    let mut state = State::new(7, String::new(), leases().0);
+fn connected() -> SessionState {
+    let mut state = SessionState::new(7, String::new(), leases().0);
     state.hello("n", "h", NOW);
     state.welcome(&welcome(3), &mut 0);
     state
 }
 
-fn submit(state: &mut State, op: request::Op) -> (u64, oneshot::Receiver<Heard>) {
+fn submit(state: &mut SessionState, op: request::Op) -> (u64, oneshot::Receiver<Response>) {
     let (reply, receiver) = oneshot::channel();
     (state.submit(&Cred::default(), op, Some(reply), None, true), receiver)
 }
@@ -40,7 +40,7 @@ fn reply(seq: u64, body: Body) -> Reply {
     Reply { seq, answer: Some(Answer { body: Some(body) }), ..Reply::default() }
 }
 
-fn answered(state: &mut State, replies: Vec<Reply>) -> Outcome {
+fn answered(state: &mut SessionState, replies: Vec<Reply>) -> Outcome {
     state.received(MasterFrame { replies, ..MasterFrame::default() })
 }
 
@@ -54,7 +54,7 @@ fn done(outcome: Outcome) -> usize {
     count
 }
 
-fn sent(state: &mut State) -> Vec<u64> {
+fn sent(state: &mut SessionState) -> Vec<u64> {
     state.frame(NOW).map_or(Vec::new(), |frame| frame.requests.iter().map(|request| request.seq).collect())
 }
 
@@ -220,7 +220,7 @@ fn a_lock_nobody_waits_for_is_cancelled_and_taken_back_if_it_was_granted_all_the
 
 #[test]
 fn a_lock_nobody_waited_for_is_taken_back_when_it_is_known_what_its_owner_got_instead() {
-    let steps = |state: &mut State| {
+    let steps = |state: &mut SessionState| {
         let frame = state.frame(NOW).unwrap_or_default();
         let steps = frame.requests.iter().filter_map(lock_in);
         steps.map(|step| (step.start, step.end, step.r#type())).collect::<Vec<_>>()
@@ -260,7 +260,7 @@ fn an_open_nobody_waits_for_is_closed_again() {
 }
 
 /// Has a request sent whose time is up before there is an answer.
-fn too_late(state: &mut State, op: request::Op) -> u64 {
+fn too_late(state: &mut SessionState, op: request::Op) -> u64 {
     let ((caller, mut told), now) = (oneshot::channel(), Instant::now());
     let seq = state.submit(&Cred::default(), op, Some(caller), Some(now), true);
     sent(state);
@@ -294,13 +294,13 @@ fn locks_are_given_up_however_long_the_masters_are_silent() {
         let (locked, _a) = submit(&mut state, hold(hold::Op::Lock(lock(2))));
         sent(&mut state);
         done(answered(&mut state, vec![reply(locked, Body::Empty(v1::Empty {}))]));
-        state.disconnected("a:1: Connection refused".into());
+        state.connection.disconnected("a:1: Connection refused".into());
         let seq = too_late(&mut state, hold(op));
         assert_eq!(state.hello("n", "h", NOW).locks.len(), 1, "the master has not heard of it");
         state.welcome(&welcome(3), &mut 0);
         assert_eq!(sent(&mut state), [seq]);
         done(answered(&mut state, vec![reply(seq, Body::Empty(v1::Empty {}))]));
-        assert!(!state.has_locks_on(1));
+        assert!(!state.handles.has_locks_on(1));
     }
 }
 
@@ -313,14 +313,14 @@ fn a_program_that_is_not_there_for_its_lock_has_what_it_had_or_has_asked_for_sin
         [(None, vec![of(4, read), v1::Lock { start: 5, ..of(9, unlock) }]), (Some(of(9, write)), vec![])]
     {
         let mut state = connected();
-        let take = |state: &mut State, lock: v1::Lock| {
+        let take = |state: &mut SessionState, lock: v1::Lock| {
             let (seq, answer) = submit(state, hold(hold::Op::Lock(lock)));
             sent(state);
             done(answered(state, vec![reply(seq, Body::Lock(v1::LockState::default()))]));
             (seq, answer)
         };
         let (first, _first) = take(&mut state, of(4, read));
-        state.held.taken(first);
+        state.handles.reclaim.taken(first);
         let (upgrade, _answer) = take(&mut state, lock(2));
         let _since = since.map(|since| take(&mut state, since));
         assert!(state.was_not_taken(upgrade) && !state.was_not_taken(upgrade));
@@ -338,7 +338,7 @@ async fn whose_time_is_up_is_told_the_cause() {
     state.submit(&Cred::default(), mutation(), Some(reply), Some(deadline), true);
     let (_, mut patient) = submit(&mut state, mutation());
     state.hello("n", "h", NOW);
-    state.cause = "a:1: Connection refused".into();
+    state.connection.cause = "a:1: Connection refused".into();
     assert_eq!(done(state.overdue(Instant::now(), None, String::new)), 0);
     tokio::time::advance(std::time::Duration::from_secs(1)).await;
     let outcome = state.overdue(Instant::now(), None, || "no answer within 1s".into());
@@ -368,10 +368,10 @@ async fn who_waits_for_a_lock_waits_as_long_as_masters_answer() {
     let mut state = connected();
     let (_, mut patient) = submit(&mut state, hold(hold::Op::Lock(lock(4))));
     let second = Duration::from_secs(1);
-    let late = |state: &mut State, silence| done(state.overdue(Instant::now(), silence, String::new));
+    let late = |state: &mut SessionState, silence| done(state.overdue(Instant::now(), silence, String::new));
     tokio::time::advance(100 * second).await;
     assert_eq!(late(&mut state, Some(second)), 0, "the masters are there");
-    state.disconnected("a:1: Connection refused".into());
+    state.connection.disconnected("a:1: Connection refused".into());
     state.hello("n", "h", NOW);
     assert_eq!(late(&mut state, Some(second)), 0);
     tokio::time::advance(second).await;
@@ -382,7 +382,7 @@ async fn who_waits_for_a_lock_waits_as_long_as_masters_answer() {
     assert_eq!(error.code, ErrorCode::ErrorTimedOut);
     assert!(later.try_recv().is_err(), "it has only begun");
     tokio::time::advance(second).await;
-    state.disconnected("a:1: Connection refused".into());
+    state.connection.disconnected("a:1: Connection refused".into());
     assert_eq!(late(&mut state, Some(second)), 1, "further attempts that fail change nothing");
 }
 
@@ -393,18 +393,18 @@ fn after_a_lasting_failure_everybody_is_told() {
     let outcome = state.fail_all(&ErrorCode::ErrorVersion.into());
     assert_eq!((outcome.freed, done(outcome)), (1, 1));
     assert!(a.try_recv().expect("answered").result.is_err());
-    assert!(state.broken.is_some() && state.frame(NOW).is_none());
+    assert!(state.lifecycle.broken.is_some() && state.frame(NOW).is_none());
 }
 
 #[test]
 fn the_goodbye_follows_everything_else() {
     let mut state = connected();
     let (seq, _a) = submit(&mut state, mutation());
-    state.say_goodbye();
+    state.lifecycle.say_goodbye();
     assert!(state.has_work());
     let frame = state.frame(NOW).expect("last frame");
     assert_eq!((frame.requests[0].seq, frame.goodbye), (seq, Some(Goodbye {})));
-    assert!(state.goodbye_sent() && state.frame(NOW).is_none());
+    assert!(state.lifecycle.goodbye_sent() && state.frame(NOW).is_none());
 }
 
 #[test]
@@ -420,12 +420,15 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
         recalls: vec![recall, recall, unknown],
         ..MasterFrame::default()
     });
-    let term = state.leases.tenure(InodeNo(5));
+    let term = state.leasing.leases.tenure(InodeNo(5));
     assert!(term.is_some());
-    assert_eq!(outcome.leaving, [Leaving { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
+    assert_eq!(outcome.leaving, [LeaseRecall { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
     done(outcome);
     assert!(receiver.try_recv().is_ok());
-    assert_eq!((state.leases.kind(InodeNo(5)), state.leases.kind(InodeNo(6))), (None, Some(Kind::Read)));
+    assert_eq!(
+        (state.leasing.leases.kind(InodeNo(5)), state.leasing.leases.kind(InodeNo(6))),
+        (None, Some(Kind::Read))
+    );
     let returned = |ino, grant| LeaseReturn { ino, grant, ..LeaseReturn::default() };
     assert_eq!(state.frame(NOW).expect("not held").returned, [returned(9, 3)]);
     assert_eq!(state.give_back(InodeNo(5), term, None, || true), Ok(()));
@@ -434,7 +437,7 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
     assert_eq!((hello.read_leases, hello.takes_leases), (vec![6], true));
     assert_eq!(
         state.expired(8).leaving,
-        [Leaving { ino: InodeNo(6), held: Kind::Read, keep: None, term: None }]
+        [LeaseRecall { ino: InodeNo(6), held: Kind::Read, keep: None, term: None }]
     );
     assert!(state.hello("n", "h", NOW).read_leases.is_empty());
 }
@@ -445,12 +448,12 @@ fn leases_count_from_when_a_message_was_sent_that_the_master_confirmed() {
     let ttl = v1::Welcome { ttl_ms: 20_000, ..welcome(3) };
     state.hello("n", "h", NOW);
     state.welcome(&ttl, &mut 0);
-    let left = |state: &State| state.leases.left();
+    let left = |state: &SessionState| state.leasing.leases.left();
     // NOW, the time to live and no margin yet: the clock of the test stands still there.
     assert_eq!(left(&state), Duration::from_secs(18));
-    state.want_keep_alive();
+    state.keep_alive.request();
     let alive = state.frame(NOW + Duration::from_secs(2)).expect("a keep-alive").keep_alive;
-    state.want_keep_alive();
+    state.keep_alive.request();
     state.frame(NOW + Duration::from_secs(4)).expect("another");
     state.received(MasterFrame { keep_alive: alive, ..MasterFrame::default() });
     assert_eq!(left(&state), Duration::from_secs(20));
@@ -466,11 +469,11 @@ fn the_master_hears_of_quiet_opens_before_it_needs_to_know_and_not_else() {
         vec![Reply { grant: 1, read_leases: vec![9, 10], ..reply(0, Body::Names(v1::Names::default())) }],
     );
     assert!(state.open_quietly(&cred, ino) && state.open_quietly(&cred, ino));
-    assert!(state.open_quietly(&cred, InodeNo(10)) && state.close_quietly(InodeNo(10)));
-    assert!(state.close_quietly(ino) && sent(&mut state).is_empty());
+    assert!(state.open_quietly(&cred, InodeNo(10)) && state.handles.close_quietly(InodeNo(10)));
+    assert!(state.handles.close_quietly(ino) && sent(&mut state).is_empty());
 
     // The lease goes: first the master is told, and has answered.
-    let term = state.leases.surrender(ino);
+    let term = state.leasing.leases.surrender(ino);
     state.give_back(ino, term, None, || true).expect("clean");
     let frame = state.frame(NOW).expect("something to send");
     let open = v1::Open { ino: 9, read: true, ..v1::Open::default() };
@@ -478,10 +481,10 @@ fn the_master_hears_of_quiet_opens_before_it_needs_to_know_and_not_else() {
     assert_eq!(frame.requests[0].op, Some(hold(hold::Op::Open(open))));
     assert_eq!((frame.requests[0].cred.as_ref(), frame.returned.len()), (Some(&cred), 0));
     let close = hold(hold::Op::Close(v1::Close { ino: 9 }));
-    assert!(!state.close_quietly(ino) && state.before(&close) != After::Nothing);
+    assert!(!state.handles.close_quietly(ino) && state.before(&close) != Barrier::Nothing);
     answered(&mut state, vec![reply(frame.requests[0].seq, Body::Opened(v1::Opened::default()))]);
     assert_eq!(state.frame(NOW).expect("the lease").returned.len(), 1);
-    assert_eq!((state.before(&close), state.held.opens().len()), (After::Nothing, 1));
+    assert_eq!((state.before(&close), state.handles.reclaim.opens().len()), (Barrier::Nothing, 1));
 }
 
 #[test]
@@ -492,14 +495,14 @@ fn who_removes_names_and_who_reconnects_says_first_what_is_open() {
         vec![Reply { grant: 1, read_leases: vec![9, 10], ..reply(0, Body::Names(v1::Names::default())) }],
     );
     assert!(state.open_quietly(&Cred::default(), InodeNo(9)));
-    assert_eq!(state.before(&query()), After::Nothing);
+    assert_eq!(state.before(&query()), Barrier::Nothing);
     assert!(sent(&mut state).is_empty());
-    assert_ne!(state.before(&mutation()), After::Nothing);
+    assert_ne!(state.before(&mutation()), Barrier::Nothing);
     assert_eq!(sent(&mut state).len(), 1);
     assert!(state.open_quietly(&Cred::default(), InodeNo(10)));
     let hello = state.hello("n", "h", NOW);
     assert_eq!(hello.opens.iter().map(|open| (open.ino, open.count)).collect::<Vec<_>>(), [(10, 1)]);
-    assert!(!state.close_quietly(InodeNo(10)), "it is told now");
+    assert!(!state.handles.close_quietly(InodeNo(10)), "it is told now");
 }
 
 /// Programs that have thousands of files open to read, as of libraries that each of them maps, and one that removes a name.
@@ -507,9 +510,9 @@ fn who_removes_names_and_who_reconnects_says_first_what_is_open() {
 fn a_stream_never_has_more_under_way_than_the_master_takes() {
     let mut state = connected();
     let most = 2 * limits::SESSION_WINDOW;
-    (0..=most).for_each(|_| state.quiet.open(9, &Cred::default()));
-    assert_ne!(state.before(&mutation()), After::Nothing);
-    let all_sent = |state: &mut State| {
+    (0..=most).for_each(|_| state.handles.delegated_opens.open(9, &Cred::default()));
+    assert_ne!(state.before(&mutation()), Barrier::Nothing);
+    let all_sent = |state: &mut SessionState| {
         let mut all = Vec::new();
         loop {
             let seqs = sent(state);

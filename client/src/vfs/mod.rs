@@ -1,83 +1,80 @@
-//! The operations on files, one family a file: what a program calls instead of the kernel.
+//! Virtual file system (VFS) layer: POSIX operations on inodes, offered by [`Client`].
 //!
-//! A request goes from here to the session (metadata) or to the data plane (bytes). The order rules of DESIGN section 5
-//! are kept here: whatever names an inode in a way that shows after a crash (a new size or time, a rename, a link, a
-//! copy by reference) first flushes the bytes this client holds of it.
+//! `ops/` has one file for each family of system calls; the files beside it hold the mechanisms that they share. An
+//! operation goes to the session (metadata) or the data plane (file contents).
+//!
+//! This layer enforces crash ordering. An operation whose effect on an inode is visible after a crash (a new size
+//! or time, a rename, a link, a copy by reference) takes effect only after the data that this client has buffered
+//! for the inode.
 
-mod alloc;
+mod async_meta;
 mod atime;
-mod attr;
 mod background;
-mod behind;
-mod change;
-mod dir;
-mod file;
-mod files;
-mod kept;
-mod labels;
-mod leaving;
-mod locks;
-mod namespace;
-mod numbers;
-mod observer;
-mod remains;
-mod resolve;
-mod statfs;
-mod walk;
-mod xattr;
+mod commit_observer;
+mod lease_recall;
+mod open_files;
+mod ops;
+mod removed_inodes;
+mod statahead;
+mod sync_mutation;
 
-pub use alloc::SeekKind;
-pub use files::{OpenFile, OpenFlags, Privileges};
-pub use leaving::Kernel;
-pub use locks::Closing;
-pub use namespace::Entry;
+pub use lease_recall::Kernel;
+pub use open_files::{OpenFile, OpenFlags, Privileges};
+pub use ops::locks::Closing;
+pub use ops::namespace::Entry;
+pub use ops::ranges::SeekKind;
+pub(crate) use ops::resolve::process_cred;
 
+use crate::async_meta::xattrs::KnownXattrs;
 use crate::cache::Cache;
 use crate::data::{DataConfig, DataPlane};
 use crate::session::Session;
 use crate::{ClientConfig, Master, settings};
+use async_meta::AsyncMeta;
 use atime::Atimes;
 use background::Background;
-use behind::Behind;
+use commit_observer::CommitObserver;
 use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
-use files::Files;
 use futures::future::BoxFuture;
-use labels::Labels;
-use locks::Closings;
-use observer::Observer;
-use remains::Remains;
+use open_files::OpenFiles;
+use ops::locks::Closings;
+use removed_inodes::RemovedInodes;
+use statahead::Statahead;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use walk::Walk;
 
 /// How often access times go to the master, in one batch.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(3);
 /// How long the end of a session, and the last access times, may take once everything is flushed.
 const COURTESY: Duration = Duration::from_secs(2);
 
-/// A client of one cluster. Cheap to clone; all clones are one session.
+/// An inode-based client of one cluster. Clones are cheap and share one session.
+///
+/// Calls that the cache can answer do not check directory permissions, because the kernel does so for a mount. A
+/// program that acts for several users should use [`crate::FileSystem`].
 #[derive(Clone)]
 pub struct Client {
-    inner: Arc<Inner>,
+    inner: Arc<ClientState>,
 }
 
-struct Inner {
+/// The components of a client, shared by its clones and its background tasks.
+struct ClientState {
     pub config: ClientConfig,
     pub session: Arc<Session>,
-    /// The session, seen through [`Observer`]: commits of the data plane reach the attribute cache.
+    /// The session, seen through [`CommitObserver`]: commits of the data plane reach the attribute cache.
     pub master: Arc<dyn Master>,
     pub data: Arc<DataPlane>,
     pub cache: Arc<Cache>,
-    pub files: Arc<Files>,
+    pub files: Arc<OpenFiles>,
     pub atimes: Atimes,
-    pub labels: Labels,
+    pub xattrs: KnownXattrs,
     pub background: Background,
-    pub behind: Behind,
-    pub walk: Walk,
-    pub remains: Remains,
+    pub async_meta: AsyncMeta,
+    pub statahead: Statahead,
+    pub removed: RemovedInodes,
     pub closings: Arc<Closings>,
     /// Whoever caches what this client answers.
     pub kernel: OnceLock<Arc<dyn Kernel>>,
@@ -100,7 +97,7 @@ impl Client {
         let (session, wanted) = Session::connect(env.clone(), &config).await?;
         let leases = session.leases();
         let cache = Arc::new(Cache::new(Arc::clone(leases), limits::ATTR_CACHE_ENTRIES, session.hash_key()));
-        let master: Arc<dyn Master> = Arc::new(Observer::new(Arc::clone(&session), Arc::clone(&cache)));
+        let master: Arc<dyn Master> = Arc::new(CommitObserver::new(Arc::clone(&session), Arc::clone(&cache)));
         let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
         let data = DataPlane::new(
             env,
@@ -118,7 +115,7 @@ impl Client {
         );
         data.prefer_host(&host);
         let client = Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(ClientState {
                 config,
                 session,
                 master,
@@ -126,16 +123,16 @@ impl Client {
                 cache,
                 files: Arc::default(),
                 atimes: Atimes::default(),
-                labels: Labels::default(),
+                xattrs: KnownXattrs::default(),
                 background: Background::default(),
-                behind: Behind::default(),
-                walk: Walk::default(),
-                remains: Remains::default(),
+                async_meta: AsyncMeta::default(),
+                statahead: Statahead::default(),
+                removed: RemovedInodes::default(),
                 closings: Arc::default(),
                 kernel: OnceLock::new(),
             }),
         };
-        tokio::spawn(leaving::run(Arc::downgrade(&client.inner), wanted));
+        tokio::spawn(lease_recall::run(Arc::downgrade(&client.inner), wanted));
         client.start_touching();
         Ok(client)
     }
@@ -281,7 +278,7 @@ fn check_name(name: &[u8]) -> FsResult<()> {
     }
 }
 
-impl Inner {
+impl ClientState {
     /// From now on the file's bytes go where its attributes say: how many replicas, how large chunks.
     pub fn follow_policy(&self, attr: &Attr) {
         self.data.set_policy(InodeNo(attr.ino), attr, self.master.defaults());

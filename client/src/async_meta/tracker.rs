@@ -1,0 +1,392 @@
+//! Dependency tracking for asynchronous metadata operations: which are unanswered, and which requests must wait for
+//! them. No I/O.
+//!
+//! The session sends the operations in program order (`ordered_queue.rs`), and the master applies them in that
+//! order. Any other request that names an inode touched by one of them is sent after its answer, so that the
+//! request sees what the application has already seen.
+
+use super::deferred_errors::DeferredErrors;
+use super::ordered_queue::QueuePosition;
+use dfs_proto::FsError;
+use dfs_proto::InodeNo;
+use dfs_proto::limits::BEHIND_MAX;
+use dfs_proto::v1::{self, Behind as Made, hold, mutation, query, request};
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Programs are told early only while the master was heard so lately: a cluster that has just lost its power says nothing.
+const HEARD: Duration = Duration::from_millis(200);
+/// After a refusal programs wait for so long: they are told of the next one themselves.
+const CAREFUL: Duration = Duration::from_secs(10);
+/// When there are too many changes, so many are waited for: the master goes on with the others while programs make new ones.
+const ROOM: usize = BEHIND_MAX / 4;
+/// Inodes that were never made, of which it is remembered why.
+const UNBORN_MAX: usize = 4096;
+/// Inodes that are remembered beyond those that matter, before they are looked through.
+const STALE_MAX: usize = 4 * BEHIND_MAX;
+
+/// The asynchronous operations that must be answered before a request may be sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Barrier {
+    Nothing,
+    /// All of this session up to this place.
+    Own(QueuePosition),
+    /// All up to this place.
+    All(QueuePosition),
+}
+
+impl Barrier {
+    /// All that come before this place.
+    pub fn before(QueuePosition(place): QueuePosition) -> Self {
+        place.checked_sub(1).map_or(Self::Nothing, |last| Self::All(QueuePosition(last)))
+    }
+}
+
+/// The unanswered asynchronous metadata operations, indexed by the inodes that they touch.
+#[derive(Debug, Default)]
+pub(crate) struct OpTracker {
+    unanswered: BTreeSet<QueuePosition>,
+    /// Those before this place programs were told of in sessions that are over. They rely on no lease, and keep nobody waiting for one.
+    own_from: QueuePosition,
+    /// The last one that touches an inode, the one that makes it, and the last that tells of an open.
+    touched: HashMap<u64, QueuePosition>,
+    born: HashMap<u64, QueuePosition>,
+    opened: HashMap<u64, QueuePosition>,
+    heard: Option<Instant>,
+    refused: Option<Instant>,
+    pub untold: DeferredErrors,
+    /// What was never made, and why.
+    unborn: HashMap<u64, FsError>,
+}
+
+impl OpTracker {
+    /// The master has said something.
+    pub fn heard(&mut self, now: Instant) {
+        self.heard = Some(now);
+    }
+
+    /// Whether the master has said something lately.
+    pub fn hears(&self, now: Instant) -> bool {
+        self.heard.is_some_and(|at| now < at + HEARD)
+    }
+
+    /// Whether a program may be told of a change before it is made.
+    pub fn is_allowed(&self, now: Instant) -> bool {
+        let careful = self.refused.is_some_and(|at| now < at + CAREFUL);
+        let made_up = self.unanswered.first().is_none_or(|oldest| *oldest >= self.own_from);
+        self.unanswered.len() < BEHIND_MAX && self.hears(now) && !careful && made_up
+    }
+
+    /// The session is over, and this is the next place.
+    pub fn session_ended(&mut self, next: QueuePosition) {
+        self.own_from = next;
+    }
+
+    /// What is to be answered before programs are told of more; nothing, if there is room.
+    pub fn crowd(&self) -> Barrier {
+        if self.unanswered.len() < BEHIND_MAX {
+            return Barrier::Nothing;
+        }
+        self.unanswered.iter().nth(ROOM).map_or(Barrier::Nothing, |place| Barrier::All(*place))
+    }
+
+    /// A change is about to be sent that touches these inodes.
+    pub fn add(&mut self, place: QueuePosition, touched: impl IntoIterator<Item = u64>, born: Option<u64>) {
+        self.unanswered.insert(place);
+        self.touched.extend(touched.into_iter().chain(born).map(|ino| (ino, place)));
+        self.born.extend(born.map(|ino| (ino, place)));
+    }
+
+    /// One tells the master that a file is open.
+    pub fn opens(&mut self, place: QueuePosition, ino: u64) {
+        self.opened.insert(ino, place);
+    }
+
+    /// One was answered, or never will be.
+    pub fn ended(&mut self, place: QueuePosition) {
+        if !self.unanswered.remove(&place) {
+            return;
+        }
+        match self.unanswered.first().copied() {
+            None => {
+                self.places().for_each(HashMap::clear);
+            }
+            Some(oldest) if self.touched.len() > STALE_MAX => {
+                self.places().for_each(|places| places.retain(|_, place| *place >= oldest));
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn places(&mut self) -> impl Iterator<Item = &mut HashMap<u64, QueuePosition>> {
+        [&mut self.touched, &mut self.born, &mut self.opened].into_iter()
+    }
+
+    /// One that touches these inodes was not made.
+    pub fn refused(&mut self, touched: &[u64], born: Option<u64>, error: &FsError, now: Instant) {
+        self.refused = Some(now);
+        if self.unborn.len() >= UNBORN_MAX {
+            self.unborn.clear();
+        }
+        self.unborn.extend(born.map(|ino| (ino, error.clone())));
+        let all: Vec<u64> = touched.iter().copied().chain(born).collect();
+        self.untold.add(&all, error);
+    }
+
+    pub fn is_over(&self, after: Barrier) -> bool {
+        match after {
+            Barrier::Nothing => true,
+            Barrier::Own(place) => {
+                self.unanswered.range(self.own_from..).next().is_none_or(|oldest| *oldest > place)
+            }
+            Barrier::All(place) => self.unanswered.first().is_none_or(|oldest| *oldest > place),
+        }
+    }
+
+    /// All that there are.
+    pub fn all(&self) -> Barrier {
+        self.unanswered.last().map_or(Barrier::Nothing, |place| Barrier::All(*place))
+    }
+
+    /// Whether one touches an inode.
+    pub fn touches(&self, ino: u64) -> bool {
+        self.touched.get(&ino).is_some_and(|place| self.unanswered.contains(place))
+    }
+
+    /// Those that touch an inode.
+    pub fn of(&self, ino: u64) -> Barrier {
+        self.last(&self.touched, [ino])
+    }
+
+    /// Those that touch an inode and rely on a lease: it is given back after them.
+    pub fn leased(&self, ino: u64) -> Barrier {
+        match self.of(ino) {
+            Barrier::All(place) => Barrier::Own(place),
+            others => others,
+        }
+    }
+
+    /// What makes an inode.
+    pub fn birth(&self, ino: u64) -> Barrier {
+        self.last(&self.born, [ino])
+    }
+
+    /// Whether one tells the master that an inode is open.
+    pub fn is_being_opened(&self, ino: u64) -> bool {
+        self.opened.get(&ino).is_some_and(|place| self.unanswered.contains(place))
+    }
+
+    /// What has to be answered before a request may be sent.
+    pub fn before(&self, op: &request::Op) -> Barrier {
+        if self.unanswered.is_empty() {
+            return Barrier::Nothing;
+        }
+        match Needs::of(op) {
+            Needs::Nothing => Barrier::Nothing,
+            Needs::Born(ino) => self.birth(ino),
+            // Whoever makes a file has it open.
+            Needs::Opened(ino) => self.birth(ino).max(self.last(&self.opened, [ino])),
+            Needs::Settled(inos) => self.last(&self.touched, inos),
+            Needs::All(_) => self.all(),
+        }
+    }
+
+    /// Why what a request is about was never made, if a program was told that it was.
+    pub fn unborn(&self, op: &request::Op) -> Option<&FsError> {
+        match Needs::of(op) {
+            _ if self.unborn.is_empty() => None,
+            Needs::Born(ino) | Needs::Opened(ino) => self.unborn.get(&ino),
+            Needs::Settled(inos) | Needs::All(inos) => inos.iter().find_map(|ino| self.unborn.get(ino)),
+            Needs::Nothing => None,
+        }
+    }
+
+    fn last<const N: usize>(&self, of: &HashMap<u64, QueuePosition>, inos: [u64; N]) -> Barrier {
+        let last = inos.iter().filter_map(|ino| of.get(ino).copied()).max();
+        last.filter(|place| self.unanswered.first() <= Some(place)).map_or(Barrier::Nothing, Barrier::All)
+    }
+}
+
+/// What a request finds only after programs were told of it and the master has heard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Needs {
+    Nothing,
+    /// An inode, whatever its names and attributes are.
+    Born(u64),
+    /// An inode, and that the master knows that it is open here.
+    Opened(u64),
+    /// These inodes as programs know them.
+    Settled([u64; 2]),
+    /// Everything, and that these inodes were made.
+    All([u64; 2]),
+}
+
+impl Needs {
+    fn of(op: &request::Op) -> Self {
+        let one = |ino: u64| Self::Settled([ino, ino]);
+        // What a crash leaves has no change without all that were made before it.
+        let last = |ino: u64| Self::All([ino, ino]);
+        match op {
+            request::Op::Mutation(v1::Mutation { op: Some(op) }) => match op {
+                // Others may wait for bytes.
+                mutation::Op::Commit(op) => Self::Born(op.ino),
+                mutation::Op::Create(op) => last(op.parent),
+                mutation::Op::Unlink(op) => last(op.parent),
+                mutation::Op::Rename(op) => Self::All([op.parent, op.new_parent]),
+                mutation::Op::Link(op) => Self::All([op.ino, op.new_parent]),
+                mutation::Op::SetAttr(op) => last(op.ino),
+                mutation::Op::SetXattr(op) => last(op.ino),
+                mutation::Op::RemoveXattr(op) => last(op.ino),
+                mutation::Op::Fallocate(op) => last(op.ino),
+                mutation::Op::CopyRange(op) => Self::All([op.from, op.to]),
+                mutation::Op::AllocChunks(_) | mutation::Op::Touch(_) | mutation::Op::ReserveInos(_) => {
+                    Self::Nothing
+                }
+            },
+            request::Op::Query(v1::Query { op: Some(op) }) => match op {
+                query::Op::Lookup(op) => one(op.parent),
+                query::Op::GetAttr(op) => one(op.ino),
+                query::Op::ReadDir(op) => one(op.ino),
+                query::Op::ReadLink(op) => one(op.ino),
+                query::Op::GetXattr(op) => one(op.ino),
+                query::Op::ListXattr(op) => one(op.ino),
+                query::Op::GetSlices(op) => one(op.ino),
+                query::Op::GetChunks(op) => one(op.ino),
+                query::Op::Access(op) => one(op.ino),
+                query::Op::ResolvePath(_) => Self::All([0, 0]),
+                query::Op::StatFs(_) => Self::Nothing,
+            },
+            request::Op::Hold(v1::Hold { op: Some(op) }) => match op {
+                hold::Op::Open(op) => one(op.ino),
+                // The open that it gives back comes with the file.
+                hold::Op::Close(op) => Self::Opened(op.ino),
+                hold::Op::Lock(op) => Self::Opened(op.ino),
+                hold::Op::GetLock(op) => Self::Opened(op.ino),
+                hold::Op::ReleaseLocks(op) => Self::Opened(op.ino),
+                hold::Op::TakeLease(op) => one(op.ino),
+                hold::Op::SealChunk(_) | hold::Op::CancelLock(_) => Self::Nothing,
+            },
+            request::Op::Mutation(v1::Mutation { op: None })
+            | request::Op::Query(v1::Query { op: None })
+            | request::Op::Hold(v1::Hold { op: None }) => Self::Nothing,
+        }
+    }
+}
+
+/// The inodes that a change touches which a program was told of already, and the one that it makes.
+pub(crate) fn touched(op: &mutation::Op, made: &Made) -> (Vec<u64>, Option<u64>) {
+    let description = op.describe();
+    if description.write_path {
+        // A commit is ordered with these operations, but the write path tracks its outcome.
+        return (Vec::new(), None);
+    }
+    let changed = description.changed_inodes(made).into_iter().map(InodeNo::get).collect();
+    (changed, description.created_inode(made).map(InodeNo::get))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::v1::ErrorCode;
+
+    fn get_attr(ino: u64) -> request::Op {
+        let op = Some(query::Op::GetAttr(v1::GetAttr { ino, generation: 0 }));
+        request::Op::Query(v1::Query { op })
+    }
+
+    fn commit(ino: u64) -> request::Op {
+        let op = Some(mutation::Op::Commit(v1::Commit { ino, ..v1::Commit::default() }));
+        request::Op::Mutation(v1::Mutation { op })
+    }
+
+    #[test]
+    fn whoever_asks_for_what_was_touched_waits_and_bytes_wait_for_their_file_alone() {
+        let mut behind = OpTracker::default();
+        assert_eq!((behind.before(&get_attr(1)), behind.all()), (Barrier::Nothing, Barrier::Nothing));
+        behind.add(QueuePosition(5), [1], Some(7));
+        behind.add(QueuePosition(6), [1], Some(8));
+        behind.add(QueuePosition(9), [1, 7], None);
+        assert_eq!(
+            [7, 8, 9].map(|ino| behind.before(&get_attr(ino))),
+            [Barrier::All(QueuePosition(9)), Barrier::All(QueuePosition(6)), Barrier::Nothing]
+        );
+        assert_eq!(
+            [7, 8, 1].map(|ino| behind.before(&commit(ino))),
+            [Barrier::All(QueuePosition(5)), Barrier::All(QueuePosition(6)), Barrier::Nothing]
+        );
+        // Answers may come in any order.
+        behind.ended(QueuePosition(6));
+        assert!(
+            !behind.is_over(Barrier::All(QueuePosition(5)))
+                && !behind.is_over(Barrier::All(QueuePosition(6)))
+                && behind.is_over(Barrier::All(QueuePosition(4)))
+        );
+        behind.ended(QueuePosition(5));
+        assert!(behind.is_over(Barrier::All(QueuePosition(6))) && !behind.is_over(behind.all()));
+        assert_eq!(
+            (behind.before(&commit(7)), behind.before(&get_attr(8))),
+            (Barrier::Nothing, Barrier::Nothing)
+        );
+        behind.ended(QueuePosition(9));
+        assert!(
+            behind.touched.is_empty()
+                && behind.born.is_empty()
+                && behind.is_over(Barrier::All(QueuePosition(9)))
+        );
+    }
+
+    #[test]
+    fn what_is_left_of_a_lost_session_keeps_no_lease_and_tells_nobody_early() {
+        let (mut behind, now) = (OpTracker::default(), Instant::now());
+        behind.heard(now);
+        behind.add(QueuePosition(5), [1], None);
+        assert!(behind.is_allowed(now) && !behind.is_over(behind.leased(1)));
+        behind.session_ended(QueuePosition(6));
+        assert!(!behind.is_allowed(now) && behind.is_over(behind.leased(1)) && !behind.is_over(behind.of(1)));
+        behind.add(QueuePosition(6), [1], None);
+        assert!(!behind.is_over(behind.leased(1)));
+        behind.ended(QueuePosition(6));
+        assert!(behind.is_over(behind.leased(1)) && !behind.is_allowed(now));
+        behind.ended(QueuePosition(5));
+        assert!(behind.is_allowed(now));
+    }
+
+    #[test]
+    fn no_change_is_made_without_those_that_programs_were_told_of_before_it() {
+        let mut behind = OpTracker::default();
+        behind.add(QueuePosition(5), [1], Some(7));
+        let truncate = mutation::Op::SetAttr(v1::SetAttr { ino: 9, size: Some(0), ..v1::SetAttr::default() });
+        let create = mutation::Op::Create(v1::Create { parent: 8, ..v1::Create::default() });
+        for change in [truncate, create] {
+            let op = request::Op::Mutation(v1::Mutation { op: Some(change) });
+            assert_eq!(behind.before(&op), Barrier::All(QueuePosition(5)));
+        }
+    }
+
+    #[test]
+    fn nobody_is_told_early_while_the_master_is_silent_or_refuses_or_has_much_to_do() {
+        let (mut behind, now) = (OpTracker::default(), Instant::now());
+        assert!(!behind.is_allowed(now));
+        behind.heard(now);
+        assert!(behind.is_allowed(now) && !behind.is_allowed(now + HEARD));
+        behind.refused(&[3, 4], Some(6), &ErrorCode::ErrorNoSpace.into(), now);
+        assert!(behind.unborn(&commit(6)).is_some() && behind.unborn(&commit(3)).is_none());
+        assert!(behind.untold.tell_change(4).is_err());
+        let later = now + CAREFUL / 2;
+        behind.heard(later);
+        assert!(!behind.is_allowed(later));
+        behind.heard(now + CAREFUL);
+        assert!(behind.is_allowed(now + CAREFUL));
+        for seq in 0..BEHIND_MAX as u64 {
+            behind.add(QueuePosition(seq), [seq], None);
+        }
+        assert!(!behind.is_allowed(now + CAREFUL));
+        let crowd = behind.crowd();
+        assert_eq!(crowd, Barrier::All(QueuePosition(ROOM as u64)));
+        behind.ended(QueuePosition(3));
+        assert!(
+            behind.is_allowed(now + CAREFUL) && behind.crowd() == Barrier::Nothing && !behind.is_over(crowd)
+        );
+    }
+}

@@ -1,0 +1,498 @@
+//! Read path: maps file ranges to chunk ranges, fetches and verifies the data, and reads ahead.
+//!
+//! ```text
+//! read ─▶ layout.rs ─▶ parts ─▶ block_cache.rs ───────────────────────────────────────────────▶ bytes
+//!                         └───▶ single_flight.rs ─▶ fetch.rs ─▶ replicas ─────────────────────────┘
+//!         readahead.rs ───────▶                     (chunk_locations.rs, replica_selection.rs)
+//! ```
+//!
+//! Sequential reads fetch 1 MiB blocks of the file, so a read within one block is a slice of the network buffer and
+//! needs no copy. Random reads fetch only the requested range.
+
+pub(crate) mod bandwidth;
+pub mod block_cache;
+pub(crate) mod chunk_locations;
+pub(crate) mod fetch;
+mod hot_chunks;
+pub mod layout;
+pub(crate) mod layout_prefetch;
+pub mod readahead;
+pub(crate) mod replica_selection;
+pub(crate) mod short_circuit;
+pub(crate) mod single_flight;
+pub(crate) mod small_file_readahead;
+
+pub use readahead::ReadState;
+pub use short_circuit::ShortCircuitReads;
+
+use super::DataConfig;
+use crate::leases::Leases;
+use crate::master::Master;
+use block_cache::{BlockCache, Run};
+use bytes::{Bytes, BytesMut};
+use chunk_locations::{ChunkLocations, ChunkRef};
+use dfs_env::Env;
+use dfs_proto::error::ErrorCode;
+use dfs_proto::limits::{CHECKSUM_UNIT, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{CommitSlice, Cred, GetSlices, Layout, Slice, query};
+use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
+use fetch::Fetcher;
+use futures::StreamExt;
+use layout::{LayoutTicket, Layouts, Segment};
+use layout_prefetch::LayoutPrefetch;
+use readahead::BLOCK;
+use replica_selection::Peers;
+use single_flight::{Flight, SingleFlight, Ticket};
+use small_file_readahead::{SmallFileReadahead, Wide};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use tokio::runtime::Handle;
+
+/// The version of a file whose attributes need not be those that its bytes are of.
+pub const ANY_VERSION: u64 = u64::MAX;
+/// Reads up to this long cost more for being asked than for their bytes: what lies around them may be worth fetching, too.
+const SHORT: usize = 64 << 10;
+/// Parts of one read that are fetched at the same time.
+const PARTS_AT_ONCE: usize = 64;
+/// Slices asked for at once for a read here and there, but for one of so many.
+const SLICES_FEW: u32 = 64;
+const SCATTERED: u32 = 64;
+/// Answers of the master that one layout may take; a file of tiny slices is read in pieces anyway.
+const LAYOUT_ANSWERS_MAX: usize = 1024;
+/// How many times a read asks anew where bytes are that have moved.
+const LAYOUTS_MAX: usize = 3;
+
+/// The read path: its caches, predictors and I/O.
+pub(crate) struct Reader {
+    master: Arc<dyn Master>,
+    layouts: Layouts,
+    blocks: Arc<BlockCache>,
+    accesses: Arc<ChunkLocations>,
+    fetcher: Arc<Fetcher>,
+    flights: Arc<SingleFlight>,
+    neighbours: SmallFileReadahead,
+    rows: LayoutPrefetch,
+    handle: Handle,
+    /// Most bytes read ahead for one open file.
+    ahead: u64,
+    /// Reads here and there in files of very many pieces.
+    scattered: AtomicU32,
+}
+
+/// A piece of a read: bytes of one chunk, all in what one fetch brings.
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    place: ChunkRef,
+    from: u64,
+    len: usize,
+    /// What to fetch if it is not here.
+    fetch_from: u64,
+    fetch_len: usize,
+}
+
+fn short(len: u64) -> usize {
+    usize::try_from(len).expect("at most a block")
+}
+
+/// The parts of a slice that a range of the file falls into. `whole`: fetch whole blocks of the file.
+fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl Iterator<Item = Part> + use<> {
+    let slice = *slice;
+    let end = slice.file_offset + slice.length;
+    let mut at = range.start.max(slice.file_offset);
+    let to = range.end.min(end);
+    std::iter::from_fn(move || {
+        if at >= to {
+            return None;
+        }
+        let block = at - at % BLOCK;
+        let next = (block + BLOCK).min(to);
+        let (low, high) =
+            if whole { (block.max(slice.file_offset), (block + BLOCK).min(end)) } else { (at, next) };
+        let part = Part {
+            place: ChunkRef { chunk: ChunkId(slice.chunk), ino, offset: at },
+            from: slice.chunk_offset + (at - slice.file_offset),
+            len: short(next - at),
+            fetch_from: slice.chunk_offset + (low - slice.file_offset),
+            fetch_len: short(high - low),
+        };
+        at = next;
+        Some(part)
+    })
+}
+
+impl Reader {
+    /// Must be called within a runtime: fetches run there, whoever reads.
+    pub(crate) fn new(env: &Env, master: Arc<dyn Master>, config: &DataConfig, leases: Arc<Leases>) -> Self {
+        let handle = Handle::current();
+        let accesses = Arc::new(ChunkLocations::new(env.clone(), Arc::clone(&master)));
+        let peers = Peers::new(env.clone(), handle.clone(), config.local_reads);
+        let blocks = BlockCache::new(config.read_cache);
+        // What is read ahead must still be in the cache when it is asked for.
+        let ahead = if blocks.keeps(BLOCK) { config.readahead_bytes.min(config.read_cache / 4) } else { 0 };
+        Self {
+            scattered: AtomicU32::new(0),
+            layouts: Layouts::new(Some(leases)),
+            blocks: Arc::new(blocks),
+            fetcher: Arc::new(Fetcher::new(peers, Arc::clone(&accesses), config.operation_timeout)),
+            flights: Arc::new(SingleFlight::default()),
+            neighbours: SmallFileReadahead::default(),
+            rows: LayoutPrefetch::default(),
+            ahead,
+            master,
+            accesses,
+            handle,
+        }
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        self.fetcher.peers()
+    }
+
+    pub(crate) fn reads_here(&self) -> ShortCircuitReads {
+        self.fetcher.peers().here.as_ref().map(short_circuit::ShortCircuit::reads).unwrap_or_default()
+    }
+
+    pub(crate) fn reads_asked(&self) -> u64 {
+        self.fetcher.asked()
+    }
+
+    pub(crate) fn keep(&self, chunk: ChunkId, offset: u64, bytes: Bytes) {
+        self.blocks.put(chunk, &Run { start: offset, bytes });
+    }
+
+    pub(crate) fn committed(&self, ino: InodeNo, slices: &[CommitSlice], version: Option<u64>) {
+        self.layouts.committed(ino, slices, version);
+    }
+
+    pub(crate) fn forget_layout(&self, ino: InodeNo) {
+        self.layouts.forget(ino);
+    }
+
+    pub(crate) fn knows_layout(&self, attr: &dfs_proto::v1::Attr) -> bool {
+        attr.size == 0 || self.layouts.knows(InodeNo(attr.ino), 0, attr.size, attr.version)
+    }
+
+    pub(crate) fn reads_on(&self, ino: InodeNo) -> bool {
+        self.rows.goes_on(ino)
+    }
+
+    /// To be called before something is asked whose answer has a layout in it.
+    pub(crate) fn asking(&self) -> LayoutTicket {
+        self.layouts.asking()
+    }
+
+    /// An answer about the file from its beginning.
+    pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, asked: LayoutTicket) {
+        self.accesses.learn(&layout.chunks);
+        self.layouts.learn(ino, layout, 0, layout.complete_to, asked);
+    }
+
+    /// Where the bytes `[from, to)` of a file are, and where they end: before `to` only with [`ANY_VERSION`]. `whole`: what follows will be
+    /// read, too.
+    async fn segments(
+        &self,
+        ino: InodeNo,
+        from: u64,
+        to: u64,
+        version: u64,
+        whole: bool,
+    ) -> FsResult<(Vec<Segment>, u64)> {
+        if let Some(segments) = self.layouts.get(ino, from, to, version) {
+            return Ok((segments, to));
+        }
+        let private = Layouts::new(None);
+        let (mut at, mut end) = (from, to);
+        // Of a file in very many pieces each read would bring thousands, and put them in the place of others. Now and then it may: the place
+        // that is read most has moved.
+        let few = !whole
+            && self.layouts.is_long(ino, version)
+            && !self.scattered.fetch_add(1, Ordering::Relaxed).is_multiple_of(SCATTERED);
+        let mut most = if few { SLICES_FEW } else { LAYOUT_SLICES_MAX };
+        for _ in 0..LAYOUT_ANSWERS_MAX {
+            let asked = self.layouts.asking();
+            let (layout, complete) = self.ask_layout(ino, at, most).await?;
+            if version != ANY_VERSION && layout.attr.is_some_and(|attr| attr.version != version) {
+                return Err(FsError::new(ErrorCode::ErrorConflict, "somebody else has changed the file"));
+            }
+            if version == ANY_VERSION {
+                // Of another version than the size that the reader knows: the file may have been cut since.
+                end = layout.attr.as_ref().map_or(end, |attr| end.min(attr.size.max(from)));
+            }
+            self.accesses.learn(&layout.chunks);
+            if !few {
+                self.layouts.learn(ino, &layout, at, complete, asked);
+            }
+            // This read began before whatever has changed since: the answer serves it even where it is not kept.
+            private.learn(ino, &layout, at, complete, private.asking());
+            if complete >= to {
+                let segments = private.get(ino, from, end, 0);
+                let gaps = || FsError::new(ErrorCode::ErrorIo, "the layout has gaps");
+                return segments.map(|segments| (segments, end)).ok_or_else(gaps);
+            }
+            if complete <= at {
+                break;
+            }
+            at = complete;
+            // A long read may need more pieces than so many questions bring, a few each.
+            most = (most * 8).min(LAYOUT_SLICES_MAX);
+        }
+        Err(FsError::new(ErrorCode::ErrorIo, format!("the master's layout of inode {ino} does not end")))
+    }
+
+    async fn ask_layout(&self, ino: InodeNo, from: u64, max_slices: u32) -> FsResult<(Layout, u64)> {
+        let question = query::Op::GetSlices(GetSlices {
+            ino: ino.get(),
+            offset: from,
+            length: FILE_SIZE_MAX - from,
+            max_slices,
+        });
+        match self.master.query(&Cred::default(), question).await? {
+            Body::Layout(layout) => {
+                let complete = layout::complete_to(&layout, from, FILE_SIZE_MAX, max_slices);
+                Ok((layout, complete))
+            }
+            other => {
+                let text = format!("the master gave an answer to another question: {other:?}");
+                Err(FsError::new(ErrorCode::ErrorIo, text))
+            }
+        }
+    }
+
+    /// Committed bytes of a file; holes are zeros. `attr`: where the file ends, for reading ahead, and the version that the
+    /// bytes must be of. With [`ANY_VERSION`] they are of what the file is now: fewer, if it has become shorter.
+    pub(crate) async fn read(
+        &self,
+        ino: InodeNo,
+        state: &ReadState,
+        attr: &dfs_proto::v1::Attr,
+        offset: u64,
+        len: usize,
+    ) -> FsResult<Bytes> {
+        let end = offset + len as u64;
+        let most = self.ahead.min(self.peers().pace.ahead());
+        let plan = state.plan(offset, end, attr.size.max(end), most);
+        let (range, version) = (offset..end, attr.version);
+        let mut result =
+            self.read_once(ino, range.clone(), version, plan.sequential, plan.ahead.clone()).await;
+        // Moved by compaction since the layout was learned: the master knows where to. It may be moved again meanwhile.
+        for _ in 0..LAYOUTS_MAX {
+            match &result {
+                Err(error) if error.code == ErrorCode::ErrorNoChunk => {
+                    self.forget_layout(ino);
+                    result = self.read_once(ino, range.clone(), version, plan.sequential, 0..0).await;
+                }
+                _ => return result,
+            }
+        }
+        result.map_err(|error| match error.code {
+            ErrorCode::ErrorNoChunk => FsError { code: ErrorCode::ErrorIo, ..error },
+            _ => error,
+        })
+    }
+
+    async fn read_once(
+        &self,
+        ino: InodeNo,
+        range: Range<u64>,
+        version: u64,
+        whole: bool,
+        ahead: Range<u64>,
+    ) -> FsResult<Bytes> {
+        let Range { start: offset, end } = range;
+        let (segments, end) = self.segments(ino, offset, end, version, whole).await?;
+        // Else each read would bring a whole block, and the next one again.
+        let whole = whole && self.blocks.keeps(BLOCK);
+        let single = match &segments[..] {
+            [Segment { slice: Some(slice), .. }] => {
+                let mut parts = parts(ino, slice, offset..end, whole);
+                parts.next().filter(|_| parts.next().is_none())
+            }
+            _ => None,
+        };
+        if let Some(part) = single {
+            // Without a copy: a slice of the run that came from the network.
+            let here = self.cached(&part).or_else(|| if whole { None } else { self.at_once(&part) });
+            let ticket = here.map_or_else(|| self.send_for(&part), Ticket::Here);
+            self.read_ahead(ino, ahead);
+            return self.finish(&part, ticket).await;
+        }
+        self.gather(ino, &segments, offset..end, whole, ahead).await
+    }
+
+    /// A read of several parts, put together.
+    async fn gather(
+        &self,
+        ino: InodeNo,
+        segments: &[Segment],
+        range: Range<u64>,
+        whole: bool,
+        ahead: Range<u64>,
+    ) -> FsResult<Bytes> {
+        let len = usize::try_from(range.end - range.start)
+            .map_err(|_| FsError::new(ErrorCode::ErrorInvalid, "a read is longer than memory"))?;
+        let mut data = BytesMut::with_capacity(len);
+        let used = || {
+            segments.iter().filter_map(|segment| {
+                let part = segment.offset..segment.offset + segment.length;
+                segment.slice.map(|slice| (slice, part))
+            })
+        };
+        let places =
+            used().map(|(slice, part)| ChunkRef { chunk: ChunkId(slice.chunk), ino, offset: part.start });
+        self.accesses.prepare(ino, places).await?;
+        let mut places = Vec::new();
+        for (slice, part) in used() {
+            let mut at = short_index(part.start - range.start);
+            for part in parts(ino, &slice, part, whole) {
+                places.push((at, part));
+                at += part.len;
+            }
+        }
+        self.read_ahead(ino, ahead);
+        let mut fetched = futures::stream::iter(places)
+            .map(|(at, part)| async move {
+                let bytes = self.finish(&part, self.begin(&part)).await?;
+                Ok::<_, FsError>((at, bytes))
+            })
+            .buffered(PARTS_AT_ONCE);
+        while let Some(fetched) = fetched.next().await {
+            let (at, bytes) = fetched?;
+            // What lies between two parts is a hole.
+            data.resize(at, 0);
+            data.extend_from_slice(&bytes);
+        }
+        data.resize(len, 0);
+        Ok(data.freeze())
+    }
+
+    /// A part's bytes from a chunk file in this machine's memory. They are not kept a second time.
+    fn at_once(&self, part: &Part) -> Option<Bytes> {
+        self.fetcher.at_once(part.place.chunk, part.from, part.len)?.part(part.from, part.len)
+    }
+
+    fn cached(&self, part: &Part) -> Option<Bytes> {
+        self.blocks.get(part.place.chunk, part.from, part.len)
+    }
+
+    /// Looks for a part's bytes, and has them fetched if they are neither here nor on their way.
+    fn begin(&self, part: &Part) -> Ticket {
+        self.cached(part).map_or_else(|| self.send_for(part), Ticket::Here)
+    }
+
+    /// Has a part's bytes fetched, unless they are on their way.
+    fn send_for(&self, part: &Part) -> Ticket {
+        let (place, from, len) = (part.place, part.fetch_from, part.fetch_len);
+        let covers = (part.from, part.len);
+        // What lies beside it is of use only if it is kept.
+        let length = self.accesses.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
+        if let Some(Wide { now, next }) = self.neighbours.wide(place.chunk, from, len, length) {
+            let ticket = self.fetch_wide(place, covers, now);
+            if let Some(next) = next.filter(|_| !self.flights.is_full()) {
+                drop(self.fetch_wide(place, (next.start, 1), next));
+            }
+            return ticket;
+        }
+        let (fetcher, blocks) = (Arc::clone(&self.fetcher), Arc::clone(&self.blocks));
+        self.flights.join(&self.handle, place.chunk, covers, (from, len), move || async move {
+            let run = fetcher.fetch(place, from, len).await?;
+            blocks.put(place.chunk, &run);
+            Ok(run)
+        })
+    }
+
+    /// Has what lies beside each other fetched at once. Brings nothing if that fails: damage beside a part is no reason not to read it.
+    fn fetch_wide(&self, place: ChunkRef, covers: (u64, usize), range: Range<u64>) -> Ticket {
+        let (fetcher, blocks) = (Arc::clone(&self.fetcher), Arc::clone(&self.blocks));
+        let (from, len) = (range.start, short(range.end - range.start));
+        self.flights.join(&self.handle, place.chunk, covers, (from, len), move || async move {
+            match fetcher.try_fetch(place, from, len).await {
+                Ok(run) => {
+                    blocks.put(place.chunk, &run);
+                    Ok(run)
+                }
+                Err(error) => {
+                    tracing::debug!(chunk = %place.chunk, from, len, %error, "parts are fetched one by one");
+                    Ok(Run { start: from, bytes: Bytes::new() })
+                }
+            }
+        })
+    }
+
+    async fn finish(&self, part: &Part, ticket: Ticket) -> FsResult<Bytes> {
+        let flight = match ticket {
+            Ticket::Here(bytes) => return Ok(bytes),
+            Ticket::Flight(flight) => flight,
+        };
+        match self.land(part, flight).await {
+            Err(error) if error.code == ErrorCode::ErrorCorrupt => self.read_by_units(part).await,
+            landed => landed,
+        }
+    }
+
+    async fn land(&self, part: &Part, flight: Flight) -> FsResult<Bytes> {
+        if let Some(bytes) = flight.land().await?.part(part.from, part.len) {
+            return Ok(bytes);
+        }
+        let run = self.fetcher.fetch(part.place, part.fetch_from, part.fetch_len).await?;
+        self.blocks.put(part.place.chunk, &run);
+        run.part(part.from, part.len).ok_or_else(other_bytes)
+    }
+
+    /// Damage beside a part is no reason not to read it, and replicas that are damaged in different places have
+    /// all of it together.
+    async fn read_by_units(&self, part: &Part) -> FsResult<Bytes> {
+        let (mut at, end) = (part.from, part.from + part.len as u64);
+        let mut data = BytesMut::with_capacity(part.len);
+        let mut most = 1;
+        while at < end {
+            // One byte brings the whole unit that it lies in. Those of short records are short: more and more of
+            // them are asked for at once, until one is damaged.
+            let len = short(end - at).min(most);
+            let run = match self.fetcher.fetch(part.place, at, len).await {
+                Err(error) if error.code == ErrorCode::ErrorCorrupt && len > 1 => {
+                    most = 1;
+                    continue;
+                }
+                Err(error) if error.code == ErrorCode::ErrorCorrupt => {
+                    return Err(FsError { code: ErrorCode::ErrorIo, ..error });
+                }
+                fetched => fetched?,
+            };
+            most = (most * 4).min(CHECKSUM_UNIT);
+            self.blocks.put(part.place.chunk, &run);
+            let next = end.min(run.start + run.bytes.len() as u64).max(at + 1);
+            data.extend_from_slice(&run.part(at, short(next - at)).ok_or_else(other_bytes)?);
+            at = next;
+        }
+        Ok(data.freeze())
+    }
+
+    /// Starts fetches for a range that will be read soon. Whatever goes wrong shows when it is read.
+    fn read_ahead(&self, ino: InodeNo, range: Range<u64>) {
+        if range.is_empty() {
+            return;
+        }
+        let Some(segments) = self.layouts.get(ino, range.start, range.end, 0) else {
+            return;
+        };
+        for segment in segments {
+            let Some(slice) = segment.slice else { continue };
+            for part in parts(ino, &slice, segment.offset..segment.offset + segment.length, true) {
+                if self.flights.is_full() {
+                    return;
+                }
+                drop(self.begin(&part));
+            }
+        }
+    }
+}
+
+fn other_bytes() -> FsError {
+    FsError::new(ErrorCode::ErrorIo, "a fetch brought other bytes")
+}
+
+fn short_index(distance: u64) -> usize {
+    usize::try_from(distance).expect("within a buffer")
+}

@@ -1,0 +1,220 @@
+//! Short-circuit reads: the client reads sealed chunks on its own machine directly from their files. The chunk
+//! daemon's first reply says where the files are.
+//!
+//! A sealed file is immutable, and the client verifies it as the daemon would. If anything is unusual (a missing or
+//! unsealed chunk, a slow disk), the client falls back to a normal read from the daemon.
+
+use super::SHORT;
+use super::block_cache::Run;
+use super::hot_chunks::HotChunks;
+use dfs_chunkfile::format::chunk_length;
+use dfs_chunkfile::read::covering;
+use dfs_chunkfile::{ChunkFile, Entry, Indexes, path_in};
+use dfs_env::disk::OpenMode;
+use dfs_env::{Disk, DiskFile, Env};
+use dfs_proto::error::ErrorCode;
+use dfs_proto::{ChunkId, FsResult, v1};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::Semaphore;
+
+/// Entries of indexes kept in memory, 24 bytes each.
+const ENTRIES_MAX: usize = 1 << 19;
+/// The most reads at a time: a disk that hangs holds on to the thread of each.
+const READS_MAX: usize = 32;
+
+/// Where a daemon's files are on this machine.
+#[derive(Debug)]
+pub(crate) struct Files {
+    /// As the headers of the files name it.
+    cluster: bytes::Bytes,
+    directories: Vec<PathBuf>,
+    /// Tells the files of one daemon from those of another.
+    number: u64,
+}
+
+/// Whether a daemon's files are on this machine.
+#[derive(Clone, Debug)]
+pub(crate) enum Locality {
+    /// It has not been asked.
+    Unknown,
+    Elsewhere,
+    Here(Arc<Files>),
+}
+
+/// A chunk, and the number of the daemon's files among which it is.
+type FileId = (ChunkId, u64);
+
+/// Verified bytes that cover `[from, from + len)`. None: the chunk ends before.
+fn read_run(records: ChunkFile<'_>, index: &[Entry], from: u64, len: usize) -> FsResult<Option<Run>> {
+    let end = from + len as u64;
+    if chunk_length(index) < end {
+        return Ok(None);
+    }
+    let piece = records.units(covering(index, from, end), from, end)?;
+    Ok(Some(Run { start: piece.start, bytes: piece.data }))
+}
+
+impl Files {
+    fn open_sealed(&self, disk: &dyn Disk, chunk: ChunkId, mode: OpenMode) -> Option<Arc<dyn DiskFile>> {
+        // Opened for each read: a file that is kept open takes room on the disk after it was deleted.
+        let file = self.directories.iter().find_map(|data| disk.open(&path_in(data, chunk), mode).ok())?;
+        // Always: the directory may have been given to another cluster, which has a chunk of this number, too.
+        let header = ChunkFile { file: &*file, chunk }.file_header().ok()?.ok()?;
+        (header.sealed && header.cluster[..] == self.cluster[..]).then_some(file)
+    }
+
+    /// As [`ShortCircuit::read`]. Blocks.
+    fn read(
+        &self,
+        disk: &dyn Disk,
+        indexes: &Indexes<FileId>,
+        chunk: ChunkId,
+        from: u64,
+        len: usize,
+    ) -> FsResult<Option<Run>> {
+        let Some(file) = self.open_sealed(disk, chunk, OpenMode::Read) else { return Ok(None) };
+        let (records, key) = (ChunkFile { file: &*file, chunk }, (chunk, self.number));
+        if let Some(index) = indexes.get(&key) {
+            match read_run(records, &index, from, len) {
+                // A repaired replica may have another index.
+                Err(error) if error.code == ErrorCode::ErrorCorrupt => indexes.forget(&key),
+                read => return read,
+            }
+        }
+        let Ok(Ok(index)) = records.footer() else { return Ok(None) };
+        let index = Arc::new(index);
+        indexes.keep(key, Arc::clone(&index));
+        read_run(records, &index, from, len)
+    }
+}
+
+/// How many reads were served from local chunk files, without a daemon.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShortCircuitReads {
+    /// From its disks or its memory.
+    pub all: u64,
+    /// From its memory, on the thread that asked.
+    pub at_once: u64,
+}
+
+/// Reads chunk files from this machine's disks.
+pub(crate) struct ShortCircuit {
+    env: Env,
+    /// Tells this machine from others.
+    machine: String,
+    indexes: Arc<Indexes<FileId>>,
+    places: Arc<Semaphore>,
+    prefetches: HotChunks<FileId>,
+    /// One file is prefetched at a time.
+    prefetcher: Arc<Semaphore>,
+    reads: AtomicU64,
+    /// Those of them that waited for nothing.
+    reads_at_once: AtomicU64,
+    /// How many daemons have told where their files are.
+    told: AtomicU64,
+}
+
+impl ShortCircuit {
+    pub(crate) fn new(env: Env) -> Self {
+        Self {
+            machine: env.disk.machine(),
+            env,
+            indexes: Arc::new(Indexes::new(ENTRIES_MAX)),
+            places: Arc::new(Semaphore::new(READS_MAX)),
+            prefetches: HotChunks::new(),
+            prefetcher: Arc::new(Semaphore::new(1)),
+            reads: AtomicU64::new(0),
+            reads_at_once: AtomicU64::new(0),
+            told: AtomicU64::new(0),
+        }
+    }
+
+    /// What a daemon's word about its files means on this machine.
+    pub(crate) fn find(&self, told: v1::Files) -> Locality {
+        if told.machine.is_empty() || told.machine != self.machine {
+            return Locality::Elsewhere;
+        }
+        let path = |bytes: bytes::Bytes| PathBuf::from(OsString::from_vec(bytes.into()));
+        Locality::Here(Arc::new(Files {
+            cluster: told.cluster,
+            directories: told.directories.into_iter().map(path).collect(),
+            number: self.told.fetch_add(1, Ordering::Relaxed),
+        }))
+    }
+
+    pub(crate) fn reads(&self) -> ShortCircuitReads {
+        ShortCircuitReads {
+            all: self.reads.load(Ordering::Relaxed),
+            at_once: self.reads_at_once.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Verified bytes that cover `[from, from + len)` of a chunk. None: its daemon is to be asked. Whether and when a disk answers is
+    /// not bounded.
+    ///
+    /// # Errors
+    /// ErrorCorrupt: the file is damaged. ErrorIo: the disk fails.
+    pub(crate) async fn read(
+        &self,
+        files: Arc<Files>,
+        chunk: ChunkId,
+        from: u64,
+        len: usize,
+    ) -> FsResult<Option<Run>> {
+        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else { return Ok(None) };
+        let (disk, indexes, its) =
+            (Arc::clone(&self.env.disk), Arc::clone(&self.indexes), Arc::clone(&files));
+        let read = self.env.blocking(move || {
+            let read = its.read(&*disk, &indexes, chunk, from, len);
+            // Not before: whoever waits for this may have gone.
+            drop(place);
+            Ok(read)
+        });
+        let Some(run) = read.await?? else { return Ok(None) };
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        let id = (chunk, files.number);
+        if len <= SHORT
+            && let Some(index) = self.indexes.get(&id)
+            && self.prefetches.waited(id, chunk_length(&index), self.env.clock.boot())
+        {
+            self.prefetch(files, chunk);
+        }
+        Ok(Some(run))
+    }
+
+    /// The same of a few bytes of a file that was prefetched, on this thread and without waiting for a disk. None: they are not in memory;
+    /// or something is wrong, which [`ShortCircuit::read`] finds again and tells.
+    pub(crate) fn read_at_once(&self, files: &Files, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
+        let id = (chunk, files.number);
+        if len > SHORT || !self.prefetches.has(&id) {
+            return None;
+        }
+        let index = self.indexes.get(&id)?;
+        let file = files.open_sealed(&*self.env.disk, chunk, OpenMode::ReadCached)?;
+        let run = read_run(ChunkFile { file: &*file, chunk }, &index, from, len).ok()??;
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.reads_at_once.fetch_add(1, Ordering::Relaxed);
+        Some(run)
+    }
+
+    /// Has a chunk's file brought into memory, unless another one is being brought: then the next read asks again.
+    fn prefetch(&self, files: Arc<Files>, chunk: ChunkId) {
+        let Ok(turn) = Arc::clone(&self.prefetcher).try_acquire_owned() else { return };
+        self.prefetches.begun((chunk, files.number), self.env.clock.boot());
+        let (env, disk) = (self.env.clone(), Arc::clone(&self.env.disk));
+        let bring = move || {
+            let _turn = turn;
+            let file = files.open_sealed(&*disk, chunk, OpenMode::Read);
+            file.map_or(Ok(()), |file| file.prefetch(0..file.len()?))
+        };
+        tokio::spawn(async move {
+            if let Err(error) = env.blocking(bring).await {
+                tracing::warn!(%chunk, %error, "a file on this machine could not be prefetched");
+            }
+        });
+    }
+}

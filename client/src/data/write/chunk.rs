@@ -1,0 +1,249 @@
+//! Open chunks that this session appends to, and the pools of preallocated chunks that supply them. No I/O.
+
+use super::PoolPolicy;
+use super::backpressure::Full;
+use super::fan_out::{BURST_BYTES, FanOut, ReplicaProgress};
+use dfs_proto::limits::TOKEN_TTL_MS;
+use dfs_proto::v1::{AppendReply, ChunkAccess, Replica};
+use dfs_proto::{ChunkId, Epoch, FsError, InodeNo};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// Bytes of one chunk that may be sent and not acknowledged: enough to keep three disks busy, few enough that a
+/// small file does not wait long behind a large one.
+pub const WINDOW_BYTES: u64 = 8 << 20;
+/// Records of one chunk that may be sent and not acknowledged.
+pub const WINDOW_RECORDS: usize = 1024;
+/// Records of all chunks together that may be sent and not acknowledged.
+pub const WINDOW_ALL: usize = 4096;
+/// Chunks that a pool appends to at the same time.
+pub const OPEN_MAX: usize = 3;
+/// So many of them one file may fill: others find one that is not busy with it.
+pub const STRIPES: usize = 2;
+/// Another chunk is opened when all have this many bytes in flight.
+pub const CONGESTED_BYTES: u64 = 4 << 20;
+/// Chunks that are not settled yet; with tiny chunks this bounds the bookkeeping.
+pub const CHUNKS_MAX: usize = 8192;
+/// Seals that the master has not answered.
+pub const SEALS_MAX: usize = 4096;
+/// A record up to this long is not torn in two to fill a chunk's last bytes.
+pub const KEEP_WHOLE: usize = 64 << 10;
+/// How fast a disk syncs at least, in bytes a second: what lengthens the bound on a sync.
+const SYNC_RATE: u64 = 8 << 20;
+
+/// A chunk with records that are not all committed, or with room for more.
+#[derive(Debug)]
+pub struct OpenChunk {
+    pub access: ChunkAccess,
+    pub policy: PoolPolicy,
+    /// Where the next record goes; all below is sent.
+    pub end: u64,
+    /// Every replica has it up to here.
+    pub acked: u64,
+    /// Every replica has it on disk up to here.
+    pub synced: u64,
+    /// A sync up to here was asked of the daemons.
+    pub sync_sent: u64,
+    /// A sync up to here is needed.
+    pub want_sync: u64,
+    /// Ends of the records sent and not acknowledged, in order.
+    pub unacked: VecDeque<u64>,
+    /// Whose records are not committed yet, by the records' ends.
+    pub records: BTreeMap<u64, InodeNo>,
+    /// Takes no more records: full, or its token grows old.
+    pub retired: bool,
+    pub opened_at: Duration,
+    /// When the last acknowledgement came, or the first append after everything was acknowledged went out.
+    pub progress_at: Duration,
+    /// What is on its way, or was last, goes to every replica by itself. None: to the first one, who forwards it.
+    pub burst: Option<FanOut>,
+    /// The first request that went this way.
+    pub since: u64,
+}
+
+impl OpenChunk {
+    #[must_use]
+    pub fn new(spare: Spare, policy: impl Into<PoolPolicy>, now: Duration) -> Self {
+        let policy = policy.into();
+        Self {
+            access: spare.access,
+            policy,
+            end: 0,
+            acked: 0,
+            synced: 0,
+            sync_sent: 0,
+            want_sync: 0,
+            unacked: VecDeque::new(),
+            records: BTreeMap::new(),
+            retired: false,
+            opened_at: spare.since,
+            progress_at: now,
+            burst: None,
+            since: 0,
+        }
+    }
+
+    #[must_use]
+    pub fn id(&self) -> ChunkId {
+        ChunkId(self.access.chunk)
+    }
+
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.access.epoch)
+    }
+
+    /// The replicas that owe answers.
+    #[must_use]
+    pub fn owing(&self) -> Vec<&Replica> {
+        let replicas = &self.access.replicas;
+        match &self.burst {
+            _ if !self.is_waiting() => Vec::new(),
+            Some(burst) => burst.behind(replicas, self.end, self.sync_sent),
+            // It reports those behind it.
+            None => replicas.first().into_iter().collect(),
+        }
+    }
+
+    /// Whether none of its replicas is on a daemon that has one of the other chunk.
+    #[must_use]
+    pub fn is_apart(&self, other: &ChunkAccess) -> bool {
+        let replicas = &self.access.replicas;
+        replicas.iter().all(|one| other.replicas.iter().all(|another| one.node != another.node))
+    }
+
+    #[must_use]
+    pub fn room(&self) -> u64 {
+        self.access.capacity - self.end
+    }
+
+    #[must_use]
+    pub fn in_flight(&self) -> u64 {
+        self.end - self.acked
+    }
+
+    /// Whether a record of this many bytes may be sent now.
+    #[must_use]
+    pub fn has_window(&self, len: usize) -> bool {
+        let burst = self.burst.as_ref().filter(|_| self.is_waiting());
+        self.in_flight() < WINDOW_BYTES
+            && self.unacked.len() < WINDOW_RECORDS
+            && burst.is_none_or(|burst| burst.reaches(self.end + len as u64))
+    }
+
+    /// This request is sent now. While nothing is owed it may go another way than those before.
+    pub fn begin(&mut self, request: u64, now: Duration) {
+        if !self.is_waiting() {
+            (self.progress_at, self.burst, self.since) = (now, None, request);
+        }
+    }
+
+    /// What was sent since [`Self::begin`] goes to every replica by itself if nothing but these bytes is owed, and they are few.
+    pub fn burst_if_small(&mut self, unsent: u64) {
+        let alone = self.in_flight() == unsent && self.sync_sent <= self.synced;
+        // What was sent before is synced, too.
+        if alone && self.end - self.synced <= BURST_BYTES && self.access.replicas.len() > 1 {
+            self.burst = Some(FanOut::new(self.access.replicas.len(), self.acked, self.synced));
+        }
+    }
+
+    /// What every replica holds, after one has answered; None: no more than before that answer.
+    pub fn answered(&mut self, from: &str, reply: &AppendReply) -> Option<ReplicaProgress> {
+        if reply.id < self.since {
+            // It was overtaken, and what it says was true on the way that appends went before.
+            return None;
+        }
+        let Some(burst) = &mut self.burst else { return Some(ReplicaProgress::from(reply)) };
+        let nth = self.access.replicas.iter().position(|replica| replica.address == from)?;
+        burst.answered(nth, reply)
+    }
+
+    /// Whether the daemons owe an answer.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.acked < self.end || self.synced < self.sync_sent
+    }
+
+    /// Whether it can be sealed: nothing comes any more, nothing is owed.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.retired && self.records.is_empty() && !self.is_waiting()
+    }
+
+    /// How long it may make no progress. A sync takes as long as the disks need for what it covers.
+    #[must_use]
+    pub fn patience(&self, append_progress: Duration, failures: u32) -> Duration {
+        // After failures in a row the cluster is slow rather than broken: giving up faster would only add load.
+        let base = append_progress * (1 << failures.min(2));
+        if self.sync_sent <= self.synced {
+            return base;
+        }
+        base * 2 + Duration::from_millis((self.sync_sent - self.synced) * 1000 / SYNC_RATE)
+    }
+}
+
+/// A chunk that was allocated ahead.
+#[derive(Debug)]
+pub struct Spare {
+    pub access: ChunkAccess,
+    pub since: Duration,
+}
+
+/// Whether a token of this age should not begin anything any more.
+#[must_use]
+pub fn is_old(since: Duration, now: Duration) -> bool {
+    now.saturating_sub(since) > Duration::from_millis(TOKEN_TTL_MS / 2)
+}
+
+/// The chunks of one policy.
+#[derive(Debug, Default)]
+pub struct Pool {
+    pub open: Vec<ChunkId>,
+    pub spares: VecDeque<Spare>,
+    /// An allocation that is not answered.
+    pub allocating: bool,
+    /// Bytes in queued runs.
+    pub queued: u64,
+    /// Chunks given up since the last commit that went through.
+    pub failures: u32,
+    /// Allocations refused in a row.
+    pub refusals: u32,
+    /// No record is sent and no chunk asked for before.
+    pub hold_until: Duration,
+    /// Why the last chunk or allocation failed.
+    pub error: Option<FsError>,
+    /// When bytes last came to be on all of their disks.
+    pub stored_at: Duration,
+    /// When daemons last said that all of them have plenty of room; None: one of them had not.
+    pub roomy_at: Option<Duration>,
+    /// A daemon had no room lately: so many bytes may follow those of a chunk that are not committed.
+    pub tight: Option<u64>,
+    /// The masters say that every daemon is full.
+    pub full: Option<Full>,
+}
+
+impl Pool {
+    /// How many chunks to ask for: what the queue needs, and one ahead.
+    #[must_use]
+    pub fn wanted(&self, policy: impl Into<PoolPolicy>, most: u32) -> u32 {
+        let needed = self.queued.div_ceil(policy.into().chunk_size.max(1)) + 1;
+        u32::try_from(needed).unwrap_or(u32::MAX).clamp(2, most)
+    }
+
+    /// Whether there is too little ahead.
+    #[must_use]
+    pub fn is_short(&self, policy: impl Into<PoolPolicy>) -> bool {
+        let spares = self.spares.len() as u64;
+        spares == 0 || (self.queued > spares.saturating_mul(policy.into().chunk_size) && spares < 64)
+    }
+
+    /// Waits longer after each failure in a row, up to a second; the first one costs nothing.
+    pub fn back_off(&mut self, now: Duration, error: FsError) {
+        self.error = Some(error);
+        let in_a_row = self.failures + self.refusals;
+        if in_a_row > 1 {
+            let wait = Duration::from_millis(50) * (1 << (in_a_row - 2).min(5));
+            self.hold_until = now + wait.min(Duration::from_secs(1));
+        }
+    }
+}

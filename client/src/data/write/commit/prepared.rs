@@ -1,0 +1,252 @@
+//! Prepared commits: the commit is sent in parallel with its data, so that an fsync of a small write waits for the
+//! daemons' disks and the masters' logs at the same time.
+//!
+//! This costs an extra commit, so the client does it only while no other file's data is in flight, as for fan-out
+//! (`fan_out.rs`). The master's half is in `master/src/state/ops/prepared.rs`.
+//!
+//! ```text
+//!   append + sync ─▶ every replica ─┐
+//!   Commit{prepare} ─▶ masters ─────┴─▶ fsync returns      next commit, or 50 ms later: Commit{confirms}
+//! ```
+//!
+//! Until the commit is confirmed, the client treats the data as uncommitted: reads find it in memory, and the lease
+//! is not returned.
+
+use crate::data::write::RunNo;
+use crate::data::write::Waiter;
+use crate::data::write::chunk::OpenChunk;
+use crate::data::write::core::{COMMIT_RECORDS, Core};
+use crate::data::write::inode::{Inode, Record};
+use dfs_proto::v1::{self, CommitSlice};
+use dfs_proto::{ChunkId, FsResult, InodeNo, SessionId};
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// A prepared commit that nothing follows is confirmed when it is this old.
+const LONELY: Duration = Duration::from_millis(20);
+
+/// What became of the bytes of a prepared commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// Not every replica has said that they are on its disk.
+    Awaited,
+    /// They are: the commit is to be made.
+    Stored,
+    /// Their chunk was given up: it is to be dropped.
+    Lost,
+}
+
+/// What is known of a commit that is prepared.
+#[derive(Debug)]
+pub struct PreparedSlices {
+    pub slices: Vec<CommitSlice>,
+    pub fate: Fate,
+}
+
+impl PreparedSlices {
+    /// How the masters are told what becomes of it.
+    #[must_use]
+    pub fn outcome(&self) -> v1::Confirmed {
+        if self.fate == Fate::Stored { v1::Confirmed::of(&self.slices) } else { v1::Confirmed::default() }
+    }
+}
+
+/// A commit that the masters have noted.
+#[derive(Debug)]
+pub struct Prepared {
+    /// None when they are lost: then they are sent again.
+    pub records: Vec<Record>,
+    pub ahead: PreparedSlices,
+    pub since: Duration,
+    /// When that has ended, sealing decides.
+    pub session: SessionId,
+}
+
+impl Prepared {
+    /// One that may be there, and is to be dropped.
+    #[must_use]
+    pub const fn lost(session: SessionId, now: Duration) -> Self {
+        let ahead = PreparedSlices { slices: Vec::new(), fate: Fate::Lost };
+        Self { records: Vec::new(), ahead, since: now, session }
+    }
+}
+
+impl Inode {
+    /// Whether the next commit can tell what becomes of the one that is prepared.
+    #[must_use]
+    pub fn may_confirm(&self) -> bool {
+        self.prepared.as_ref().is_none_or(|prepared| prepared.ahead.fate != Fate::Awaited)
+    }
+
+    /// Whether the masters are to be told what becomes of the prepared commit although nothing else is to be committed.
+    pub(in crate::data::write) fn must_confirm(&self, now: Duration) -> bool {
+        let Some(prepared) = &self.prepared else { return false };
+        let waited_for = self.waiters.iter().any(|(_, waiter)| !matches!(waiter, Waiter::Sync(_)));
+        match prepared.ahead.fate {
+            Fate::Awaited => false,
+            Fate::Stored => waited_for || now.saturating_sub(prepared.since) >= LONELY,
+            Fate::Lost => self.oldest_bytes().is_none() && self.extents.unsent() == 0,
+        }
+    }
+
+    /// Whether the masters have noted something, or may, of which they are still to hear what becomes of it.
+    #[must_use]
+    pub fn is_undecided(&self) -> bool {
+        self.prepared.is_some() || self.committing.as_ref().is_some_and(|commit| commit.ahead.is_some())
+    }
+
+    /// The oldest run of which a crash of everything may lose something.
+    #[must_use]
+    pub fn oldest_volatile(&self) -> Option<RunNo> {
+        let prepared = self.prepared.as_ref().filter(|prepared| prepared.ahead.fate == Fate::Awaited);
+        let prepared = prepared.and_then(|prepared| prepared.records.first()).map(|record| record.run);
+        prepared.or_else(|| self.oldest_uncommitted())
+    }
+
+    /// How many of the oldest records may be prepared: all that somebody waits for, when they are on their way to every replica of one
+    /// chunk, and nobody waits for more than that they are durable.
+    #[must_use]
+    pub fn preparable(&self, chunks: &HashMap<ChunkId, OpenChunk>) -> usize {
+        let only_synced = self.waiters.iter().all(|(_, waiter)| matches!(waiter, Waiter::Sync(_)));
+        let plain = self.attrs.is_none() && self.kill_priv.is_none();
+        let Some(first) = self.sent.front().filter(|_| only_synced && plain && self.target_is_sent()) else {
+            return 0;
+        };
+        let count = self.sent.partition_point(|record| record.run <= self.target);
+        let on_its_way = chunks.get(&first.chunk).filter(|chunk| chunk.burst.is_some());
+        let goes = |record: &Record| {
+            record.chunk == first.chunk
+                && on_its_way.is_some_and(|chunk| chunk.sync_sent >= record.record_end)
+        };
+        if count <= COMMIT_RECORDS && self.sent.iter().take(count).all(goes) { count } else { 0 }
+    }
+
+    /// What has become of prepared commits of this chunk's bytes, up to `synced` of which are on every disk. True: something is durable
+    /// that was not.
+    pub(in crate::data::write) fn synced(&mut self, chunk: ChunkId, synced: u64) -> bool {
+        let committing = self.committing.as_mut().and_then(|commit| commit.ahead.as_mut());
+        let mut more = false;
+        for ahead in committing.into_iter().chain(self.prepared.as_mut().map(|prepared| &mut prepared.ahead))
+        {
+            let ends = |slice: &CommitSlice| slice.chunk == chunk.get() && slice.record_end <= synced;
+            if ahead.fate == Fate::Awaited && ahead.slices.iter().all(ends) {
+                ahead.fate = Fate::Stored;
+                more = true;
+            }
+        }
+        more
+    }
+
+    /// A chunk was given up. The records of the prepared commit that are to be sent again.
+    pub(in crate::data::write) fn gave_up(&mut self, chunk: ChunkId) -> Vec<Record> {
+        let lost = |ahead: &PreparedSlices| {
+            ahead.fate == Fate::Awaited && ahead.slices.iter().any(|slice| slice.chunk == chunk.get())
+        };
+        if let Some(ahead) = self.committing.as_mut().and_then(|commit| commit.ahead.as_mut())
+            && lost(ahead)
+        {
+            ahead.fate = Fate::Lost;
+        }
+        match self.prepared.as_mut().filter(|prepared| lost(&prepared.ahead)) {
+            Some(prepared) => {
+                prepared.ahead.fate = Fate::Lost;
+                std::mem::take(&mut prepared.records)
+            }
+            None => Vec::new(),
+        }
+    }
+}
+
+impl Core {
+    /// Asks for everything of an inode to be durable. The waiter is woken when it is; None: it is. `plain`: the masters know the file up to
+    /// there, it has no holes, and nobody else looks at it before this client allows it. None: its commits are made at once.
+    ///
+    /// # Errors
+    /// An earlier error of the inode, once.
+    pub fn sync(&mut self, ino: InodeNo, plain: Option<u64>, now: Duration) -> FsResult<Option<Waiter>> {
+        if let Some(error) = self.take_error_to_sync(ino) {
+            return Err(error);
+        }
+        self.sync_with_others(ino, plain, now)
+    }
+
+    /// The same for who syncs everything: of what a write was answered he is not told. That is for whoever syncs or closes the file itself.
+    ///
+    /// # Errors
+    /// An earlier error of the inode that nobody was told of, once.
+    pub fn sync_with_others(
+        &mut self,
+        ino: InodeNo,
+        plain: Option<u64>,
+        now: Duration,
+    ) -> FsResult<Option<Waiter>> {
+        let waiter = self.await_all(ino, Waiter::Sync, Inode::is_durable, now)?;
+        if waiter.is_none() {
+            return Ok(None);
+        }
+        let inode = self.inodes.get(&ino);
+        if plain.is_some_and(|size| inode.is_some_and(|inode| !inode.extents.has_gap_beyond(size))) {
+            self.hasty.push(ino);
+        }
+        self.dispatch(now);
+        Ok(waiter)
+    }
+
+    /// Whether the masters are still to hear what becomes of something that they have noted.
+    #[must_use]
+    pub fn is_undecided(&self, ino: InodeNo) -> bool {
+        self.inodes.get(&ino).is_some_and(Inode::is_undecided)
+    }
+
+    /// Whether nothing was written to an inode that is not on the disks, nor lost.
+    #[must_use]
+    pub fn is_durable(&self, ino: InodeNo) -> bool {
+        self.inodes.get(&ino).is_none_or(|inode| inode.is_durable() && inode.error.is_none())
+    }
+
+    /// Prepares the commits that somebody waits for, as far as their bytes are sent.
+    pub(in crate::data::write) fn prepare_commits(&mut self, now: Duration) {
+        for ino in std::mem::take(&mut self.hasty) {
+            if self.inodes.get(&ino).is_some_and(|inode| !inode.target_is_sent()) {
+                // They wait for a chunk.
+                self.hasty.push(ino);
+            } else {
+                self.commit(ino, true, now);
+            }
+        }
+    }
+
+    /// The masters have noted a commit in this session.
+    pub(in crate::data::write) fn prepared(
+        &mut self,
+        ino: InodeNo,
+        records: Vec<Record>,
+        ahead: PreparedSlices,
+        session: SessionId,
+        now: Duration,
+    ) {
+        let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        self.noted += 1;
+        let (lost, ended) = (ahead.fate == Fate::Lost, session < self.session);
+        let (kept, again) = if lost { (Vec::new(), records) } else { (records, Vec::new()) };
+        if ended {
+            self.take_out(ino, kept);
+        } else {
+            inode.prepared = Some(Prepared { records: kept, ahead, since: now, session });
+        }
+        self.send_again(ino, again, now);
+    }
+
+    /// Another session has begun: sealing decides what becomes of what was prepared before. What is on every disk is made.
+    pub(in crate::data::write) fn leave_to_sealing(&mut self, session: SessionId) {
+        self.session = session;
+        let old = |inode: &Inode| inode.prepared.as_ref().is_some_and(|prepared| prepared.session < session);
+        let inos = self.inodes.iter().filter(|(_, inode)| old(inode)).map(|(ino, _)| *ino);
+        for ino in inos.collect::<Vec<_>>() {
+            let prepared = self.inodes.get_mut(&ino).and_then(|inode| inode.prepared.take());
+            self.take_out(ino, prepared.map_or_else(Vec::new, |prepared| prepared.records));
+            self.wake_satisfied(ino);
+            self.forget_if_done(ino);
+        }
+    }
+}

@@ -1,0 +1,615 @@
+//! I/O driver of the write path: executes the state machine's actions (appends to daemons, commits and allocations
+//! at the master) and runs its timers.
+
+use super::Under;
+use super::attrs::AttrSet;
+use super::core::{Core, Dirty};
+use super::errors::{UnreportedErrors, WriteBackError};
+use super::running_clock::RunningClock;
+use super::{Action, CommitId, PoolPolicy, Settings, Waiter};
+use crate::async_meta::ordered_queue::QueuePosition;
+use crate::data::streams::{AppendEvent, AppendLink, Task};
+use crate::master::{Defaults, Master};
+use bytes::Bytes;
+use dfs_env::Env;
+use dfs_env::runtime::lasting;
+use dfs_proto::error::ErrorCode;
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, Attr, Cred, hold, mutation};
+use dfs_proto::{ChunkId, FsError, FsResult, InodeNo, NodeId};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore, oneshot};
+
+/// How often time is looked at while there is something to do.
+const TICK: Duration = Duration::from_millis(50);
+/// How often whoever waits for memory looks whether his time is up.
+const LOOK: Duration = Duration::from_millis(500);
+/// Seals asked of the master at the same time.
+const SEALS_AT_ONCE: usize = 64;
+/// Flushes of `flush_all` that run at the same time.
+const FLUSHES_AT_ONCE: usize = 256;
+
+/// Whoever must know of commits and of bytes that are worth keeping.
+pub(crate) trait Hooks: Send + Sync + 'static {
+    /// The master has made slices part of an inode. Called before their bytes leave the write side, so that a reader
+    /// finds them in one place or the other.
+    fn committed(&self, ino: InodeNo, slices: &[v1::CommitSlice], attr: Option<&Attr>);
+    /// Bytes of a chunk that were written here.
+    fn keep(&self, chunk: ChunkId, offset: u64, bytes: Bytes);
+}
+
+struct WriterState {
+    core: Core,
+    awake: RunningClock,
+    /// By address of a replica; numbered, so that the end of an old stream is not taken for a newer one's.
+    links: HashMap<String, (u64, AppendLink)>,
+    next_link: u64,
+    flushes: HashMap<Waiter, oneshot::Sender<Result<Option<Attr>, WriteBackError>>>,
+    /// Changes of names whose inodes' bytes are committed, or lost. The master is to hear of it.
+    followed: Vec<(InodeNo, QueuePosition, FsResult<Option<Attr>>)>,
+}
+
+impl WriterState {
+    /// What all deadlines of the write side are reckoned by.
+    fn now(&mut self, env: &Env) -> Duration {
+        let core = &self.core;
+        self.awake.now(env.clock.boot(), || !core.is_idle())
+    }
+}
+
+/// The write path's state machine together with its I/O.
+pub(crate) struct Writer {
+    env: Env,
+    master: Arc<dyn Master>,
+    hooks: Arc<dyn Hooks>,
+    handle: Handle,
+    operation_timeout: Duration,
+    /// Taken before the read cache's locks, never after one; nothing is awaited under it.
+    state: Mutex<WriterState>,
+    unheard: UnreportedErrors,
+    /// Held while the master is told what has followed. Taken before the state.
+    telling: Mutex<()>,
+    /// Memory came free, or an inode failed.
+    freed: Notify,
+    /// There is something to look after.
+    work: Arc<Notify>,
+    seals: Arc<Semaphore>,
+    tasks: Mutex<Vec<Task>>,
+    this: Weak<Self>,
+}
+
+fn policy_of(defaults: Defaults) -> PoolPolicy {
+    PoolPolicy { replicas: defaults.replicas, chunk_size: defaults.chunk_size, min_replicas: 0 }
+}
+
+impl Writer {
+    /// Must be called within a runtime: its tasks run there, whoever calls later.
+    pub(crate) fn new(
+        env: Env,
+        master: Arc<dyn Master>,
+        hooks: Arc<dyn Hooks>,
+        settings: Settings,
+    ) -> Arc<Self> {
+        let operation_timeout = settings.operation_timeout;
+        let core = Core::new(settings, policy_of(master.defaults()));
+        let awake = RunningClock::at(env.clock.boot());
+        let writer = Arc::new_cyclic(|this| Self {
+            env,
+            master,
+            hooks,
+            handle: Handle::current(),
+            operation_timeout,
+            state: Mutex::new(WriterState {
+                core,
+                awake,
+                links: HashMap::new(),
+                next_link: 0,
+                flushes: HashMap::new(),
+                followed: Vec::new(),
+            }),
+            unheard: UnreportedErrors::default(),
+            telling: Mutex::default(),
+            freed: Notify::new(),
+            work: Arc::new(Notify::new()),
+            seals: Arc::new(Semaphore::new(SEALS_AT_ONCE)),
+            tasks: Mutex::new(Vec::new()),
+            this: this.clone(),
+        });
+        let (this, work) = (writer.this.clone(), Arc::clone(&writer.work));
+        let looks = move || {
+            // There may be something to look after from before.
+            work.notify_one();
+            ticks(this.clone(), Arc::clone(&work))
+        };
+        let ticks = Task::spawn(&writer.handle, lasting(looks));
+        let sessions =
+            Task::spawn(&writer.handle, sessions(writer.this.clone(), writer.master.session_changed()));
+        writer.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend([ticks, sessions]);
+        writer
+    }
+
+    fn time(&self) -> Duration {
+        self.lock().now(&self.env)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, WriterState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The state with all errors that nobody has heard of, and the time.
+    fn enter(&self) -> (MutexGuard<'_, WriterState>, Duration) {
+        let mut state = self.lock();
+        let now = state.now(&self.env);
+        for (ino, error) in self.unheard.take() {
+            state.core.keep_error(ino, error, false, now);
+        }
+        (state, now)
+    }
+
+    /// Lets the core see an event, and carries out what it decides.
+    fn with<T>(&self, event: impl FnOnce(&mut Core, Duration) -> T) -> T {
+        let (mut state, now) = self.enter();
+        let before = state.core.used();
+        let result = event(&mut state.core, now);
+        self.act(&mut state);
+        if state.core.used() < before {
+            self.freed.notify_waiters();
+        }
+        if !state.core.is_idle() {
+            self.work.notify_one();
+        }
+        result
+    }
+
+    /// Appends are handed to their streams under the lock: that is what keeps their order.
+    fn act(&self, state: &mut WriterState) {
+        // Whoever waits for the same bytes hears of the same loss.
+        let mut losses: HashMap<InodeNo, WriteBackError> = HashMap::new();
+        loop {
+            let mut actions = state.core.take_actions();
+            if actions.is_empty() {
+                break;
+            }
+            // A commit that is sent beside its bytes has the longer way: masters first write their log, then make it.
+            actions.sort_by_key(|action| !matches!(action, Action::Commit { .. }));
+            for action in actions {
+                match action {
+                    Action::Append { address, request } => self.append(state, &address, request),
+                    Action::Commit { ino, id, cred, commit, last_for, made } => {
+                        self.commit((ino, id), cred, commit, last_for, made);
+                    }
+                    Action::Alloc { policy, count } => self.alloc(policy, count),
+                    Action::Seal { chunk, failed, suspects } => self.seal(chunk, failed, &suspects),
+                    Action::Wake { ino, waiter: Waiter::Change(place), result } => {
+                        state.followed.push((ino, place, result));
+                    }
+                    Action::Wake { ino, waiter, result } => {
+                        if let Some(flush) = state.flushes.remove(&waiter) {
+                            let loss =
+                                |error| losses.entry(ino).or_insert_with(|| self.loss(ino, error)).clone();
+                            // Whoever waited may have given up.
+                            drop(flush.send(result.map_err(loss)));
+                        }
+                    }
+                    Action::Keep { chunk, offset, bytes } => self.hooks.keep(chunk, offset, bytes),
+                }
+            }
+        }
+        if !state.followed.is_empty() {
+            self.spawn(|this| async move { this.tell_followed() });
+        }
+    }
+
+    fn loss(&self, ino: InodeNo, error: FsError) -> WriteBackError {
+        WriteBackError::new(ino, error, &self.unheard)
+    }
+
+    /// An earlier error, for whoever syncs or closes an inode. If a write was `told` of it, it does not come back when nobody hears it now: a
+    /// program that ends by it, so that its files are closed for it, would find it again at every start.
+    fn earlier_loss(&self, ino: InodeNo, error: FsError, told: bool) -> WriteBackError {
+        let loss = self.loss(ino, error);
+        if told {
+            drop(loss.clone().heard());
+        }
+        loss
+    }
+
+    fn append(&self, state: &mut WriterState, address: &str, request: v1::AppendRequest) {
+        if !state.links.contains_key(address) {
+            state.next_link += 1;
+            let link = self.open_link(address, state.next_link);
+            state.links.insert(address.to_owned(), (state.next_link, link));
+        }
+        if !state.links.get(address).is_some_and(|(_, link)| link.send(request)) {
+            state.links.remove(address);
+            let error = FsError::new(ErrorCode::ErrorUnavailable, format!("{address}: the stream broke"));
+            let now = state.now(&self.env);
+            state.core.link_down(address, &error, now);
+        }
+    }
+
+    fn open_link(&self, address: &str, number: u64) -> AppendLink {
+        let (this, at) = (self.this.clone(), address.to_owned());
+        AppendLink::open(&self.env, &self.handle, address, move |event| {
+            let Some(writer) = this.upgrade() else { return };
+            match event {
+                AppendEvent::Reply(reply) => writer.with(|core, now| core.append_replied(&at, reply, now)),
+                AppendEvent::Down(error) => writer.link_down(&at, number, &error),
+            }
+        })
+    }
+
+    /// An append stream has ended. Removed and reported under one lock: what was handed to it the core waits for, and
+    /// whatever comes later goes to a new stream.
+    fn link_down(&self, address: &str, number: u64, error: &FsError) {
+        let mut state = self.lock();
+        if state.links.get(address).is_some_and(|(current, _)| *current == number) {
+            state.links.remove(address);
+            let now = state.now(&self.env);
+            state.core.link_down(address, error, now);
+            self.act(&mut state);
+            self.work.notify_one();
+        }
+    }
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(&self, work: impl FnOnce(Arc<Self>) -> F) {
+        if let Some(this) = self.this.upgrade() {
+            self.handle.spawn(work(this));
+        }
+    }
+
+    /// Not done where it is found out, as the session's lock is taken before the write side's. Any commit that comes later waits for it.
+    fn tell_followed(&self) {
+        let _in_order = self.telling.lock().unwrap_or_else(PoisonError::into_inner);
+        let followed = std::mem::take(&mut self.lock().followed);
+        for (ino, place, result) in followed {
+            self.master.followed(ino, place, result);
+        }
+    }
+
+    fn commit(
+        &self,
+        (ino, id): (InodeNo, CommitId),
+        cred: Cred,
+        commit: v1::Commit,
+        last_for: Vec<QueuePosition>,
+        made: Vec<v1::CommitSlice>,
+    ) {
+        self.spawn(|this| async move {
+            this.tell_followed();
+            let answer = this.master.commit(&cred, commit, &last_for).await;
+            let result = answer.and_then(|body| match body {
+                Body::Entry(entry) => Ok(entry.attr),
+                other => Err(unexpected(&other)),
+            });
+            if let Ok(attr) = &result {
+                this.hooks.committed(ino, &made, attr.as_ref());
+            }
+            // If another one has begun since, nothing is found there to be confirmed, which does no harm.
+            let session = this.master.session();
+            this.with(|core, now| core.committed((ino, id), session, result, now));
+        });
+    }
+
+    fn alloc(&self, policy: PoolPolicy, count: u32) {
+        self.spawn(|this| async move {
+            let request = v1::AllocChunks {
+                count,
+                replicas: policy.replicas,
+                chunk_size: policy.chunk_size,
+                placements: Vec::new(),
+                min_replicas: policy.min_replicas,
+            };
+            let answer = this.master.mutate(&Cred::default(), mutation::Op::AllocChunks(request)).await;
+            let result = answer.and_then(|body| match body {
+                Body::Chunks(chunks) => Ok(chunks.chunks),
+                other => Err(unexpected(&other)),
+            });
+            this.with(|core, now| core.allocated(policy, result, now));
+        });
+    }
+
+    fn seal(&self, chunk: ChunkId, failed: bool, suspects: &[NodeId]) {
+        let suspects = suspects.iter().map(|node| node.get()).collect();
+        let request = v1::SealChunk { chunk: chunk.get(), failed, suspects };
+        self.spawn(|this| async move {
+            if let Ok(_permit) = this.seals.acquire().await
+                && let Err(error) = this.master.hold(&Cred::default(), hold::Op::SealChunk(request)).await
+            {
+                // Nothing is lost: the chunk is fenced and sealed when the session ends.
+                tracing::warn!(%chunk, %error, "the master could not be told to seal a chunk");
+            }
+            this.with(Core::sealed);
+        });
+    }
+
+    /// Buffers bytes. None: there is no memory for them now.
+    pub(crate) fn try_write(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
+        let mtime = self.master.now();
+        self.with(|core, now| core.write(ino, offset, data, mtime, now))
+    }
+
+    /// Buffers bytes, waits for memory where there is none. Answers how many it took: all, or as many as it could `under` the
+    /// lease before that ended.
+    pub(crate) async fn write(
+        &self,
+        ino: InodeNo,
+        offset: u64,
+        data: &[u8],
+        under: Under<'_>,
+    ) -> FsResult<usize> {
+        let mut done = 0;
+        loop {
+            // In pieces, so that a large write waits for as little as possible at a time.
+            let piece = (data.len() - done).min(dfs_proto::limits::RECORD_MAX);
+            let at = offset.saturating_add(done as u64);
+            if !self.write_piece(ino, at, &data[done..done + piece], under).await? {
+                return Ok(done);
+            }
+            done += piece;
+            if done == data.len() {
+                return Ok(done);
+            }
+        }
+    }
+
+    /// False: there is no such lease.
+    async fn write_piece(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<bool> {
+        let began = self.time();
+        loop {
+            // Registered before the attempt: memory that comes free right after it wakes us.
+            let freed = self.freed.notified();
+            let attempt = match under {
+                Under::WriteLease(leases) => leases.writing(ino, None, || self.try_write(ino, offset, data)),
+                Under::AnyLease(leases) => leases.keeping(ino, || self.try_write(ino, offset, data)),
+                #[cfg(test)]
+                Under::Nothing => Some(self.try_write(ino, offset, data)),
+            };
+            match attempt {
+                None => return Ok(false),
+                Some(Some(result)) => return result.map(|()| true),
+                Some(None) => {}
+            }
+            if !self.comes_free(freed, began).await? {
+                tracing::debug!(%ino, "a write waits for memory");
+            }
+        }
+    }
+
+    /// Waits until memory has come free.
+    pub(crate) async fn room(&self) -> FsResult<()> {
+        let began = self.time();
+        loop {
+            let freed = self.freed.notified();
+            let used = self.lock().core.used();
+            if used == 0 || self.comes_free(freed, began).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits a moment for memory. False: none came free. An error: whoever has waited since `began` has done so for too long.
+    async fn comes_free(&self, freed: impl Future<Output = ()>, began: Duration) -> FsResult<bool> {
+        let waited = self.time().saturating_sub(began);
+        if !self.operation_timeout.is_zero() && waited > self.operation_timeout {
+            return Err(self.lock().core.full_error());
+        }
+        Ok(tokio::time::timeout(LOOK, freed).await.is_ok())
+    }
+
+    /// Syncs and commits everything of an inode. The attributes after the last commit, if there was one.
+    pub(crate) async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
+        self.wait_for(ino, |core, now| core.flush(ino, now)).await.map_err(WriteBackError::heard)
+    }
+
+    /// Returns when everything of an inode is durable. `plain`: see [`Core::sync`].
+    pub(crate) async fn sync(&self, ino: InodeNo, plain: Option<u64>) -> Result<(), WriteBackError> {
+        self.wait_for(ino, |core, now| core.sync(ino, plain, now)).await.map(drop)
+    }
+
+    /// Returns when what a write has written is durable, or committed if it `commits`. What earlier writes were answered is not for this one.
+    pub(crate) async fn settle_write(&self, ino: InodeNo, commits: bool, plain: Option<u64>) -> FsResult<()> {
+        let ask = |core: &mut Core, now: Duration| {
+            if commits { core.flush(ino, now) } else { core.sync_with_others(ino, plain, now) }
+        };
+        let settled = self.wait_for(ino, ask).await.map(drop).map_err(WriteBackError::heard);
+        settled.inspect_err(|error| self.with(|core, now| core.write_was_told(ino, error, now)))
+    }
+
+    async fn wait_for(
+        &self,
+        ino: InodeNo,
+        ask: impl FnOnce(&mut Core, Duration) -> FsResult<Option<Waiter>>,
+    ) -> Result<Option<Attr>, WriteBackError> {
+        let answer = {
+            let (mut state, now) = self.enter();
+            let told = state.core.is_told(ino);
+            let waiter = ask(&mut state.core, now);
+            let answer = match &waiter {
+                Ok(Some(waiter)) => {
+                    let (sender, answer) = oneshot::channel();
+                    state.flushes.insert(*waiter, sender);
+                    Some(answer)
+                }
+                Ok(None) | Err(_) => None,
+            };
+            self.act(&mut state);
+            self.work.notify_one();
+            waiter.map_err(|error| self.earlier_loss(ino, error, told))?;
+            answer
+        };
+        let Some(answer) = answer else { return Ok(None) };
+        // Bounded by the core: it fails the inode when nothing has moved for the operation time-out.
+        let shut_down = || self.loss(ino, FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
+        answer.await.unwrap_or_else(|_| Err(shut_down()))
+    }
+
+    /// Starts to sync and commit everything of an inode. True: nobody needs to wait for it.
+    pub(crate) fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, WriteBackError> {
+        let (mut state, now) = self.enter();
+        let told = state.core.is_told(ino);
+        let left = state.core.leave(ino, size, now);
+        self.act(&mut state);
+        self.work.notify_one();
+        left.map_err(|error| self.earlier_loss(ino, error, told))
+    }
+
+    /// A change that a program was told of comes after everything that was written to an inode so far.
+    pub(crate) fn follow(&self, ino: InodeNo, place: QueuePosition) {
+        let (mut state, now) = self.enter();
+        let follows = state.core.follow(ino, place, now);
+        if !matches!(follows, Ok(Some(_))) {
+            state.followed.push((ino, place, follows.map(|_| None)));
+        }
+        self.act(&mut state);
+        self.work.notify_one();
+    }
+
+    /// Whether the bytes of an inode are certain to be stored soon, by one commit.
+    pub(crate) fn may_be_followed(&self, ino: InodeNo) -> bool {
+        let (state, now) = self.enter();
+        state.core.may_be_followed(ino, now)
+    }
+
+    /// The inode has no name any more and nobody has it open: what was written need not be stored, unless a change comes after it that is
+    /// not made yet.
+    pub(crate) fn abandon(&self, ino: InodeNo) {
+        if !self.lock().core.is_followed(ino) {
+            self.discard(ino);
+        }
+    }
+
+    pub(crate) fn lacks_room(&self, ino: InodeNo) -> bool {
+        self.lock().core.lacks_room(ino)
+    }
+
+    pub(crate) fn hurry(&self) {
+        self.with(Core::hurry);
+    }
+
+    /// Syncs and commits everything; the first error.
+    pub(crate) async fn flush_all(&self) -> FsResult<()> {
+        self.of_all(|ino| async move {
+            // If the masters cannot be told to make what they have noted, sealing does it.
+            let durable = self.is_durable(ino);
+            let flushed = self.flush(ino).await;
+            if durable { Ok(()) } else { flushed.map(drop) }
+        })
+        .await
+    }
+
+    /// Returns when everything is durable; the first error.
+    pub(crate) async fn sync_all(&self) -> FsResult<()> {
+        self.of_all(|ino| async move {
+            let synced = self.wait_for(ino, |core, now| core.sync_with_others(ino, None, now)).await;
+            synced.map(drop).map_err(WriteBackError::heard)
+        })
+        .await
+    }
+
+    async fn of_all<F: Future<Output = FsResult<()>>>(&self, flush: impl Fn(InodeNo) -> F) -> FsResult<()> {
+        use futures::StreamExt;
+        let dirty = self.enter().0.core.dirty_inodes();
+        let flush = &flush;
+        let mut flushes = futures::stream::iter(dirty)
+            .map(|ino| async move { (ino, flush(ino).await) })
+            .buffer_unordered(FLUSHES_AT_ONCE);
+        let mut first = Ok(());
+        while let Some((ino, flushed)) = flushes.next().await {
+            if let Err(error) = flushed {
+                // Whoever wrote must be told, too.
+                self.keep_error(ino, error.clone(), true);
+                first = first.and(Err(error));
+            }
+        }
+        first
+    }
+
+    pub(crate) fn noted(&self) -> u64 {
+        self.lock().core.noted()
+    }
+
+    pub(crate) fn is_clean(&self) -> bool {
+        self.enter().0.core.is_clean()
+    }
+
+    pub(crate) fn dirty(&self, ino: InodeNo) -> Option<Dirty> {
+        self.lock().core.dirty(ino)
+    }
+
+    pub(crate) fn moves_holes(&self, ino: InodeNo, dense: Option<u64>) -> bool {
+        self.lock().core.moves_holes(ino, dense)
+    }
+
+    pub(crate) fn is_undecided(&self, ino: InodeNo) -> bool {
+        self.lock().core.is_undecided(ino)
+    }
+
+    pub(crate) fn is_durable(&self, ino: InodeNo) -> bool {
+        self.enter().0.core.is_durable(ino)
+    }
+
+    pub(crate) fn set_attrs(&self, ino: InodeNo, cred: &Cred, set: AttrSet) -> bool {
+        let ctime = self.master.now();
+        self.with(|core, now| core.set_attrs(ino, cred, set, ctime, now))
+    }
+
+    pub(crate) fn keep_error(&self, ino: InodeNo, error: FsError, told_sync: bool) {
+        self.with(|core, now| core.keep_error(ino, error, told_sync, now));
+    }
+
+    pub(crate) fn kill_priv(&self, ino: InodeNo, writer: &Cred) {
+        self.with(|core, now| core.kill_priv(ino, writer, now));
+    }
+
+    pub(crate) fn keep_priv(&self, ino: InodeNo) {
+        self.lock().core.keep_priv(ino);
+    }
+
+    pub(crate) fn set_policy(&self, ino: InodeNo, policy: PoolPolicy) {
+        self.lock().core.set_policy(ino, policy);
+    }
+
+    pub(crate) fn discard(&self, ino: InodeNo) {
+        self.with(|core, now| core.discard(ino, now));
+    }
+
+    /// The dirty bytes within a range, in order.
+    pub(crate) fn read(&self, ino: InodeNo, offset: u64, len: usize) -> Vec<(u64, Bytes)> {
+        self.lock().core.read(ino, offset, len)
+    }
+}
+
+fn unexpected(body: &Body) -> FsError {
+    FsError::new(ErrorCode::ErrorIo, format!("the master gave an answer to another question: {body:?}"))
+}
+
+/// Shows the core how time passes, while there is something that time changes.
+async fn ticks(writer: Weak<Writer>, work: Arc<Notify>) {
+    loop {
+        work.notified().await;
+        loop {
+            tokio::time::sleep(TICK).await;
+            let Some(writer) = writer.upgrade() else { return };
+            writer.with(Core::tick);
+            if writer.lock().core.is_idle() {
+                break;
+            }
+        }
+    }
+}
+
+/// Gives up the chunks of sessions that expired.
+async fn sessions(writer: Weak<Writer>, mut session: tokio::sync::watch::Receiver<dfs_proto::SessionId>) {
+    while session.changed().await.is_ok() {
+        let Some(writer) = writer.upgrade() else { return };
+        let (policy, current) = (policy_of(writer.master.defaults()), *session.borrow_and_update());
+        writer.with(|core, now| {
+            core.set_default_policy(policy);
+            core.session_changed(current, now);
+        });
+    }
+}

@@ -1,0 +1,84 @@
+//! Write-back errors: delivers the error for lost data to the callers that wait for it.
+//!
+//! A caller that was killed or timed out receives nothing. If no waiter received the error, it is kept for the next
+//! call on the file. If one did, it is not reported again.
+
+use dfs_proto::{FsError, InodeNo};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Errors that no waiter received. Its lock is taken after all others, and nothing is called under it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct UnreportedErrors(Arc<Mutex<Vec<(InodeNo, FsError)>>>);
+
+impl UnreportedErrors {
+    pub fn take(&self) -> Vec<(InodeNo, FsError)> {
+        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+#[derive(Debug)]
+struct Source {
+    ino: InodeNo,
+    error: FsError,
+    heard: AtomicBool,
+    back: UnreportedErrors,
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        if !*self.heard.get_mut() {
+            let mut back = self.back.0.lock().unwrap_or_else(PoisonError::into_inner);
+            back.push((self.ino, self.error.clone()));
+        }
+    }
+}
+
+/// The error for lost data, on its way to a caller. Each waiter holds a clone.
+#[derive(Clone, Debug)]
+pub struct WriteBackError(Arc<Source>);
+
+impl WriteBackError {
+    pub(super) fn new(ino: InodeNo, error: FsError, back: &UnreportedErrors) -> Self {
+        Self(Arc::new(Source { ino, error, heard: AtomicBool::new(false), back: back.clone() }))
+    }
+
+    /// Who asked is there, and hears it.
+    #[must_use]
+    pub fn heard(self) -> FsError {
+        self.0.heard.store(true, Ordering::Relaxed);
+        self.0.error.clone()
+    }
+
+    /// Tells whoever asked; `tell` says whether he was there to hear it, as does the answer.
+    pub fn tell(self, tell: impl FnOnce(FsError) -> bool) -> bool {
+        let heard = tell(self.0.error.clone());
+        if heard {
+            self.0.heard.store(true, Ordering::Relaxed);
+        }
+        heard
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::error::ErrorCode;
+
+    #[test]
+    fn an_error_comes_back_if_nobody_was_there_to_hear_it() {
+        let (back, ino) = (UnreportedErrors::default(), InodeNo(5));
+        let error = FsError::from(ErrorCode::ErrorIo);
+        let loss = || WriteBackError::new(ino, error.clone(), &back);
+        drop(loss());
+        loss().tell(|_| false);
+        assert_eq!(back.take(), [(ino, error.clone()), (ino, error.clone())]);
+        assert_eq!(loss().heard(), error);
+        let first = loss();
+        let second = first.clone();
+        first.tell(|_| false);
+        assert!(back.take().is_empty(), "another one may hear it");
+        second.tell(|_| true);
+        assert!(back.take().is_empty());
+    }
+}

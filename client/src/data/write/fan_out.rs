@@ -1,0 +1,95 @@
+//! Client fan-out: small records that a caller waits for go to all replicas of their chunk in parallel.
+//!
+//! Other records use chain replication: the first replica forwards them, so a stream crosses the client's link
+//! once. For a small record the extra hop costs more than the extra bytes. Records must not overtake each other, so
+//! a chunk switches between the two modes only while no acknowledgement is outstanding. A stream that waits for the
+//! switch closes the current fan-out (a *burst*) to further records.
+
+use dfs_proto::v1::{AppendReply, Replica};
+
+/// Bytes of a burst.
+pub const BURST_BYTES: u64 = 64 << 10;
+
+/// What a replica has acknowledged.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaProgress {
+    pub length: u64,
+    pub synced: u64,
+    /// What its daemon takes besides.
+    pub free_bytes: u64,
+}
+
+impl ReplicaProgress {
+    fn least(self, other: Self) -> Self {
+        Self {
+            length: self.length.min(other.length),
+            synced: self.synced.min(other.synced),
+            free_bytes: self.free_bytes.min(other.free_bytes),
+        }
+    }
+}
+
+impl From<&AppendReply> for ReplicaProgress {
+    fn from(reply: &AppendReply) -> Self {
+        // What is on disk is there.
+        let length = reply.length.max(reply.synced);
+        Self { length, synced: reply.synced, free_bytes: reply.free_bytes }
+    }
+}
+
+/// The progress of each replica during one fan-out.
+#[derive(Debug)]
+pub struct FanOut {
+    /// Up to where the chunk was there before.
+    begun: u64,
+    /// In the order of the replicas.
+    held: Vec<ReplicaProgress>,
+    /// It takes no more records.
+    over: bool,
+}
+
+impl FanOut {
+    /// Every replica has the chunk up to `acked`, up to `synced` on disk.
+    #[must_use]
+    pub fn new(replicas: usize, acked: u64, synced: u64) -> Self {
+        let held = ReplicaProgress { length: acked, synced, free_bytes: u64::MAX };
+        Self { begun: acked, held: vec![held; replicas], over: false }
+    }
+
+    /// Whether the chunk may become this long meanwhile.
+    #[must_use]
+    pub fn reaches(&self, end: u64) -> bool {
+        !self.over && end - self.begun <= BURST_BYTES
+    }
+
+    /// Somebody would like the chunk to become this long. If that is too much he waits until nothing is owed, and nobody overtakes him.
+    pub fn wanted(&mut self, end: u64) {
+        self.over = !self.reaches(end);
+    }
+
+    /// A replica has answered: what all of them hold, if that is more than before.
+    pub fn answered(&mut self, nth: usize, reply: &AppendReply) -> Option<ReplicaProgress> {
+        let before = self.least();
+        let held = self.held.get_mut(nth)?;
+        let new = ReplicaProgress::from(reply);
+        // An answer may have been overtaken by a later one.
+        *held = ReplicaProgress {
+            length: held.length.max(new.length),
+            synced: held.synced.max(new.synced),
+            ..new
+        };
+        let now = self.least();
+        (now.length > before.length || now.synced > before.synced).then_some(now)
+    }
+
+    fn least(&self) -> ReplicaProgress {
+        let all = ReplicaProgress { length: u64::MAX, synced: u64::MAX, free_bytes: u64::MAX };
+        self.held.iter().copied().fold(all, ReplicaProgress::least)
+    }
+
+    /// Those of the replicas that do not hold all up to `end`, or not on disk up to `synced`.
+    pub fn behind<'r>(&self, replicas: &'r [Replica], end: u64, synced: u64) -> Vec<&'r Replica> {
+        let owes = |held: &ReplicaProgress| held.length < end || held.synced < synced;
+        replicas.iter().zip(&self.held).filter(|(_, held)| owes(held)).map(|(replica, _)| replica).collect()
+    }
+}

@@ -1,0 +1,5 @@
+//! Asynchronous metadata operations, session side: submission and replay. The bookkeeping is in the crate's
+//! top-level `async_meta/`.
+
+pub(super) mod replay;
+pub(super) mod submit;

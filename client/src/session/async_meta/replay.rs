@@ -1,0 +1,223 @@
+//! Replay of asynchronous metadata operations that were sent together with a commit that did not succeed.
+//!
+//! Each operation names the last unanswered commit sent before it (`Behind.needs` on the wire), and the master
+//! applies it only if that commit succeeded. A failed commit therefore holds back everything sent after it. The
+//! session collects those operations and returns them to the front of the ordered queue, where they wait for their
+//! data again and get new sequence numbers. Until then it sends no later operation.
+
+use crate::async_meta::ordered_queue::QueuePosition;
+use crate::async_meta::tracker;
+use crate::session::classify::change_in;
+use crate::session::requests::{Outcome, PendingRequest};
+use crate::session::state::SessionState;
+use dfs_proto::v1::{Attr, mutation};
+use dfs_proto::{FsError, FsResult, limits};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+/// Tracks operations that were sent together with a commit, until their outcome is known.
+#[derive(Debug, Default)]
+pub(in crate::session) struct Replay {
+    /// Commits that lead changes and are not answered.
+    leaders: BTreeSet<u64>,
+    /// What is needed, and by which unanswered request.
+    needed: BTreeSet<(u64, u64)>,
+    /// Changes that were sent and whose bytes are not known to be committed.
+    awaiting: HashMap<QueuePosition, u64>,
+    /// Those whose bytes are lost, and why.
+    lost: Vec<(QueuePosition, FsError)>,
+    /// The requests that come back, and whether they have.
+    back: BTreeMap<u64, bool>,
+    /// How many changes came back so far.
+    pub sent_again: u64,
+}
+
+impl Replay {
+    /// The oldest commit that an unanswered operation depends on: the master must remember its outcome.
+    pub fn oldest_needed(&self) -> Option<u64> {
+        self.needed.first().map(|(needs, _)| *needs)
+    }
+
+    /// Whether nothing comes back.
+    pub fn is_idle(&self) -> bool {
+        self.back.is_empty()
+    }
+
+    /// Whether nothing comes back, nor may yet.
+    pub fn is_over(&self) -> bool {
+        self.is_idle() && self.leaders.is_empty() && self.needed.is_empty()
+    }
+
+    /// How many changes were sent whose bytes are not known to be committed.
+    pub fn awaiting(&self) -> usize {
+        self.awaiting.len()
+    }
+
+    /// A request was answered, or never will be.
+    pub fn removed(&mut self, seq: u64, pending: &PendingRequest) {
+        if pending.leads {
+            self.leaders.remove(&seq);
+        }
+        if let Some(made) = pending.request.behind.filter(|made| made.needs != 0) {
+            self.needed.remove(&(made.needs, seq));
+        }
+    }
+
+    /// Everything that is not answered is sent again, through another stream.
+    pub fn reconnected(&mut self) {
+        self.back.values_mut().for_each(|back| *back = false);
+    }
+}
+
+impl SessionState {
+    /// Sends what waits for nothing, as far as the master remembers answers.
+    pub fn release(&mut self) {
+        let end = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
+        while self.async_meta.replay.is_idle()
+            && self.requests.next_seq < end
+            && let Some(mut pending) = self.async_meta.queue.next()
+        {
+            let needs = self.async_meta.replay.leaders.last().copied().unwrap_or(0);
+            if let Some(made) = &mut pending.request.behind {
+                made.needs = needs;
+            }
+            let (leads, ordered) = (pending.leads, pending.request.behind.is_some());
+            let awaits = pending.place.filter(|_| pending.awaits.is_some());
+            let seq = self.requests.number(pending);
+            if leads {
+                self.async_meta.replay.leaders.insert(seq);
+            }
+            if ordered && needs != 0 {
+                self.async_meta.replay.needed.insert((needs, seq));
+            }
+            self.async_meta.replay.awaiting.extend(awaits.map(|place| (place, seq)));
+        }
+    }
+
+    /// The master did not make a change, as it had not made what comes before.
+    pub fn held_back(&mut self, seq: u64) {
+        if self.requests.pending.contains_key(&seq) {
+            self.come_back(seq);
+            self.async_meta.replay.back.insert(seq, true);
+        }
+    }
+
+    /// What was sent from here on with a commit comes back, if it was not made before. Whatever else waits for bytes waits until they are
+    /// committed.
+    pub fn come_back(&mut self, from: u64) {
+        let needs = |pending: &PendingRequest| pending.request.behind.is_some_and(|made| made.needs != 0);
+        for (seq, _) in self.requests.pending.range(from..).filter(|(_, pending)| needs(pending)) {
+            self.async_meta.replay.back.entry(*seq).or_insert(false);
+        }
+        self.async_meta.queue.wait_again(|pending| pending.awaits);
+    }
+
+    /// The session has ended, and the next one knows of none of its commits.
+    pub fn commits_are_forgotten(&mut self) {
+        let unanswered: BTreeSet<u64> = self.requests.pending.keys().copied().collect();
+        for (seq, pending) in &mut self.requests.pending {
+            if let Some(made) = &mut pending.request.behind
+                && !unanswered.contains(&made.needs)
+                && !self.async_meta.replay.back.contains_key(seq)
+            {
+                // It was made.
+                self.async_meta.replay.needed.remove(&(made.needs, *seq));
+                made.needs = 0;
+            }
+        }
+        self.come_back(0);
+    }
+
+    /// A change that waits for bytes of an inode and was sent already: the first one.
+    pub fn sent_after_bytes_of(&self, ino: u64) -> Option<QueuePosition> {
+        let awaits =
+            |seq: &u64| self.requests.pending.get(seq).is_some_and(|pending| pending.awaits == Some(ino));
+        self.async_meta.replay.awaiting.iter().filter(|(_, seq)| awaits(seq)).map(|(place, _)| *place).min()
+    }
+
+    /// When everything has come back, it goes to the front of the lane in its order, and commits to where they belong.
+    pub fn go_on(&mut self, outcome: &mut Outcome) {
+        self.async_meta.replay.back.retain(|seq, _| self.requests.pending.contains_key(seq));
+        // Whether a commit that leads others was made is known before anything goes without its number.
+        let all = self
+            .async_meta
+            .replay
+            .leaders
+            .iter()
+            .all(|leader| self.async_meta.replay.back.contains_key(leader));
+        if self.async_meta.replay.back.values().any(|back| !back)
+            || (!all && !self.async_meta.replay.is_idle())
+        {
+            return;
+        }
+        let back = std::mem::take(&mut self.async_meta.replay.back);
+        if !back.is_empty() {
+            self.async_meta.replay.sent_again += back.len() as u64;
+            self.line_up(back.into_keys().rev());
+        }
+        let pending = |place: &QueuePosition| {
+            self.requests.pending.values().any(|pending| pending.place == Some(*place))
+        };
+        let (sent, lost) = std::mem::take(&mut self.async_meta.replay.lost)
+            .into_iter()
+            .partition(|(place, _)| pending(place));
+        self.async_meta.replay.lost = sent;
+        let lost: Vec<(QueuePosition, FsError)> = lost;
+        for (place, error) in lost {
+            self.after_bytes(place, Err(error), outcome);
+        }
+        self.release();
+    }
+
+    /// Takes requests back into the lane, the last one first.
+    fn line_up(&mut self, back: impl Iterator<Item = u64>) {
+        // Commits find their places by what waits for them.
+        self.async_meta.queue.wait_again(|pending| pending.awaits);
+        let mut commits = Vec::new();
+        for seq in back {
+            let Some(pending) = self.requests.pending.remove(&seq) else { continue };
+            self.async_meta.replay.removed(seq, &pending);
+            let pending = pending.again();
+            let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
+            let (touched, born) =
+                told.map(|(change, made)| tracker::touched(change, made)).unwrap_or_default();
+            match pending.place {
+                Some(place) => {
+                    self.async_meta.replay.awaiting.remove(&place);
+                    let touched = touched.into_iter().chain(born).collect();
+                    self.async_meta.queue.push_first(place, touched, pending.awaits, pending);
+                }
+                None => commits.push(pending),
+            }
+        }
+        commits.reverse();
+        commits.extend(self.async_meta.queue.take(|pending| pending.place.is_none()));
+        for pending in commits {
+            if let Some(mutation::Op::Commit(commit)) = change_in(&pending.request) {
+                self.async_meta.queue.push_for(commit.ino, pending);
+            }
+        }
+    }
+
+    /// The bytes after which a change comes that was sent already are committed, or lost. False: it was not sent, or has come back.
+    pub fn followed_sent(
+        &mut self,
+        place: QueuePosition,
+        committed: &FsResult<Option<Attr>>,
+        outcome: &mut Outcome,
+    ) -> bool {
+        let Some(seq) = self.async_meta.replay.awaiting.remove(&place) else { return false };
+        if let Some(pending) = self.requests.pending.get_mut(&seq) {
+            match committed {
+                // It was not made, and comes back.
+                Err(error) => self.async_meta.replay.lost.push((place, error.clone())),
+                Ok(attr) => {
+                    pending.awaits = None;
+                    if self.async_meta.replay.back.contains_key(&seq) {
+                        outcome.mistaken.extend(pending.made_after(attr.and_then(|attr| attr.ctime)));
+                    }
+                }
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,694 @@
+//! Submission of asynchronous metadata operations: queues each one, compares the master's answer with the predicted
+//! outcome, and records failures.
+
+use crate::async_meta::ordered_queue::QueuePosition;
+use crate::async_meta::tracker;
+use crate::async_meta::tracker::Barrier;
+use crate::session::classify::change_in;
+use crate::session::delegation::opens::Opens;
+use crate::session::requests::{LeaseRecall, Outcome, PendingRequest, Response};
+use crate::session::state::SessionState;
+use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, hold, mutation, request};
+use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// Changes that wait for bytes, at most: whoever syncs anything waits for them.
+const AWAITING_MAX: usize = 1024;
+
+/// The operation cannot be asynchronous: the caller must wait for the master.
+#[derive(Debug)]
+pub(in crate::session) struct MustWait;
+
+/// An asynchronous metadata operation that failed after it was acknowledged.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FailedOp {
+    pub change: mutation::Op,
+    pub made: v1::Behind,
+    /// The inodes that it was to change, or to make.
+    pub touched: Vec<InodeNo>,
+    pub error: FsError,
+}
+
+/// The predicted outcome of an asynchronous metadata operation, as acknowledged to the application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PendingOp {
+    /// In which it is to be made so.
+    pub session: SessionId,
+    /// What is changed, a directory if something is made in it, and its version after that.
+    pub ino: InodeNo,
+    pub version: u64,
+    /// What is made in it, or the same.
+    pub other: InodeNo,
+    /// When it is changed.
+    pub ctime: Option<v1::Timestamp>,
+    /// Bytes of `ino` are on their way, and come before: `SessionState::followed` is to be called when they are committed.
+    pub after_bytes: bool,
+}
+
+impl PendingOp {
+    /// Whether nobody has changed anything between the commit of the bytes and this.
+    pub fn came_after_bytes(&self, body: &Body) -> bool {
+        self.after_bytes && changed(body).1 == Some(self.version)
+    }
+
+    /// Compares it with what has come.
+    fn check(&self, body: &Body) -> Prediction {
+        let (attr, version) = changed(body);
+        match version {
+            Some(version) if version != self.version => Prediction::AsVersion(version),
+            Some(_) if attr.is_some_and(|attr| attr.ctime == self.ctime) => Prediction::Yes,
+            _ => Prediction::No,
+        }
+    }
+}
+
+/// What an answer says of the inode that was changed: how it is, and the version, of a directory if something was made in it.
+fn changed(body: &Body) -> (Option<v1::Attr>, Option<u64>) {
+    match body {
+        Body::Entry(entry) if entry.created => (entry.attr, Some(entry.dir_version)),
+        Body::Entry(v1::Entry { attr, .. })
+        | Body::Unlinked(v1::Unlinked { attr })
+        | Body::Renamed(v1::Renamed { moved: attr, .. }) => (*attr, attr.map(|attr| attr.version)),
+        _ => (None, None),
+    }
+}
+
+/// Whether the master's answer matches the predicted outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Prediction {
+    Yes,
+    No,
+    /// But for the version: it is this one.
+    AsVersion(u64),
+}
+
+impl PendingRequest {
+    /// Bytes that come before this change were written, or their file's attributes set, as late as this: it is not made earlier. Answers
+    /// what is not as old then as programs were told.
+    pub fn made_after(&mut self, time: Option<Timestamp>) -> Vec<InodeNo> {
+        let key = |time: Option<Timestamp>| time.map(|time| time.key());
+        match (&mut self.promise, &mut self.request.behind) {
+            (Some(promise), Some(made)) if key(made.made) < key(time) => {
+                (promise.ctime, made.made) = (time, time);
+                touched_by(self).into_iter().map(InodeNo).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl SessionState {
+    /// Takes a change that its program is told of now, made in this session. Answers its place, and the lease that is given up for one
+    /// on what it makes, if there are too many.
+    ///
+    /// # Errors
+    /// The program is to wait for the answer.
+    pub fn submit_async(
+        &mut self,
+        cred: &Cred,
+        change: mutation::Op,
+        made: v1::Behind,
+        promise: PendingOp,
+    ) -> Result<(QueuePosition, Option<LeaseRecall>), MustWait> {
+        let since = Instant::now();
+        let (touched, born) = tracker::touched(&change, &made);
+        // Leases end under the same lock as this runs under: from here on they end after the answer.
+        let leased = touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino)));
+        // Who removes the last name of an open file tells the master before that it is open.
+        let untold =
+            |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
+        let opens_told = !loses_name(&change, &made).is_some_and(untold);
+        if !self.connection.welcomed
+            || self.identity.session != promise.session.get()
+            || !leased
+            || !opens_told
+            || !self.async_meta.tracker.is_allowed(since)
+            || (promise.after_bytes
+                && self.async_meta.queue.awaiting() + self.async_meta.replay.awaiting() >= AWAITING_MAX)
+        {
+            return Err(MustWait);
+        }
+        let surplus = born.and_then(|ino| self.leasing.leases.born(InodeNo(ino), self.connection.stream));
+        touched.iter().for_each(|ino| self.leasing.leases.used(InodeNo(*ino)));
+        let place = self.async_meta.place(touched.iter().copied(), born);
+        let request = in_order(cred, change, made);
+        let mut pending = PendingRequest::new(request, since);
+        (pending.promise, pending.place) = (Some(promise), Some(place));
+        let awaits = promise.after_bytes.then_some(promise.ino.get());
+        self.async_meta.queue.push(place, touched.into_iter().chain(born).collect(), awaits, pending);
+        self.release();
+        Ok((place, surplus.map(|(ino, held)| self.leasing.leaving(ino, held, None))))
+    }
+
+    /// Whether the commit of a file goes between changes that programs were told of and that are not answered. If there are none, or no
+    /// lease to do it under, it is sent like any other request.
+    pub fn orders_commits(&self, ino: u64) -> bool {
+        self.lifecycle.broken.is_none()
+            && self.async_meta.tracker.touches(ino)
+            && self.leasing.leases.may_write(InodeNo(ino))
+    }
+
+    /// Takes a commit that goes between others. `last_for`: changes that wait for it alone.
+    pub fn submit_commit(
+        &mut self,
+        cred: &Cred,
+        commit: v1::Commit,
+        last_for: &[QueuePosition],
+        deadline: Option<Instant>,
+    ) -> (oneshot::Receiver<Response>, Outcome) {
+        let (reply, answer) = oneshot::channel();
+        let (ino, time) = (commit.ino, commit.ctime);
+        let request = in_order(cred, mutation::Op::Commit(commit), v1::Behind::default());
+        let mut pending = PendingRequest::new(request, Instant::now());
+        (pending.reply, pending.deadline) = (Some(reply), deadline);
+        let mut outcome = Outcome::default();
+        pending.leads = last_for.iter().any(|place| self.async_meta.queue.get(*place).is_some());
+        self.async_meta.queue.push_for(ino, pending);
+        for place in last_for {
+            if let Some(pending) = self.async_meta.queue.committed(*place) {
+                pending.awaits = Some(ino);
+                outcome.mistaken.extend(pending.made_after(time));
+            }
+        }
+        self.release();
+        (answer, outcome)
+    }
+
+    /// Tells the master that files are open. What relies on that is to be sent after the answers.
+    pub fn tell_opens(&mut self, opens: Opens) {
+        // They may be very many: where nothing is held back they need not look for their places.
+        let at_once = self.async_meta.queue.is_empty() && self.async_meta.replay.is_idle();
+        for open in self.handles.delegated_opens.take(opens) {
+            for _ in 0..open.count {
+                let op = hold::Op::Open(v1::Open { ino: open.ino, read: true, ..v1::Open::default() });
+                let op = Some(request::Op::Hold(v1::Hold { op: Some(op) }));
+                let cred = Some(open.reader.clone().unwrap_or_default());
+                let mut pending =
+                    PendingRequest::new(Request { cred, op, ..Request::default() }, Instant::now());
+                let place = self.async_meta.place([open.ino], None);
+                self.async_meta.tracker.opens(place, open.ino);
+                (pending.place, pending.birth) = (Some(place), self.async_meta.tracker.birth(open.ino));
+                if at_once {
+                    self.requests.number(pending);
+                } else {
+                    self.async_meta.queue.push_for(open.ino, pending);
+                }
+            }
+        }
+        self.release();
+    }
+
+    /// The bytes that a change waited for are committed, and the inode is like this since; or they are lost. Then it is not made, so that
+    /// no name comes to stand for what is not there; nor is what was told later and takes something its name: that may be all that is
+    /// left, as when a program keeps what it replaces, or has copied, until the new file has its name. Only to remove a name, or to set an
+    /// extended attribute, no bytes are needed.
+    pub fn followed(&mut self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) -> Outcome {
+        let mut outcome = Outcome::default();
+        if self.followed_sent(place, &committed, &mut outcome) {
+            self.go_on(&mut outcome);
+        } else {
+            self.after_bytes(place, committed, &mut outcome);
+            self.release();
+        }
+        outcome
+    }
+
+    /// The same for one that is in the lane.
+    pub fn after_bytes(
+        &mut self,
+        place: QueuePosition,
+        committed: FsResult<Option<v1::Attr>>,
+        outcome: &mut Outcome,
+    ) {
+        use mutation::Op::{RemoveXattr, SetXattr, Unlink};
+        let needs_none = |pending: &PendingRequest| {
+            matches!(change_in(&pending.request), Some(Unlink(_) | SetXattr(_) | RemoveXattr(_)))
+        };
+        match committed {
+            Err(error) if !self.async_meta.queue.get(place).is_some_and(needs_none) => {
+                let relies = |later: &PendingRequest| {
+                    let told = change_in(&later.request).zip(later.request.behind.as_ref());
+                    told.is_some_and(|(change, made)| loses_name(change, made).is_some())
+                };
+                for (place, pending) in self.async_meta.queue.give_up(place, relies) {
+                    self.async_meta.tracker.ended(place);
+                    self.async_meta.undo(&pending.request, &error, outcome);
+                }
+            }
+            committed => {
+                let attr = committed.ok().flatten();
+                if let Some(pending) = self.async_meta.queue.committed(place) {
+                    pending.awaits = None;
+                    outcome.mistaken.extend(pending.made_after(attr.and_then(|attr| attr.ctime)));
+                }
+            }
+        }
+    }
+
+    /// A change was made that went with the last commit of its file's bytes, and the answer to that has not come. So both were made in the
+    /// session in which they were sent first, under its lease: in a later one, the change would have come back.
+    pub fn was_made_with_bytes(&self, promise: &PendingOp, body: &Body) {
+        if let Some(version) = changed(body).1 {
+            self.leasing.leases.was_brought_to(promise.ino, version);
+        }
+    }
+
+    /// Compares what a program was told of a change with what has come of it.
+    pub fn compare(&mut self, promise: &PendingOp, body: &Body, outcome: &mut Outcome) {
+        match promise.check(body) {
+            Prediction::Yes => return,
+            Prediction::AsVersion(version) => {
+                self.leasing.leases.corrected(promise.ino, promise.version, version);
+            }
+            Prediction::No => {}
+        }
+        outcome.mistaken.extend([promise.ino, promise.other]);
+    }
+
+    /// What has to be answered before bytes of an inode are committed, or it is asked how the inode is for that: what programs were told
+    /// of it before, but not what waits for these bytes.
+    pub fn before_commit(&mut self, op: &request::Op, ino: u64) -> Barrier {
+        let before = self.before(op).max(self.async_meta.tracker.of(ino));
+        let waits = self.sent_after_bytes_of(ino).or_else(|| self.async_meta.queue.after_bytes_of(ino));
+        waits.map_or(before, |first| before.min(Barrier::before(first)))
+    }
+}
+
+/// What may lose its last name by a change.
+fn loses_name(change: &mutation::Op, made: &v1::Behind) -> Option<u64> {
+    change.describe().unlinked_inode(made).map(InodeNo::get)
+}
+
+/// The inodes that a change touches which was told early.
+fn touched_by(pending: &PendingRequest) -> Vec<u64> {
+    let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
+    told.map_or_else(Vec::new, |(change, made)| tracker::touched(change, made).0)
+}
+
+/// A request that is carried out after those that were sent before it.
+fn in_order(cred: &Cred, change: mutation::Op, made: v1::Behind) -> Request {
+    let op = Some(request::Op::Mutation(v1::Mutation { op: Some(change) }));
+    Request { cred: Some(cred.clone()), op, behind: Some(made), ..Request::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leases::Kind;
+    use crate::leases::testing::{SEEN, leases};
+    use dfs_proto::v1::{EarlierSession, ErrorCode, MasterFrame};
+    use std::time::Duration;
+
+    const DIR: u64 = 1;
+    const FILE: u64 = 7;
+    const OTHER: u64 = 8;
+
+    fn at(seconds: i64) -> Option<Timestamp> {
+        Some(Timestamp { seconds, nanos: 0 })
+    }
+
+    /// A session that may change a directory and a file by itself.
+    fn connected() -> SessionState {
+        let leases = leases().0;
+        for ino in [DIR, FILE, OTHER] {
+            leases.granted(InodeNo(ino), Kind::Write, 1, SEEN);
+        }
+        let mut state = SessionState::new(7, String::new(), leases);
+        state.hello("n", "h", Duration::ZERO);
+        state.welcome(&v1::Welcome { session: 3, ..v1::Welcome::default() }, &mut 0);
+        state.received(MasterFrame::default());
+        state
+    }
+
+    /// A program is told that a file has another name, made at 5.
+    fn rename(state: &mut SessionState, file: u64, after_bytes: bool) -> QueuePosition {
+        let change = v1::Rename { parent: DIR, new_parent: DIR, ..v1::Rename::default() };
+        let made = v1::Behind { made: at(5), ino: file, replaced: 0, needs: 0 };
+        told(state, mutation::Op::Rename(change), made, file, after_bytes)
+    }
+
+    fn unlink(state: &mut SessionState, file: u64, after_bytes: bool) -> QueuePosition {
+        let change = v1::Unlink { parent: DIR, ..v1::Unlink::default() };
+        let made = v1::Behind { made: at(5), ino: file, replaced: 0, needs: 0 };
+        told(state, mutation::Op::Unlink(change), made, file, after_bytes)
+    }
+
+    fn told(
+        state: &mut SessionState,
+        change: mutation::Op,
+        made: v1::Behind,
+        of: u64,
+        after_bytes: bool,
+    ) -> QueuePosition {
+        let (ino, session) = (InodeNo(of), SessionId(3));
+        let promise = PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes };
+        state.submit_async(&Cred::default(), change, made, promise).expect("told").0
+    }
+
+    fn commit(state: &mut SessionState, slices: usize) -> oneshot::Receiver<Response> {
+        let commit = v1::Commit {
+            ino: FILE,
+            slices: vec![v1::CommitSlice::default(); slices],
+            ..v1::Commit::default()
+        };
+        assert!(state.orders_commits(FILE), "there are changes that are not answered");
+        state.submit_commit(&Cred::default(), commit, &[], Some(Instant::now())).0
+    }
+
+    fn sent(state: &mut SessionState) -> Vec<Request> {
+        state.frame(Duration::ZERO).map_or(Vec::new(), |frame| frame.requests)
+    }
+
+    fn is_commit(request: &Request) -> bool {
+        matches!(&request.op, Some(request::Op::Mutation(v1::Mutation { op: Some(mutation::Op::Commit(_)) })))
+    }
+
+    #[test]
+    fn a_name_waits_for_the_bytes_and_is_not_made_before_them() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        assert!(sent(&mut state).is_empty());
+        let _answer = commit(&mut state, 1);
+        let requests = sent(&mut state);
+        assert!(requests.len() == 1 && is_commit(&requests[0]));
+        // Whoever commits asks how the inode is without waiting for himself.
+        let question = request::Op::Query(v1::Query {
+            op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
+        });
+        assert_eq!(state.before(&question), Barrier::All(place));
+        let before = state.before_commit(&question, FILE);
+        assert!(state.async_meta.tracker.is_over(before));
+        // The program has written more since: no version of the file is older than the one before it.
+        state.followed(place, Ok(Some(v1::Attr { ctime: at(6), ..v1::Attr::default() })));
+        let requests = sent(&mut state);
+        assert_eq!(requests.len(), 1);
+        assert_eq!(requests[0].behind.expect("told").made, at(6));
+        assert!(state.async_meta.queue.is_empty());
+    }
+
+    #[test]
+    fn a_name_whose_bytes_are_lost_is_not_made() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        let outcome = state.followed(place, Err(ErrorCode::ErrorNoSpace.into()));
+        assert_eq!(outcome.undone.len(), 1);
+        assert!(sent(&mut state).is_empty() && state.async_meta.tracker.is_over(Barrier::All(place)));
+        let told = state.async_meta.tracker.untold.tell_change(FILE).expect_err("whoever asks next is told");
+        assert_eq!(told.code, ErrorCode::ErrorNoSpace);
+    }
+
+    #[test]
+    fn what_was_kept_until_a_new_file_has_its_name_is_not_removed_if_that_was_not_made() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        unlink(&mut state, OTHER, false);
+        let change = mutation::Op::Create(v1::Create { parent: DIR, ..v1::Create::default() });
+        told(&mut state, change, v1::Behind { made: at(5), ino: 9, replaced: 0, needs: 0 }, DIR, false);
+        let outcome = state.followed(place, Err(ErrorCode::ErrorNoSpace.into()));
+        assert_eq!(outcome.undone.len(), 2);
+        assert_eq!(sent(&mut state).len(), 1, "what is made later comes");
+        assert!(state.async_meta.tracker.untold.tell_sync(Some(OTHER)).is_err());
+    }
+
+    #[test]
+    fn no_bytes_are_needed_to_remove_a_name() {
+        let mut state = connected();
+        let place = unlink(&mut state, FILE, true);
+        assert!(state.followed(place, Err(ErrorCode::ErrorNoSpace.into())).undone.is_empty());
+        assert_eq!(sent(&mut state).len(), 1);
+    }
+
+    #[test]
+    fn a_file_that_the_master_does_not_know_to_be_open_is_renamed_at_once_but_not_removed() {
+        let mut state = connected();
+        assert!(state.open_quietly(&Cred::default(), InodeNo(FILE)));
+        rename(&mut state, FILE, false);
+        let made = v1::Behind { made: at(5), ino: FILE, replaced: 0, needs: 0 };
+        let (ino, session) = (InodeNo(FILE), SessionId(3));
+        let promise =
+            PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes: false };
+        let unlink = mutation::Op::Unlink(v1::Unlink { parent: DIR, ..v1::Unlink::default() });
+        assert!(state.submit_async(&Cred::default(), unlink, made, promise).is_err());
+    }
+
+    #[test]
+    fn an_open_that_came_before_its_file_was_made_is_sent_again() {
+        let mut state = connected();
+        let made = v1::Behind { made: at(5), ino: 9, replaced: 0, needs: 0 };
+        let create = mutation::Op::Create(v1::Create { parent: DIR, ..v1::Create::default() });
+        told(&mut state, create, made, DIR, false);
+        assert!(state.open_quietly(&Cred::default(), InodeNo(9)));
+        state.tell_opens(Opens::Of(9));
+        let requests = sent(&mut state);
+        let answer = |seq, body| MasterFrame {
+            replies: vec![v1::Reply {
+                seq,
+                answer: Some(v1::Answer { body: Some(body) }),
+                ..v1::Reply::default()
+            }],
+            ..MasterFrame::default()
+        };
+        let stale = || Body::Failure(FsError::from(ErrorCode::ErrorStale).into());
+        for created in [false, true] {
+            state.received(answer(requests[1].seq, stale()));
+            state.retry_deferred();
+            assert_eq!(sent(&mut state), [requests[1].clone()], "made: {created}");
+            if !created {
+                state.received(answer(requests[0].seq, Body::Entry(v1::Entry::default())));
+            }
+        }
+        state.received(answer(requests[1].seq, stale()));
+        state.retry_deferred();
+        assert!(
+            sent(&mut state).is_empty() && state.async_meta.tracker.is_over(state.async_meta.tracker.all())
+        );
+    }
+
+    /// Tells those who wait.
+    fn tell(outcome: Outcome) {
+        outcome.completions.into_iter().for_each(|told| drop(told.reply.send(told.heard)));
+    }
+
+    fn refused(answer: &mut oneshot::Receiver<Response>) -> ErrorCode {
+        answer.try_recv().expect("answered").result.expect_err("not made").code
+    }
+
+    #[test]
+    fn changes_that_are_held_outlive_their_session_and_commits_do_not() {
+        let mut state = connected();
+        rename(&mut state, OTHER, true);
+        rename(&mut state, FILE, false);
+        let (mut bare, mut bytes) = (commit(&mut state, 0), commit(&mut state, 1));
+        assert!(sent(&mut state).is_empty(), "everything comes after the bytes of the other file");
+        tell(state.expired(8));
+        let earlier = vec![EarlierSession { session: 3, nonce: 7 }];
+        assert!(
+            state
+                .async_meta
+                .queue
+                .iter_mut()
+                .map(|held| held.request.earlier.clone())
+                .eq([earlier.clone(), earlier])
+        );
+        assert_eq!([refused(&mut bare), refused(&mut bytes)], [ErrorCode::ErrorSessionExpired; 2]);
+    }
+
+    #[test]
+    fn the_time_of_a_commit_that_waits_for_other_files_begins_when_it_is_sent() {
+        const BOUND: Duration = Duration::from_secs(60);
+        let mut state = connected();
+        rename(&mut state, OTHER, true);
+        rename(&mut state, FILE, false);
+        let mut answer = commit(&mut state, 1);
+        let later = Instant::now() + BOUND;
+        tell(state.overdue(later, Some(BOUND), String::new));
+        assert!(answer.try_recv().is_err());
+        state.connection.disconnected("gone".to_owned());
+        tell(state.overdue(later, Some(BOUND), String::new));
+        assert!(answer.try_recv().is_err());
+        tell(state.overdue(later + BOUND, Some(BOUND), String::new));
+        assert_eq!(refused(&mut answer), ErrorCode::ErrorTimedOut);
+    }
+
+    fn the_session_is_lost(state: &mut SessionState) {
+        state.expired(8);
+        state.hello("n", "h", Duration::ZERO);
+        state.welcome(&v1::Welcome { session: 4, ..v1::Welcome::default() }, &mut 0);
+    }
+
+    /// A commit that is the last for these changes.
+    fn last_commit(
+        state: &mut SessionState,
+        ino: u64,
+        last_for: &[QueuePosition],
+    ) -> oneshot::Receiver<Response> {
+        let commit = v1::Commit { ino, slices: vec![v1::CommitSlice::default()], ..v1::Commit::default() };
+        state.submit_commit(&Cred::default(), commit, last_for, None).0
+    }
+
+    fn answer(state: &mut SessionState, to: &Request, result: Result<(), ErrorCode>) -> Outcome {
+        let body = match result {
+            Ok(()) => Body::Entry(v1::Entry::default()),
+            Err(code) => Body::Failure(FsError::from(code).into()),
+        };
+        reply(state, to.seq, body)
+    }
+
+    fn reply(state: &mut SessionState, seq: u64, body: Body) -> Outcome {
+        let reply = v1::Reply { seq, answer: Some(v1::Answer { body: Some(body) }), ..v1::Reply::default() };
+        state.received(MasterFrame { replies: vec![reply], ..MasterFrame::default() })
+    }
+
+    fn needs(requests: &[Request]) -> Vec<u64> {
+        requests.iter().map(|request| request.behind.expect("in order").needs).collect()
+    }
+
+    #[test]
+    fn names_go_with_the_last_commit_that_they_come_after_and_need_it() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        unlink(&mut state, OTHER, false);
+        let _answer = last_commit(&mut state, FILE, &[place]);
+        let requests = sent(&mut state);
+        assert!(requests.len() == 3 && is_commit(&requests[0]));
+        assert_eq!(needs(&requests), [0, requests[0].seq, requests[0].seq]);
+        answer(&mut state, &requests[0], Ok(()));
+        state.followed(place, Ok(None));
+        rename(&mut state, OTHER, false);
+        assert_eq!(needs(&sent(&mut state)), [0]);
+    }
+
+    #[test]
+    fn what_was_sent_with_a_commit_that_was_not_made_comes_again_in_its_order_after_the_bytes() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        unlink(&mut state, OTHER, false);
+        let _first = last_commit(&mut state, FILE, &[place]);
+        let requests = sent(&mut state);
+        answer(&mut state, &requests[0], Err(ErrorCode::ErrorStaleEpoch));
+        rename(&mut state, OTHER, false);
+        answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack));
+        assert!(sent(&mut state).is_empty(), "all that comes back goes in its order");
+        // The stream may break before the other one comes back: the master still knows that the commit was refused.
+        state.connection.disconnected(String::new());
+        state.hello("n", "h", Duration::ZERO);
+        state.welcome(&v1::Welcome { session: 3, ..v1::Welcome::default() }, &mut 0);
+        let frame = state.frame(Duration::ZERO).expect("something to send");
+        assert_eq!((frame.lowest_unanswered, frame.requests.as_slice()), (requests[0].seq, &requests[1..]));
+        for request in &frame.requests {
+            answer(&mut state, request, Err(ErrorCode::ErrorHeldBack));
+        }
+        assert!(sent(&mut state).is_empty());
+        let question = request::Op::Query(v1::Query {
+            op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
+        });
+        let before = state.before_commit(&question, FILE);
+        assert!(
+            state.async_meta.tracker.is_over(before),
+            "whoever commits does not wait for what waits for him"
+        );
+        let _second = last_commit(&mut state, FILE, &[place]);
+        let again = sent(&mut state);
+        assert!(again.len() == 4 && is_commit(&again[0]));
+        assert_eq!(needs(&again), [0, again[0].seq, again[0].seq, again[0].seq]);
+        assert_eq!([&again[1].op, &again[2].op], [&requests[1].op, &requests[2].op]);
+    }
+
+    #[test]
+    fn what_was_sent_with_a_commit_is_made_in_the_next_session_too() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        let _answer = last_commit(&mut state, FILE, &[place]);
+        let requests = sent(&mut state);
+        answer(&mut state, &requests[0], Ok(()));
+        the_session_is_lost(&mut state);
+        assert_eq!(needs(&sent(&mut state)), [0], "nobody there knows of the commit");
+    }
+
+    #[test]
+    fn a_name_that_was_made_with_its_bytes_before_the_session_was_lost_is_nobody_elses_change() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        let _answer = last_commit(&mut state, FILE, &[place]);
+        let requests = sent(&mut state);
+        the_session_is_lost(&mut state);
+        assert_eq!((sent(&mut state).len(), state.leasing.leases.lost_at(InodeNo(FILE))), (2, Some(0)));
+        assert!(state.sent_after_bytes_of(FILE).is_some(), "whoever commits has to wait for the answer");
+        let moved = Some(v1::Attr { ino: FILE, version: 9, ..v1::Attr::default() });
+        let renamed = Body::Renamed(v1::Renamed { moved, replaced: None });
+        reply(&mut state, requests[1].seq, renamed);
+        assert_eq!(
+            (state.sent_after_bytes_of(FILE), state.leasing.leases.lost_at(InodeNo(FILE))),
+            (None, Some(9))
+        );
+    }
+
+    #[test]
+    fn a_name_that_is_made_in_a_later_session_may_come_after_somebody_elses_change() {
+        let mut state = connected();
+        let first = rename(&mut state, OTHER, true);
+        let second = rename(&mut state, FILE, true);
+        state.followed(second, Ok(None));
+        the_session_is_lost(&mut state);
+        let _first = last_commit(&mut state, OTHER, &[first]);
+        let requests = sent(&mut state);
+        assert_eq!(needs(&requests)[2], requests[0].seq);
+        let moved = Some(v1::Attr { ino: FILE, version: 12, ..v1::Attr::default() });
+        reply(&mut state, requests[2].seq, Body::Renamed(v1::Renamed { moved, replaced: None }));
+        assert_eq!(state.leasing.leases.lost_at(InodeNo(FILE)), Some(0));
+    }
+
+    #[test]
+    fn a_commit_keeps_its_place_before_the_name_that_goes_with_it_when_others_come_back() {
+        let mut state = connected();
+        let first = rename(&mut state, FILE, true);
+        unlink(&mut state, OTHER, false);
+        let _first = last_commit(&mut state, FILE, &[first]);
+        let requests = sent(&mut state);
+        answer(&mut state, &requests[0], Err(ErrorCode::ErrorStaleEpoch));
+        answer(&mut state, &requests[1], Err(ErrorCode::ErrorHeldBack));
+        let second = rename(&mut state, OTHER, true);
+        let _second = last_commit(&mut state, OTHER, &[second]);
+        // This one is refused for a cause of its own.
+        answer(&mut state, &requests[2], Err(ErrorCode::ErrorNoSpace));
+        let again = sent(&mut state);
+        assert!(again.len() == 1 && is_commit(&again[0]), "names wait for their bytes: {again:?}");
+        let _first = last_commit(&mut state, FILE, &[first]);
+        assert_eq!(sent(&mut state).len(), 2);
+        state.followed(second, Ok(None));
+        assert_eq!(sent(&mut state).len(), 1);
+    }
+
+    #[test]
+    fn the_goodbye_waits_for_names_that_may_come_back() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        let _answer = last_commit(&mut state, FILE, &[place]);
+        state.lifecycle.say_goodbye();
+        let frame = state.frame(Duration::ZERO).expect("something to send");
+        assert_eq!((frame.requests.len(), frame.goodbye), (2, None));
+        frame.requests.iter().for_each(|request| drop(answer(&mut state, request, Ok(()))));
+        assert!(state.frame(Duration::ZERO).expect("the goodbye").goodbye.is_some());
+    }
+
+    #[test]
+    fn a_name_that_was_sent_with_bytes_that_are_lost_is_not_made() {
+        let mut state = connected();
+        let place = rename(&mut state, FILE, true);
+        unlink(&mut state, OTHER, false);
+        let _answer = last_commit(&mut state, FILE, &[place]);
+        let requests = sent(&mut state);
+        answer(&mut state, &requests[0], Err(ErrorCode::ErrorNoSpace));
+        assert!(
+            state.followed(place, Err(ErrorCode::ErrorNoSpace.into())).undone.is_empty(),
+            "it may have been made"
+        );
+        assert!(answer(&mut state, &requests[1], Err(ErrorCode::ErrorHeldBack)).undone.is_empty());
+        assert_eq!(answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack)).undone.len(), 2);
+        assert!(
+            state.async_meta.tracker.is_over(state.async_meta.tracker.all())
+                && state.async_meta.replay.is_idle()
+        );
+    }
+}

@@ -1,0 +1,113 @@
+//! Request classification: predicates on requests and replies that the session uses for ordering and retries. No
+//! I/O.
+
+use dfs_proto::v1::{self, Reply, Request, answer::Body, hold, mutation, request};
+
+/// The attributes that an answer shows with a lease to write.
+pub(super) fn attr_in(reply: &Reply) -> Option<v1::Attr> {
+    match reply.answer.as_ref()?.body.as_ref()? {
+        Body::Entry(v1::Entry { attr, .. })
+        | Body::Opened(v1::Opened { attr, .. })
+        | Body::Leased(v1::Leased { attr }) => *attr,
+        _ => None,
+    }
+}
+
+/// The directories whose names a change is about; None: it is about no names.
+pub(super) fn parents_of(op: &request::Op) -> Option<Vec<u64>> {
+    let request::Op::Mutation(v1::Mutation { op: Some(op) }) = op else { return None };
+    let parents: Vec<u64> = op.describe().names().map(|name| name.parent.get()).collect();
+    (!parents.is_empty()).then_some(parents)
+}
+
+/// What bytes need on their way to disk: others may wait for them.
+pub(super) fn is_urgent(op: &request::Op) -> bool {
+    match op {
+        request::Op::Mutation(v1::Mutation { op }) => op.as_ref().is_some_and(|op| op.describe().write_path),
+        request::Op::Hold(v1::Hold { op }) => matches!(op, Some(hold::Op::SealChunk(_))),
+        request::Op::Query(_) => false,
+    }
+}
+
+/// The inode whose locks a request is about.
+pub(super) fn locks_of(op: &request::Op) -> Option<u64> {
+    let request::Op::Hold(v1::Hold { op }) = op else { return None };
+    match op {
+        Some(hold::Op::Lock(lock)) => Some(lock.ino),
+        Some(hold::Op::GetLock(lock)) => Some(lock.ino),
+        Some(hold::Op::ReleaseLocks(release)) => Some(release.ino),
+        Some(
+            hold::Op::Open(_)
+            | hold::Op::Close(_)
+            | hold::Op::SealChunk(_)
+            | hold::Op::CancelLock(_)
+            | hold::Op::TakeLease(_),
+        )
+        | None => None,
+    }
+}
+
+/// The lock that a request asks for.
+pub(super) fn lock_in(request: &Request) -> Option<&v1::Lock> {
+    let Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock)) })) = &request.op else {
+        return None;
+    };
+    Some(lock)
+}
+
+/// Whether a request gives locks up.
+pub(super) fn gives_up_locks(op: &request::Op) -> bool {
+    match op {
+        request::Op::Hold(v1::Hold { op: Some(hold::Op::ReleaseLocks(_)) }) => true,
+        request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock)) }) => {
+            lock.r#type() == v1::lock::Type::Unlock
+        }
+        _ => false,
+    }
+}
+
+/// Whether a request opens a file: whoever gets the answer has to close it.
+pub(super) fn opens_file(request: &Request) -> bool {
+    match &request.op {
+        Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(_)) })) => true,
+        _ => change_in(request).is_some_and(|op| op.describe().opens),
+    }
+}
+
+pub(super) fn is_wait(request: &Request) -> bool {
+    lock_in(request).is_some_and(|lock| lock.wait)
+}
+
+/// Whoever asks for a lock is to be answered at once.
+pub(super) fn take_out_wait(op: &mut request::Op) {
+    if let request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock)) }) = op {
+        lock.wait = false;
+    }
+}
+
+pub(super) fn is_cancel(request: &Request) -> bool {
+    matches!(&request.op, Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::CancelLock(_)) })))
+}
+
+/// A commit that names no bytes: of attributes that were set under a write lease.
+pub(super) fn is_bare_commit(request: &Request) -> bool {
+    matches!(change_in(request), Some(mutation::Op::Commit(commit)) if commit.slices.is_empty())
+}
+
+/// Whether a request takes something its name or its bytes, which may be all that is left of them.
+pub(super) fn takes_away(op: &request::Op) -> bool {
+    let request::Op::Mutation(v1::Mutation { op: Some(change) }) = op else { return false };
+    change.describe().destructive
+}
+
+/// What a request changes.
+pub(super) fn change_in(request: &Request) -> Option<&mutation::Op> {
+    let Some(request::Op::Mutation(v1::Mutation { op })) = &request.op else { return None };
+    op.as_ref()
+}
+
+/// Whether a request may be given to a new session although the old one may have carried it out.
+pub(super) fn harmless_twice(request: &Request) -> bool {
+    let Some(request::Op::Mutation(change)) = &request.op else { return true };
+    change.op.as_ref().is_some_and(|op| op.describe().idempotent)
+}

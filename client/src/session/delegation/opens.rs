@@ -1,0 +1,91 @@
+//! Delegated opens: read-only opens that the master does not know of, because a lease keeps the inode alive. The
+//! client registers them when it returns the lease, or before a request that requires an open file. No I/O.
+
+use dfs_proto::operation::Effect;
+use dfs_proto::v1::{Cred, OpenFile, hold, mutation, query, request};
+use std::collections::BTreeMap;
+
+/// By inode: the opener's credential and the number of opens.
+#[derive(Debug, Default)]
+pub(in crate::session) struct DelegatedOpens(BTreeMap<u64, (Cred, u32)>);
+
+/// Of which inodes the master has to know that they are open before it gets a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::session) enum Opens {
+    None,
+    Of(u64),
+    /// The request says the name of what it removes, not its number.
+    All,
+}
+
+impl Opens {
+    pub fn needed_for(op: &request::Op) -> Self {
+        match op {
+            request::Op::Mutation(change) => match change.op.as_ref().map(mutation::Op::describe) {
+                Some(description) if description.has_effect(Effect::Remove) => Self::All,
+                Some(description) => description.reads.map_or(Self::None, |ino| Self::Of(ino.get())),
+                None => Self::None,
+            },
+            request::Op::Query(query) => match &query.op {
+                Some(query::Op::GetSlices(slices)) => Self::Of(slices.ino),
+                Some(query::Op::GetChunks(chunks)) => Self::Of(chunks.ino),
+                Some(
+                    query::Op::Lookup(_)
+                    | query::Op::GetAttr(_)
+                    | query::Op::ReadDir(_)
+                    | query::Op::ReadLink(_)
+                    | query::Op::GetXattr(_)
+                    | query::Op::ListXattr(_)
+                    | query::Op::StatFs(_)
+                    | query::Op::Access(_)
+                    | query::Op::ResolvePath(_),
+                )
+                | None => Self::None,
+            },
+            request::Op::Hold(hold) => match &hold.op {
+                Some(hold::Op::Lock(lock)) => Self::Of(lock.ino),
+                Some(hold::Op::GetLock(lock)) => Self::Of(lock.ino),
+                Some(
+                    hold::Op::Open(_)
+                    | hold::Op::Close(_)
+                    | hold::Op::SealChunk(_)
+                    | hold::Op::ReleaseLocks(_)
+                    | hold::Op::CancelLock(_)
+                    | hold::Op::TakeLease(_),
+                )
+                | None => Self::None,
+            },
+        }
+    }
+}
+
+impl DelegatedOpens {
+    pub fn open(&mut self, ino: u64, cred: &Cred) {
+        self.0.entry(ino).or_insert_with(|| (cred.clone(), 0)).1 += 1;
+    }
+
+    /// One open less. False: there is none of which the master does not know.
+    pub fn close(&mut self, ino: u64) -> bool {
+        let Some((_, count)) = self.0.get_mut(&ino) else { return false };
+        *count -= 1;
+        if *count == 0 {
+            self.0.remove(&ino);
+        }
+        true
+    }
+
+    pub fn has(&self, ino: u64) -> bool {
+        self.0.contains_key(&ino)
+    }
+
+    /// Those of which the master is about to be told.
+    pub fn take(&mut self, opens: Opens) -> Vec<OpenFile> {
+        let taken = match opens {
+            Opens::None => return Vec::new(),
+            Opens::Of(ino) => self.0.remove_entry(&ino).into_iter().collect(),
+            Opens::All => std::mem::take(&mut self.0),
+        };
+        let told = |(ino, (cred, count))| OpenFile { ino, count, reader: Some(cred), writer: None };
+        taken.into_iter().map(told).collect()
+    }
+}

@@ -1,0 +1,278 @@
+//! Reclaim: the open files and locks that a session asserts again after it reconnects.
+
+use dfs_proto::v1::{Cred, HeldLock, Lock, LockState, OpenFile, lock::Type};
+use std::collections::BTreeMap;
+
+/// The open files and locks that the master has confirmed.
+#[derive(Debug, Default)]
+pub(super) struct ReclaimSet {
+    opens: BTreeMap<u64, OpenFile>,
+    /// By inode and owner; the ranges of one owner never overlap and are in order.
+    locks: BTreeMap<(u64, u64), Vec<Range>>,
+    /// Granted when nobody waited for them any more, but their owners had asked for others in the same range.
+    unwanted: Vec<Lock>,
+    /// Locks that programs were given who may not be there any more, by the numbers of their requests, and what they had there before.
+    handed: BTreeMap<u64, (Lock, Vec<Lock>)>,
+}
+
+/// Whether two locks of one owner have a byte in common.
+pub(super) fn overlap(one: &Lock, other: &Lock) -> bool {
+    (one.ino, one.owner) == (other.ino, other.owner) && one.start <= other.end && other.start <= one.end
+}
+
+/// What is left of a lock beside another one.
+pub(super) fn beside(lock: &Lock, other: &Lock) -> impl Iterator<Item = Lock> {
+    let before = other.start.checked_sub(1).filter(|end| *end >= lock.start);
+    let after = other.end.checked_add(1).filter(|start| *start <= lock.end);
+    let (before, after) =
+        (before.map(|end| Lock { end, ..*lock }), after.map(|start| Lock { start, ..*lock }));
+    before.into_iter().chain(after)
+}
+
+/// `end` is inclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Range {
+    start: u64,
+    end: u64,
+    kind: i32,
+    pid: u32,
+}
+
+impl Range {
+    fn told(self, ino: u64, owner: u64) -> HeldLock {
+        let Self { start, end, kind, pid } = self;
+        HeldLock { ino, owner, start, end, r#type: kind, pid }
+    }
+}
+
+impl ReclaimSet {
+    /// One open more. `reader`, `writer`: on whose behalf, if it is to read, or to write.
+    pub fn opened(&mut self, ino: u64, reader: Option<&Cred>, writer: Option<&Cred>) {
+        let open = self.opens.entry(ino).or_insert_with(|| OpenFile { ino, ..OpenFile::default() });
+        open.count += 1;
+        for (held, new) in [(&mut open.reader, reader), (&mut open.writer, writer)] {
+            if let Some(new) = new {
+                *held = Some(new.clone());
+            }
+        }
+    }
+
+    pub fn closed(&mut self, ino: u64) {
+        if let Some(open) = self.opens.get_mut(&ino) {
+            open.count -= 1;
+            if open.count == 0 {
+                self.opens.remove(&ino);
+                // As the master does: nobody can give them up any more.
+                self.locks.retain(|(locked, _), _| *locked != ino);
+                self.handed.retain(|_, (lock, _)| lock.ino != ino);
+            }
+        }
+    }
+
+    /// A lock was granted, or given up: it takes the place of whatever its owner had in its range.
+    pub fn set_lock(&mut self, lock: &Lock) {
+        for (_, before) in self.handed.values_mut() {
+            // From here on that is what its owner wants there.
+            let (under, others): (Vec<Lock>, Vec<Lock>) =
+                before.drain(..).partition(|old| overlap(old, lock));
+            before.extend(others);
+            before.extend(under.iter().flat_map(|old| beside(old, lock)));
+        }
+        let ranges = self.locks.entry((lock.ino, lock.owner)).or_default();
+        let mut kept = Vec::with_capacity(ranges.len() + 2);
+        for range in ranges.drain(..) {
+            if range.end < lock.start || range.start > lock.end {
+                kept.push(range);
+                continue;
+            }
+            if range.start < lock.start {
+                kept.push(Range { end: lock.start - 1, ..range });
+            }
+            if range.end > lock.end {
+                kept.push(Range { start: lock.end + 1, ..range });
+            }
+        }
+        if lock.r#type != Type::Unlock as i32 {
+            kept.push(Range { start: lock.start, end: lock.end, kind: lock.r#type, pid: lock.pid });
+        }
+        kept.sort_unstable_by_key(|range| range.start);
+        if kept.is_empty() {
+            self.locks.remove(&(lock.ino, lock.owner));
+        } else {
+            *ranges = kept;
+        }
+    }
+
+    pub fn release_locks(&mut self, ino: u64, owner: u64) {
+        self.locks.remove(&(ino, owner));
+        self.handed.retain(|_, (lock, _)| (lock.ino, lock.owner) != (ino, owner));
+    }
+
+    /// A request for a lock is answered with it, in the place of these. Whoever asked may not be there any more: [`Self::taken_back`].
+    pub fn hand_over(&mut self, seq: u64, lock: Lock, before: Vec<Lock>) {
+        self.handed.insert(seq, (lock, before));
+    }
+
+    /// He was there.
+    pub fn taken(&mut self, seq: u64) {
+        self.handed.remove(&seq);
+    }
+
+    /// He was not: the lock, and what he is to have in its place, as far as he has asked for nothing else there since. None: he was given none.
+    pub fn taken_back(&mut self, seq: u64) -> Option<(Lock, Vec<Lock>)> {
+        self.handed.remove(&seq)
+    }
+
+    pub fn has_locks_on(&self, ino: u64) -> bool {
+        self.locks.range((ino, 0)..=(ino, u64::MAX)).next().is_some()
+    }
+
+    pub fn has_locks(&self, ino: u64, owner: u64) -> bool {
+        self.locks.contains_key(&(ino, owner))
+    }
+
+    /// How many locks there are.
+    pub fn count_locks(&self) -> usize {
+        self.locks.values().map(Vec::len).sum()
+    }
+
+    /// The lock of somebody else, the first by where it begins, that is in the way of this one.
+    pub fn conflict(&self, lock: &Lock) -> Option<LockState> {
+        if lock.r#type == Type::Unlock as i32 {
+            return None;
+        }
+        let write = Type::Write as i32;
+        let others = self.on_file(lock.ino).filter(|(owner, _)| *owner != lock.owner);
+        let in_the_way = others.map(|(_, range)| range).filter(|range| {
+            range.start <= lock.end
+                && range.end >= lock.start
+                && (range.kind == write || lock.r#type == write)
+        });
+        in_the_way.min_by_key(|range| range.start).map(|range| LockState {
+            held: true,
+            start: range.start,
+            end: range.end,
+            r#type: range.kind,
+            pid: range.pid,
+            alone: false,
+        })
+    }
+
+    fn on_file(&self, ino: u64) -> impl Iterator<Item = (u64, Range)> {
+        let owners = self.locks.range((ino, 0)..=(ino, u64::MAX));
+        owners.flat_map(|((_, owner), ranges)| ranges.iter().map(|range| (*owner, *range)))
+    }
+
+    /// The locks on one file.
+    pub fn locks_on(&self, ino: u64) -> Vec<HeldLock> {
+        self.on_file(ino).map(|(owner, range)| range.told(ino, owner)).collect()
+    }
+
+    /// How many owners have locks; all of them are forgotten.
+    pub fn drop_locks(&mut self) -> usize {
+        self.handed.clear();
+        std::mem::take(&mut self.locks).len()
+    }
+
+    /// After a hello the master knows no others than those that it tells of.
+    pub fn forget_unwanted(&mut self) {
+        self.unwanted.clear();
+    }
+
+    /// A lock was granted that nobody waits for; what becomes of another one in its range is to be heard first.
+    pub fn is_unwanted(&mut self, lock: Lock) {
+        self.unwanted.push(lock);
+    }
+
+    /// The other one was answered. Those in its range.
+    pub fn unwanted_under(&mut self, later: &Lock) -> Vec<Lock> {
+        self.unwanted.extract_if(.., |lock| overlap(later, lock)).collect()
+    }
+
+    /// What brings the range of a lock back to what is held there: the way out when a lock is granted to a program that
+    /// no longer waits for it.
+    pub fn restore(&self, lock: &Lock) -> Vec<Lock> {
+        let mut steps = Vec::new();
+        let mut step = |start: u64, end: u64, kind: i32, pid: u32| {
+            steps.push(Lock { start, end, r#type: kind, pid, wait: false, ..*lock });
+        };
+        let mut at = Some(lock.start);
+        for range in self.locks.get(&(lock.ino, lock.owner)).into_iter().flatten() {
+            let Some(from) = at else { break };
+            if range.end < from || range.start > lock.end {
+                continue;
+            }
+            if range.start > from {
+                step(from, range.start - 1, Type::Unlock as i32, lock.pid);
+            }
+            step(range.start.max(from), range.end.min(lock.end), range.kind, range.pid);
+            at = range.end.checked_add(1);
+        }
+        if let Some(from) = at.filter(|from| *from <= lock.end) {
+            step(from, lock.end, Type::Unlock as i32, lock.pid);
+        }
+        steps
+    }
+
+    pub fn opens(&self) -> Vec<OpenFile> {
+        self.opens.values().cloned().collect()
+    }
+
+    pub fn locks(&self) -> Vec<HeldLock> {
+        let ranges = self.locks.iter().flat_map(|(key, ranges)| ranges.iter().map(move |range| (key, range)));
+        ranges.map(|((ino, owner), range)| range.told(*ino, *owner)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lock(start: u64, end: u64, kind: Type) -> Lock {
+        Lock { ino: 1, owner: 2, start, end, r#type: kind as i32, wait: true, pid: 3 }
+    }
+
+    fn ranges(held: &ReclaimSet) -> Vec<(u64, u64, i32)> {
+        held.locks().iter().map(|lock| (lock.start, lock.end, lock.r#type)).collect()
+    }
+
+    #[test]
+    fn a_lock_takes_the_place_of_what_its_owner_had_there() {
+        let mut held = ReclaimSet::default();
+        held.set_lock(&lock(0, u64::MAX, Type::Read));
+        held.set_lock(&lock(10, 19, Type::Write));
+        assert_eq!(ranges(&held), [(0, 9, 0), (10, 19, 1), (20, u64::MAX, 0)]);
+        held.set_lock(&lock(5, 14, Type::Unlock));
+        assert_eq!(ranges(&held), [(0, 4, 0), (15, 19, 1), (20, u64::MAX, 0)]);
+        assert!(held.has_locks(1, 2) && !held.has_locks(1, 3));
+        held.set_lock(&lock(0, u64::MAX, Type::Unlock));
+        assert!(!held.has_locks(1, 2));
+    }
+
+    #[test]
+    fn a_lock_granted_too_late_is_taken_back_to_what_was_held() {
+        let mut held = ReclaimSet::default();
+        let shape = |held: &ReclaimSet, wanted: &Lock| -> Vec<(u64, u64, i32)> {
+            held.restore(wanted).iter().map(|lock| (lock.start, lock.end, lock.r#type)).collect()
+        };
+        let unlock = Type::Unlock as i32;
+        assert_eq!(shape(&held, &lock(5, 9, Type::Write)), [(5, 9, unlock)]);
+        held.set_lock(&lock(0, 6, Type::Read));
+        held.set_lock(&lock(8, u64::MAX, Type::Read));
+        assert_eq!(shape(&held, &lock(5, 9, Type::Write)), [(5, 6, 0), (7, 7, unlock), (8, 9, 0)]);
+        assert_eq!(shape(&held, &lock(9, u64::MAX, Type::Write)), [(9, u64::MAX, 0)]);
+    }
+
+    #[test]
+    fn opens_are_counted() {
+        let mut held = ReclaimSet::default();
+        let (one, two) = (Cred { uid: 1, ..Cred::default() }, Cred { uid: 2, ..Cred::default() });
+        held.opened(4, Some(&one), Some(&one));
+        held.opened(4, None, Some(&two));
+        held.closed(4);
+        assert_eq!(held.opens(), [OpenFile { ino: 4, count: 1, reader: Some(one), writer: Some(two) }]);
+        held.closed(4);
+        held.closed(4);
+        assert!(held.opens().is_empty());
+    }
+}

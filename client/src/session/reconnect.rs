@@ -1,0 +1,264 @@
+//! Reconnect and expiry: how a session survives lost streams, elections and silence, and how it ends.
+//!
+//! On a new stream the client reclaims what the session holds and resends every unanswered request. A session that
+//! was silent for too long expires with its locks and leases; its requests continue in the next session.
+
+use super::async_meta::replay::Replay;
+use super::classify::{
+    gives_up_locks, harmless_twice, is_bare_commit, is_cancel, is_wait, lock_in, opens_file,
+};
+use super::delegation::opens::Opens;
+use super::requests::{Completion, Outcome, PendingRequest, Response};
+use super::state::SessionState;
+use crate::async_meta::ordered_queue::QueuePosition;
+use crate::async_meta::tracker::OpTracker;
+use crate::leases::Seen;
+use dfs_proto::v1::{self, EarlierSession, ErrorCode, Hello};
+use dfs_proto::{FeatureLevel, FsError, Versions, limits};
+use std::time::Duration;
+use tokio::time::Instant;
+
+impl SessionState {
+    /// This process did not run for so long: that is nobody's time.
+    pub fn was_away(&mut self, away: Duration, now: Instant, bound: Option<Duration>) {
+        self.connection.silent_since = (self.connection.silent_since + away).min(now);
+        let Some(latest) = bound.map(|bound| now + bound) else { return };
+        let waiting = self
+            .requests
+            .pending
+            .values_mut()
+            .map(|pending| &mut **pending)
+            .chain(self.async_meta.queue.iter_mut());
+        for deadline in waiting.filter_map(|pending| pending.deadline.as_mut()) {
+            *deadline = (*deadline + away).min(latest);
+        }
+    }
+
+    /// Those whose time is up. One that was sent may still be carried out; the master will not be asked again. Who waits for
+    /// a lock may do so for as long as its holder likes, but no longer than `silence` for a master.
+    pub fn overdue(
+        &mut self,
+        now: Instant,
+        silence: Option<Duration>,
+        bound: impl Fn() -> String,
+    ) -> Outcome {
+        let deaf_since = |since: Instant| self.connection.silent_since().map(|silent| since.max(silent));
+        let late: Vec<u64> = self
+            .requests
+            .pending
+            .iter()
+            .filter(|(_, pending)| match (pending.deadline, silence) {
+                (Some(deadline), _) => deadline <= now,
+                (None, Some(silence)) if is_wait(&pending.request) => {
+                    deaf_since(pending.since).is_some_and(|since| since + silence <= now)
+                }
+                (None, _) => false,
+            })
+            .map(|(seq, _)| *seq)
+            .collect();
+        let mut outcome = Outcome::default();
+        let leads = |seq: &&u64| self.requests.pending.get(seq).is_some_and(|pending| pending.leads);
+        if let Some(first) = late.iter().find(leads) {
+            // Nobody will say whether it was made.
+            self.come_back(*first + 1);
+        }
+        let mut callers = Vec::new();
+        for seq in late {
+            let Some(pending) = self.requests.pending.get_mut(&seq) else { continue };
+            let may_be_done = pending.sent && self.connection.welcomed;
+            if pending.request.op.as_ref().is_some_and(gives_up_locks) {
+                // Nobody else does: they would be asserted for as long as anybody here has the file open.
+                pending.deadline = None;
+                callers.extend(pending.reply.take());
+            } else if may_be_done && opens_file(&pending.request) {
+                // What the master may yet open is closed then.
+                (pending.deadline, pending.cancelled) = (None, true);
+                callers.extend(pending.reply.take());
+            } else if may_be_done && lock_in(&pending.request).is_some() {
+                // A lock that the master may yet give is given back then.
+                pending.deadline = None;
+                callers.extend(pending.reply.take());
+                self.cancel(seq, &mut outcome.freed);
+            } else {
+                callers.extend(self.give_up(seq, &mut outcome.freed).and_then(|late| late.reply));
+            }
+        }
+        if self.connection.welcomed {
+            // They wait for bytes of other files, whose time is bounded: their own begins when they are sent.
+            for deadline in self.async_meta.queue.iter_mut().filter_map(|pending| pending.deadline.as_mut()) {
+                *deadline = silence.map_or(*deadline, |bound| now + bound);
+            }
+        }
+        let given_up =
+            self.async_meta.queue.take(|pending| pending.deadline.is_some_and(|deadline| deadline <= now));
+        if given_up.iter().any(|pending| pending.leads) {
+            self.async_meta.queue.wait_again(|pending| pending.awaits);
+        }
+        callers.extend(given_up.into_iter().filter_map(|late| late.reply));
+        self.go_on(&mut outcome);
+        for reply in callers {
+            let what = if self.connection.welcomed {
+                "connected, but no answer came"
+            } else {
+                self.connection.cause.as_str()
+            };
+            let error = FsError::new(ErrorCode::ErrorTimedOut, format!("{}: {what}", bound()));
+            outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
+        }
+        outcome
+    }
+
+    /// A new stream: its first frame. From here the old one is silent.
+    pub fn hello(&mut self, name: &str, host: &str, now: Duration) -> Hello {
+        self.connection.stream += 1;
+        self.connection.welcomed = false;
+        self.connection.waker = None;
+        self.connection.under_way = 0;
+        self.keep_alive.hello_at = now;
+        self.keep_alive.alive_at.clear();
+        for open in self.handles.delegated_opens.take(Opens::All) {
+            (0..open.count).for_each(|_| self.handles.reclaim.opened(open.ino, open.reader.as_ref(), None));
+        }
+        // What was given back is not asserted.
+        self.leasing.returned.clear();
+        self.leasing.getattr_replies.clear();
+        // The hello tells of all locks.
+        self.handles.delegated_locks.news.clear();
+        self.handles.reclaim.forget_unwanted();
+        let held = self.leasing.leases.assert(Seen { stream: self.connection.stream, clock: 0 });
+        Hello {
+            version: Versions::SUPPORTED.min,
+            max_version: Versions::SUPPORTED.max,
+            max_level: FeatureLevel::NEWEST.get(),
+            history: self.identity.history.clone(),
+            session: self.identity.session,
+            nonce: self.identity.nonce,
+            client: name.to_owned(),
+            host: host.to_owned(),
+            opens: self.handles.reclaim.opens(),
+            locks: self.handles.reclaim.locks(),
+            cluster_id: self.identity.cluster_id.clone(),
+            takes_leases: true,
+            read_leases: held.read,
+            write_leases: held.write,
+        }
+    }
+
+    /// The stream may be used: everything unanswered is sent, in its order.
+    pub fn welcome(&mut self, welcome: &v1::Welcome, freed: &mut usize) {
+        self.identity.session = welcome.session;
+        self.identity.cluster_id.clone_from(&welcome.cluster_id);
+        self.identity.replicas = welcome.replicas;
+        self.identity.chunk_size = welcome.chunk_size;
+        self.keep_alive.ttl = Duration::from_millis(welcome.ttl_ms);
+        self.leasing.leases.confirmed(self.keep_alive.hello_at, self.keep_alive.ttl);
+        // The master forgot the waits of the lost stream: what was cancelled is over, and so is the cancelling.
+        let over: Vec<u64> = self
+            .requests
+            .pending
+            .iter()
+            .filter(|(_, pending)| pending.cancelled || is_cancel(&pending.request))
+            .map(|(seq, _)| *seq)
+            .collect();
+        for seq in over {
+            self.remove(seq, freed);
+        }
+        self.requests.deferred.clear();
+        self.async_meta.replay.reconnected();
+        self.requests.unsent = self.requests.pending.keys().copied().collect();
+        self.connection.welcomed = true;
+    }
+
+    /// The master closed the session, because it was silent too long. A mutation that was sent may or may not have been carried
+    /// out: it is sent again in the new session with the name of the old one, whose answers the master has kept, and is done only if
+    /// it was not. A commit without bytes is answered that it was not made: it sets attributes for a program that was told long ago, under
+    /// a lease that is lost, and whether they may still be set is to be found out first. Locks are lost. Files stay open: the next hello asserts them, for the new session.
+    pub fn expired(&mut self, nonce: u64) -> Outcome {
+        let ended = EarlierSession { session: self.identity.session, nonce: self.identity.nonce };
+        self.identity.session = 0;
+        self.identity.nonce = nonce;
+        self.connection.welcomed = false;
+        self.leasing.returned.clear();
+        self.keep_alive.alive_at.clear();
+        self.handles.delegated_locks.end();
+        self.async_meta.tracker.session_ended(QueuePosition(self.async_meta.next_place));
+        let lost = self.handles.reclaim.drop_locks();
+        if lost > 0 {
+            tracing::warn!(owners = lost, "the session expired: its locks are lost");
+        }
+        self.commits_are_forgotten();
+        let (mut unknown, mut unmade) = (Vec::new(), Vec::new());
+        for (seq, pending) in &mut self.requests.pending {
+            if is_bare_commit(&pending.request) {
+                unmade.push(*seq);
+                continue;
+            }
+            // What was made under a number of the old session is known by its name, sent or not.
+            let is_told = pending.promise.is_some();
+            if !is_told && (!pending.sent || harmless_twice(&pending.request)) {
+                continue;
+            }
+            if pending.request.earlier.len() < limits::EARLIER_SESSIONS_MAX {
+                pending.request.earlier.push(ended);
+            } else {
+                unknown.push(*seq);
+            }
+        }
+        for pending in self.async_meta.queue.iter_mut().filter(|pending| pending.promise.is_some()) {
+            // Surely not made. The first sessions are those in which its inodes got their numbers.
+            pending.request.earlier.truncate(limits::EARLIER_SESSIONS_MAX - 1);
+            pending.request.earlier.push(ended);
+        }
+        let mut outcome = Outcome::default();
+        let ended = self.leasing.leases.end();
+        outcome.leaving.extend(ended.into_iter().map(|(ino, held)| self.leasing.leaving(ino, held, None)));
+        let unmade = unmade.into_iter().filter_map(|seq| self.remove(seq, &mut outcome.freed));
+        let mut unmade: Vec<PendingRequest> = unmade.collect();
+        // Commits that were never sent: of chunks which are fenced now.
+        unmade.extend(self.async_meta.queue.take(|pending| pending.reply.is_some()));
+        for mut pending in unmade {
+            if let Some(reply) = pending.reply.take() {
+                let heard = Response::nothing(ErrorCode::ErrorSessionExpired.into());
+                outcome.completions.push(Completion { reply, heard, got: None });
+            }
+        }
+        for seq in unknown {
+            let Some(mut pending) = self.remove(seq, &mut outcome.freed) else { continue };
+            let error = FsError::new(
+                ErrorCode::ErrorIo,
+                "sessions expire again and again before the answer comes: the change may or may not have been made",
+            );
+            self.async_meta.undo(&pending.request, &error, &mut outcome);
+            if let Some(reply) = pending.reply.take() {
+                outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
+            }
+        }
+        // To the new session they are new.
+        self.requests.pending.values_mut().for_each(|pending| pending.sent = false);
+        outcome
+    }
+
+    /// Nothing will be answered any more.
+    pub fn fail_all(&mut self, error: &FsError) -> Outcome {
+        self.lifecycle.broken.get_or_insert_with(|| error.clone());
+        self.requests.unsent.clear();
+        self.requests.deferred.clear();
+        self.async_meta.replay = Replay::default();
+        let mut outcome = Outcome::default();
+        let held = self.async_meta.queue.take(|_| true);
+        let pending = std::mem::take(&mut self.requests.pending).into_values().map(|pending| *pending);
+        for mut pending in pending.chain(held) {
+            outcome.freed += usize::from(pending.counted);
+            if let Some(reply) = pending.reply.take() {
+                outcome.completions.push(Completion {
+                    reply,
+                    heard: Response::nothing(error.clone()),
+                    got: None,
+                });
+            }
+        }
+        self.requests.locks_pending = 0;
+        self.async_meta.tracker = OpTracker::default();
+        outcome
+    }
+}

@@ -1,0 +1,651 @@
+//! Asynchronous metadata operations, VFS side: decides whether a namespace or attribute change can be acknowledged
+//! before the master applies it, and applies it to the caches.
+//!
+//! With write leases on every inode involved, the client computes the outcome by the same rules as the master
+//! (`dfs_proto::attr`).
+//!
+//! ```text
+//!   program ── mkdir ──▶ cached, and write-leased? ──no──▶ synchronous request to the master
+//!        ◀──── done ──────── yes: caches updated, operation queued
+//!                              │ in program order; lease recalls wait for the answers
+//!                              ▼
+//!                           master ── refused (no space, session lost) ──▶ client and kernel caches invalidated;
+//!                                                                          fsync and the next change there fail
+//! ```
+//!
+//! The master applies the operations in order, so a crash leaves a prefix of them. `fsync` on any file or directory
+//! waits for all of them.
+
+use super::lease_recall::let_go;
+use super::open_files::FileState;
+use super::ops::namespace::is_dir;
+use super::{Client, ClientState, own_cred};
+use crate::async_meta::idle_leases::IdleLeases;
+use crate::async_meta::inode_numbers::InodeNumbers;
+use crate::cache::ENTRIES_LEARNED_MAX;
+use crate::data::AttrSet;
+use crate::leases::LeaseTerm;
+use crate::session::{FailedOp, PendingOp, QueuePosition, Session};
+use dfs_proto::InodeNo;
+use dfs_proto::limits::{DIR_PAGE_MAX, LINK_MAX};
+use dfs_proto::v1::{self, Attr, Cred, Kind, Timestamp, answer, mutation, query};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Directories of which it is remembered how far they were taken.
+const TAKEN_MAX: usize = 4096;
+/// After how long a directory is listed again in which names were changed meanwhile.
+const LIST_AGAIN: Duration = Duration::from_secs(1);
+/// So often a directory of a few pages is listed within that time, as each change that was asked of the master makes its names unknown.
+const LISTED_MAX: u32 = 8;
+const FEW_NAMES: u64 = 4 * DIR_PAGE_MAX as u64;
+/// Whoever sets the attributes of so many inodes, never [`LIST_AGAIN`] apart, goes on with what lies beside them.
+const SET_MANY: u32 = 8;
+
+#[derive(Default)]
+struct AsyncState {
+    numbers: InodeNumbers,
+    /// What can be renamed and removed without asking although nobody has it open.
+    kept: IdleLeases,
+    /// The directory that was listed last to know all of its names, since when, and how often.
+    listed: Option<(InodeNo, Duration, u32)>,
+    /// When attributes of inodes without a write lease were set last, and how many one after the other.
+    set_asked: Option<(Duration, u32)>,
+    /// Up to where this client has write leases on what is in a directory; None: to the end.
+    taken: HashMap<InodeNo, (LeaseTerm, Option<u64>)>,
+}
+
+/// An inode whose names are to change.
+struct Named {
+    attr: Attr,
+    /// Some of its bytes are on their way: the change comes after them.
+    bytes: bool,
+}
+
+/// The VFS state for asynchronous metadata operations. Its lock is taken before those of the caches and the
+/// session; while it is held, no other namespace change starts in this client.
+#[derive(Clone, Default)]
+pub(super) struct AsyncMeta {
+    state: Arc<Mutex<AsyncState>>,
+    /// How many changes there were.
+    told: Arc<AtomicU64>,
+}
+
+/// While this lives no change of names begins here.
+pub(super) struct Order<'b>(MutexGuard<'b, AsyncState>);
+
+impl AsyncMeta {
+    pub fn order(&self) -> Order<'_> {
+        // Every change is a single step: a poisoned state is whole.
+        Order(self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Asks for more numbers.
+    fn reserve(&self, session: &Arc<Session>, buckets: u32) {
+        let (behind, session) = (self.clone(), Arc::clone(session));
+        tokio::spawn(async move {
+            let of = crate::Master::session(&*session);
+            let asked = mutation::Op::ReserveInos(v1::ReserveInos { buckets });
+            let range = match session.change(&own_cred(), asked).await.result {
+                Ok(answer::Body::Inos(range)) => Some(range.from..range.to),
+                Ok(other) => {
+                    tracing::warn!(?other, "numbers for inodes were answered with something else");
+                    None
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "no numbers for inodes");
+                    None
+                }
+            };
+            behind.order().0.numbers.answered(of, range);
+        });
+    }
+}
+
+impl Order<'_> {
+    /// Whether it is worth a try to list a directory with so many names: not if they became unknown again and again lately.
+    fn lists(&mut self, dir: InodeNo, names: u64, now: Duration) -> bool {
+        let most = if names <= FEW_NAMES { LISTED_MAX } else { 1 };
+        let before = self.0.listed.filter(|(last, since, _)| *last == dir && now < *since + LIST_AGAIN);
+        let (since, times) = before.map_or((now, 0), |(_, since, times)| (since, times));
+        self.0.listed = Some((dir, since, times + 1));
+        times < most
+    }
+
+    /// The master is about to be asked to set attributes of an inode. Whether many were so lately.
+    fn sets_many(&mut self, now: Duration) -> bool {
+        let before =
+            self.0.set_asked.filter(|(last, _)| now < *last + LIST_AGAIN).map_or(0, |(_, times)| times);
+        self.0.set_asked = Some((now, before.saturating_add(1)));
+        before >= SET_MANY
+    }
+
+    /// The cookie from which on to take what is in a directory; None: there is nothing left.
+    fn next_page(&self, dir: InodeNo, term: LeaseTerm) -> Option<u64> {
+        match self.0.taken.get(&dir) {
+            Some((of, next)) if *of == term => *next,
+            _ => Some(0),
+        }
+    }
+
+    fn took_page(&mut self, dir: InodeNo, term: LeaseTerm, next: Option<u64>) {
+        if self.0.taken.len() >= TAKEN_MAX {
+            self.0.taken.clear();
+        }
+        self.0.taken.insert(dir, (term, next));
+    }
+}
+
+impl Client {
+    /// How many changes of names and attributes programs were told of before the masters had made them.
+    #[must_use]
+    pub fn told_early(&self) -> u64 {
+        self.inner.async_meta.told.load(Ordering::Relaxed)
+    }
+
+    /// How many of them were sent again, as bytes that come before them were not committed with them.
+    #[must_use]
+    pub fn sent_again(&self) -> u64 {
+        self.inner.session.sent_again()
+    }
+
+    /// How often bytes were read from this machine's disks, without a daemon.
+    #[must_use]
+    pub fn reads_here(&self) -> crate::ShortCircuitReads {
+        self.inner.data.reads_here()
+    }
+
+    /// How many reads this client has sent to chunk daemons.
+    #[must_use]
+    pub fn reads_asked(&self) -> u64 {
+        self.inner.data.reads_asked()
+    }
+
+    /// How many requests this client has made to the masters.
+    #[must_use]
+    pub fn requests(&self) -> u64 {
+        self.inner.session.requests()
+    }
+}
+
+impl ClientState {
+    /// Makes something in a directory. None: only the master can say what comes of it.
+    pub(super) fn create_async(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
+        if what.anonymous || !self.tells_early(cred) || !may_make(cred, what) || !is_plain(&what.name) {
+            return None;
+        }
+        let mut order = self.async_meta.order();
+        let parent = InodeNo(what.parent);
+        let mut dir = self.names_of(cred, parent)?;
+        if self.cache.name(parent, &what.name)?.0.is_some() {
+            return None;
+        }
+        let session = crate::Master::session(&*self.session);
+        let (ino, more) = order.0.numbers.next(session);
+        if let Some(buckets) = more {
+            self.async_meta.reserve(&self.session, buckets);
+        }
+        let now = self.time_after(&[&dir]);
+        let attr = dir.newborn(cred, what, ino?, now);
+        let made = v1::Behind { made: Some(now), ino: attr.ino, replaced: 0, needs: 0 };
+        self.tell_early(cred, mutation::Op::Create(what.clone()), made, &dir, false)?;
+        order.0.numbers.used();
+        let ino = InodeNo(attr.ino);
+        dir.gains_entry(is_dir(&attr), now);
+        self.cache.did(&dir);
+        self.cache.did(&attr);
+        self.cache.did_names(parent, dir.version, None, Some((&what.name, &attr)));
+        if is_dir(&attr) {
+            self.cache.did_make_dir(&attr);
+        }
+        if !what.open {
+            order.0.kept.add(parent, ino, |ino| self.session.leases().may_write(ino));
+        }
+        Some(attr)
+    }
+
+    /// Removes a name. None: only the master can say what comes of it.
+    pub(super) fn remove_async(
+        &self,
+        cred: &Cred,
+        parent: InodeNo,
+        name: &[u8],
+        directory: bool,
+    ) -> Option<()> {
+        if !self.tells_early(cred) || !is_plain(name) {
+            return None;
+        }
+        let mut order = self.async_meta.order();
+        let mut dir = self.names_of(cred, parent)?;
+        let Named { attr: victim, bytes } = self.loses_name(self.cache.name(parent, name)?.0?)?;
+        if is_dir(&victim) != directory || (directory && victim.size > 0) {
+            return None;
+        }
+        let now = self.time_after(&[&dir, &victim]);
+        let change =
+            v1::Unlink { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name), directory };
+        let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
+        let place = self.tell_early(cred, mutation::Op::Unlink(change), made, &victim, bytes)?;
+        dir.loses_entry(directory, now);
+        self.cache.did(&dir);
+        self.cache.did_names(parent, dir.version, Some(name), None);
+        if directory {
+            order.0.kept.take(InodeNo(victim.ino));
+        }
+        self.did_lose_name(&victim, bytes, now);
+        self.follow(&victim, bytes, place);
+        Some(())
+    }
+
+    /// Gives something another name, after all that was written to it. None: only the master can say what comes of it.
+    pub(super) fn rename_async(
+        &self,
+        cred: &Cred,
+        (parent, name): (InodeNo, &[u8]),
+        (new_parent, new_name): (InodeNo, &[u8]),
+        no_replace: bool,
+    ) -> Option<()> {
+        if !self.tells_early(cred) || !is_plain(name) || !is_plain(new_name) {
+            return None;
+        }
+        let mut order = self.async_meta.order();
+        let mut from = self.names_of(cred, parent)?;
+        let mut to = self.names_of(cred, new_parent)?;
+        let Named { attr: moved, bytes } = self.named(self.cache.name(parent, name)?.0?)?;
+        let target = self.cache.name(new_parent, new_name)?.0;
+        let replaced = match target {
+            Some(_) if no_replace => return None,
+            Some(ino) => Some(self.loses_name(ino).filter(|replaced| !replaced.bytes)?.attr),
+            None => None,
+        };
+        if bytes && target.is_some_and(|ino| self.data.dirty(ino).is_some()) {
+            // These would be dropped before it is certain that the others come in their place.
+            return None;
+        }
+        // Whether a directory would come to lie below itself is told by all that are above.
+        let moves_dir = is_dir(&moved) && parent != new_parent;
+        let same = replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
+        if moves_dir || same || (replaced.is_some() && is_dir(&moved)) {
+            return None;
+        }
+        let now = self.time_after(&[&from, &to, &moved, replaced.as_ref().unwrap_or(&moved)]);
+        let change = v1::Rename {
+            parent: parent.get(),
+            name: bytes::Bytes::copy_from_slice(name),
+            new_parent: new_parent.get(),
+            new_name: bytes::Bytes::copy_from_slice(new_name),
+            no_replace,
+            exchange: false,
+            whiteout: false,
+        };
+        let new_name = change.new_name.clone();
+        let made = v1::Behind {
+            made: Some(now),
+            ino: moved.ino,
+            replaced: replaced.as_ref().map_or(0, |replaced| replaced.ino),
+            needs: 0,
+        };
+        let place = self.tell_early(cred, mutation::Op::Rename(change), made, &moved, bytes)?;
+        if parent == new_parent {
+            from.size -= u64::from(replaced.is_some());
+            from.modified(now);
+            self.cache.did(&from);
+            self.cache.did_names(parent, from.version, Some(name), Some((&new_name, &moved)));
+        } else {
+            from.loses_entry(false, now);
+            to.size += u64::from(replaced.is_none());
+            to.modified(now);
+            self.cache.did(&from);
+            self.cache.did(&to);
+            self.cache.did_names(parent, from.version, Some(name), None);
+            self.cache.did_names(new_parent, to.version, None, Some((&new_name, &moved)));
+            // Whoever looks into that directory is to look at it without asking.
+            order.0.kept.add(new_parent, InodeNo(moved.ino), |ino| self.session.leases().may_write(ino));
+        }
+        self.cache.did_beside_bytes(&moved, bytes, |attr| attr.changed(now));
+        if let Some(replaced) = replaced {
+            self.did_lose_name(&replaced, false, now);
+        }
+        self.follow(&moved, bytes, place);
+        Some(())
+    }
+
+    /// Gives a file one more name, after all that was written to it. None: only the master can say what comes of it.
+    pub(super) fn link_async(&self, cred: &Cred, ino: InodeNo, parent: InodeNo, name: &[u8]) -> Option<Attr> {
+        if !self.tells_early(cred) || !is_plain(name) {
+            return None;
+        }
+        let _order = self.async_meta.order();
+        let mut dir = self.names_of(cred, parent)?;
+        let Named { attr, bytes } = self.named(ino)?;
+        if self.cache.name(parent, name)?.0.is_some() || is_dir(&attr) || attr.nlink >= LINK_MAX {
+            return None;
+        }
+        let now = self.time_after(&[&dir, &attr]);
+        let new_name = bytes::Bytes::copy_from_slice(name);
+        let change = v1::Link { ino: ino.get(), new_parent: parent.get(), new_name: new_name.clone() };
+        let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
+        let place = self.tell_early(cred, mutation::Op::Link(change), made, &attr, bytes)?;
+        dir.gains_entry(false, now);
+        let gains_name = |attr: &mut Attr| {
+            attr.nlink += 1;
+            attr.changed(now);
+        };
+        self.cache.did(&dir);
+        self.cache.did_names(parent, dir.version, None, Some((&new_name, &attr)));
+        let linked = self.cache.did_beside_bytes(&attr, bytes, gains_name);
+        self.follow(&attr, bytes, place);
+        Some(linked)
+    }
+
+    /// Sets mode, owner or times of something without bytes that are not committed. None: only the master can say what comes of it.
+    pub(super) fn set_async(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
+        if !self.tells_early(cred) {
+            return None;
+        }
+        let _order = self.async_meta.order();
+        let mut attr = self.at_rest(InodeNo(change.ino))?;
+        let now = self.time_after(&[&attr]);
+        let set = AttrSet::of(change, now)?;
+        let no_mode = attr.kind() == Kind::Symlink && set.mode.is_some();
+        if no_mode || !set.is_certain(cred, &attr) {
+            return None;
+        }
+        let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
+        let change = v1::SetAttr { ino: attr.ino, ..set.change() };
+        self.tell_early(cred, mutation::Op::SetAttr(change), made, &attr, false)?;
+        if set.atime.is_some() {
+            self.atimes.forget(InodeNo(attr.ino));
+        }
+        set.show(&mut attr);
+        attr.changed(now);
+        self.cache.did(&attr);
+        Some(attr)
+    }
+
+    /// Gets to know all names of a directory that nobody else may change: so it is known without a question which are free. False: they
+    /// were known, or there are too many, or somebody here has changed them meanwhile.
+    pub(super) async fn learn_names(&self, dir: InodeNo) -> bool {
+        let leases = self.session.leases();
+        if !leases.may_write(dir) || self.cache.unknown_after(dir).is_none() {
+            return false;
+        }
+        let names = self.cache.attr(dir).map(|(attr, _)| attr.size);
+        let small = names.filter(|names| *names < ENTRIES_LEARNED_MAX as u64);
+        if !small.is_some_and(|names| self.async_meta.order().lists(dir, names, leases.now())) {
+            return false;
+        }
+        let mut asked = None;
+        while let Some(cookie) = self.cache.unknown_after(dir) {
+            if asked.is_some_and(|asked| asked >= cookie) {
+                return false;
+            }
+            asked = Some(cookie);
+            let ticket = self.cache.ticket();
+            let question =
+                v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: false, take: false };
+            let heard = self.session.ask(&own_cred(), query::Op::ReadDir(question)).await;
+            let Ok(answer::Body::DirPage(page)) = heard.result else { return false };
+            self.cache.put_page(&ticket.at(heard.seen), dir, cookie, &page);
+        }
+        true
+    }
+
+    /// The last close of a file: its write lease is kept as long as the directory is leased in which it lies, so that
+    /// it can be renamed and removed without asking. Else others are to look at it without asking.
+    pub(super) fn keeps_lease(&self, file: &FileState) -> bool {
+        if !file.written.load(Ordering::Relaxed) {
+            return true;
+        }
+        let is_leased = |ino| self.session.leases().may_write(ino);
+        let mut order = self.async_meta.order();
+        // It may have been made by an earlier open, as dpkg opens again what it has unpacked, or moved since.
+        let home = order.0.kept.home(file.ino).or_else(|| file.home());
+        home.is_some_and(|dir| is_leased(dir) && order.0.kept.add(dir, file.ino, is_leased))
+    }
+
+    /// The masters have moved a file to another directory: whoever looks into that is to see it without asking.
+    pub(super) fn moved(&self, dir: InodeNo, ino: InodeNo) {
+        let is_leased = |ino| self.session.leases().may_write(ino);
+        // Also if that is not leased: the next close is to know where the file lies.
+        let added = self.async_meta.order().0.kept.add(dir, ino, is_leased);
+        let stays = (added && is_leased(dir)) || self.files.is_open(ino);
+        if !stays {
+            self.session.write_no_more(ino, || self.data.dirty(ino).is_none());
+        }
+    }
+
+    /// Somebody is about to change names in a directory, one after the other, of things that were there before: gets write leases on as
+    /// many of them as a page lists, those that follow the ones it got before. False: there are no more.
+    pub(super) async fn take_entries(&self, dir: InodeNo) -> bool {
+        let leases = self.session.leases();
+        let Some(term) = leases.term(dir) else { return false };
+        let Some(cookie) = self.async_meta.order().next_page(dir, term) else { return false };
+        let ticket = self.cache.ticket();
+        let question =
+            v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: true, take: true };
+        let heard = self.session.ask(&own_cred(), query::Op::ReadDir(question)).await;
+        let Ok(answer::Body::DirPage(page)) = heard.result else { return false };
+        let ticket = ticket.at(heard.seen);
+        for entry in &page.entries {
+            if let Some(attr) = &entry.attr {
+                self.cache.put_attr(&ticket, attr);
+                self.cache.put_name(&ticket, dir, &entry.name, Some(InodeNo(entry.ino)));
+            }
+        }
+        let mut order = self.async_meta.order();
+        let alone = leases.may_write(dir);
+        // Somebody else looks into it, too: its entries are shared as long as this lease lasts.
+        let next = page.entries.last().filter(|_| alone && !page.end).map(|entry| entry.cookie);
+        order.took_page(dir, term, next);
+        if !alone {
+            return false;
+        }
+        // Beyond the bound they are shared when somebody asks for them. What others use is not leased to write.
+        let is_leased = |ino| leases.may_write(ino);
+        let mut taken = page.entries.iter().map(|entry| InodeNo(entry.ino)).filter(|ino| is_leased(*ino));
+        taken.all(|ino| order.0.kept.add(dir, ino, is_leased));
+        !page.entries.is_empty()
+    }
+
+    /// Somebody is about to set attributes of something that was there before, as `chown -R` does of one after the other: gets write leases
+    /// on what lies beside it, too. False: there is no use in that.
+    pub(super) async fn take_beside(&self, cred: &Cred, ino: InodeNo) -> bool {
+        if !self.tells_early(cred) {
+            return false;
+        }
+        let leases = self.session.leases();
+        if leases.may_write(ino) || !self.async_meta.order().sets_many(leases.now()) {
+            return false;
+        }
+        let home = self.cache.home_of(ino).filter(|dir| !self.session.is_contested(*dir));
+        let taken = match home {
+            Some(dir) => self.take_entries(dir).await,
+            None => false,
+        };
+        if !taken {
+            // It takes a look at many names to know that.
+            self.async_meta.order().0.set_asked = None;
+        }
+        taken && leases.may_write(ino)
+    }
+
+    /// Somebody else wants to look at a directory, or to change it: what is made in it is his to look at, too.
+    pub(super) fn share_names(&self, dir: InodeNo) {
+        let others = {
+            let mut order = self.async_meta.order();
+            order.0.taken.remove(&dir);
+            let kept = &mut order.0.kept;
+            let (dirs, others): (Vec<InodeNo>, Vec<InodeNo>) =
+                kept.take(dir).into_iter().partition(|ino| kept.has_in(*ino));
+            // Those in which something is kept stay this client's: they are shared when somebody wants to look into them.
+            dirs.into_iter().all(|ino| kept.add(dir, ino, |_| true));
+            others
+        };
+        for ino in others {
+            if !self.files.is_open(ino) {
+                self.session.write_no_more(ino, || self.data.dirty(ino).is_none());
+            }
+        }
+    }
+
+    /// A change was not made that a program was told of: nothing that it touched is believed any more.
+    pub(super) async fn undo(&self, undone: &FailedOp) {
+        let FailedOp { change, made, touched, error } = undone;
+        tracing::error!(?change, %error, "a change was not made although its program was told so");
+        for entry in change.describe().names() {
+            self.cache.forget_name(entry.parent, entry.name);
+        }
+        if matches!(change, mutation::Op::Create(_)) {
+            // Whoever writes to it hears of it there, all others as they sync it or change something in its directory.
+            if self.files.is_written(InodeNo(made.ino)) {
+                self.data.keep_error(InodeNo(made.ino), error.clone());
+            }
+            let_go(&self.session, &self.data, InodeNo(made.ino));
+        }
+        for ino in touched.iter().copied() {
+            self.xattrs.forget(ino);
+            self.cache.disown_attr(ino);
+            self.files.linked(ino);
+            if let Some(kernel) = self.kernel.get() {
+                kernel.forget(ino).await;
+            }
+        }
+    }
+
+    /// Sets or removes an extended attribute, after all that was written to the inode. None: only the master can say what comes of it.
+    pub(super) fn xattr_async(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
+        let (mutation::Op::SetXattr(v1::SetXattr { name, .. })
+        | mutation::Op::RemoveXattr(v1::RemoveXattr { name, .. })) = change
+        else {
+            return None;
+        };
+        if !self.tells_early(cred) {
+            return None;
+        }
+        let _order = self.async_meta.order();
+        let Named { attr, bytes } = self.named(ino)?;
+        // A mode that is set later may reach the master before, with the bytes.
+        let may = self.overlaid(attr).surely_lets_label(cred, name) && (!bytes || cred.is_root());
+        let term = self.session.leases().term(ino).filter(|_| may)?;
+        let now = self.time_after(&[&attr]);
+        let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
+        let tell = || self.tell_early(cred, change.clone(), made, &attr, bytes);
+        let place = self.xattrs.change(&attr, term, change, tell)?;
+        self.cache.did_beside_bytes(&attr, bytes, |attr| {
+            attr.bare = false;
+            attr.changed(now);
+        });
+        self.follow(&attr, bytes, place);
+        Some(())
+    }
+
+    /// Sends a change of which its program is about to be told; `before`: what it changes, which has one version more then. `after_bytes`:
+    /// it waits until what was written to that is committed, and [`ClientState::follow`] is to be called. None: the program has to wait for the
+    /// answer.
+    fn tell_early(
+        &self,
+        cred: &Cred,
+        change: mutation::Op,
+        made: v1::Behind,
+        before: &Attr,
+        after_bytes: bool,
+    ) -> Option<QueuePosition> {
+        let ino = InodeNo(before.ino);
+        let promise = PendingOp {
+            session: crate::Master::session(&*self.session),
+            ino,
+            // Almost always one commit comes before.
+            version: before.version + u64::from(after_bytes) + 1,
+            other: if matches!(change, mutation::Op::Create(_)) { InodeNo(made.ino) } else { ino },
+            ctime: made.made,
+            after_bytes,
+        };
+        let place = self.session.change_behind(cred, change, made, promise)?;
+        self.async_meta.told.fetch_add(1, Ordering::Relaxed);
+        Some(place)
+    }
+
+    /// Has a change sent when what was written to an inode is committed. By now the cache knows that it was made.
+    fn follow(&self, changed: &Attr, after_bytes: bool, place: QueuePosition) {
+        if after_bytes {
+            self.data.follow(InodeNo(changed.ino), place);
+        }
+    }
+
+    /// Whether somebody may be told of his changes early at all.
+    fn tells_early(&self, cred: &Cred) -> bool {
+        !self.config.sync_names && !self.is_squashed(cred)
+    }
+
+    /// Whether the master takes somebody for another one than he says he is.
+    pub(super) fn is_squashed(&self, cred: &Cred) -> bool {
+        (cred.is_root() || cred.in_group(0)) && self.session.squashes_root()
+    }
+
+    /// A directory whose names somebody may change, and this client without asking.
+    fn names_of(&self, cred: &Cred, dir: InodeNo) -> Option<Attr> {
+        let (attr, _) = self.cache.attr(dir).filter(|_| self.session.leases().may_write(dir))?;
+        attr.surely_lets_change_names(cred).then_some(attr)
+    }
+
+    /// An inode of which everything is known here, and committed.
+    fn at_rest(&self, ino: InodeNo) -> Option<Attr> {
+        self.named(ino).filter(|named| !named.bytes).map(|named| named.attr)
+    }
+
+    /// An inode of which everything is known here, and committed; or nothing is, and all is certain to be soon.
+    fn named(&self, ino: InodeNo) -> Option<Named> {
+        // Looked at first: what is not here any more the attributes know.
+        let bytes = self.data.dirty(ino).is_some();
+        let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
+        // On a hard mount bytes may wait for ever, and nothing that makes room for them may wait behind them.
+        let may_wait = attr.size == 0 && self.config.operation_timeout.is_some();
+        let certain = (!bytes || may_wait) && self.data.may_be_followed(ino);
+        (attr.flags == 0 && attr.nlink > 0 && certain).then_some(Named { attr, bytes })
+    }
+
+    /// An inode that may lose a name. If it is the last one, and nobody here has it open, its bytes need not come before that: they are
+    /// stored for those who have it open elsewhere, or for nobody.
+    fn loses_name(&self, ino: InodeNo) -> Option<Named> {
+        let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
+        let ends = attr.flags == 0 && attr.nlink == 1 && !self.files.is_open(ino);
+        if ends { Some(Named { attr, bytes: false }) } else { self.named(ino) }
+    }
+
+    /// Now, in the master's time, and not before what is known of these.
+    fn time_after(&self, attrs: &[&Attr]) -> Timestamp {
+        let now = crate::Master::now(&*self.session);
+        attrs.iter().filter_map(|attr| attr.ctime).chain([now]).max_by_key(Timestamp::key).unwrap_or(now)
+    }
+}
+
+impl ClientState {
+    /// Whether something could be done without asking if a name's inode were leased to write.
+    pub(super) fn lacks_entry(&self, dir: InodeNo, name: &[u8]) -> bool {
+        let leases = self.session.leases();
+        let known = self.cache.name(dir, name);
+        leases.may_write(dir) && known.is_none_or(|(ino, _)| ino.is_some_and(|ino| !leases.may_write(ino)))
+    }
+}
+
+/// Names that are no name's business but the master's are left to it.
+fn is_plain(name: &[u8]) -> bool {
+    !matches!(name, b"." | b"..") && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
+}
+
+/// Whether somebody may certainly make something of this kind.
+fn may_make(cred: &Cred, what: &v1::Create) -> bool {
+    match what.kind() {
+        Kind::File | Kind::Dir | Kind::Fifo | Kind::Socket => true,
+        Kind::Symlink => {
+            !what.target.is_empty()
+                && what.target.len() < dfs_proto::limits::PATH_MAX
+                && !what.target.contains(&0)
+        }
+        Kind::Char | Kind::Block => cred.is_root(),
+        Kind::Unspecified => false,
+    }
+}

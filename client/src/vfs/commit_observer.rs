@@ -1,0 +1,175 @@
+//! Commit observer: intercepts the data plane's commits on their way to the session.
+//!
+//! * It updates the attribute cache before the data plane drops the committed data, so the size that a program sees
+//!   never falls back to an older value.
+//! * Data buffered under a write lease is committed under that lease. If the lease was lost with its session, the
+//!   data is committed in the next session only if no other client has changed the file. Otherwise the writer gets
+//!   a write-back error.
+
+use super::own_cred;
+use crate::cache::{Cache, MutationGuard, Touched};
+use crate::leases::Kind;
+use crate::session::{QueuePosition, Session};
+use crate::{Defaults, Master};
+use async_trait::async_trait;
+use dfs_proto::v1::{self, Cred, ErrorCode, LeaseKind, Timestamp, answer, hold, mutation, query, request};
+use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+/// A [`Master`] that forwards to the session and applies commits to the attribute cache.
+pub(super) struct CommitObserver {
+    session: Arc<Session>,
+    cache: Arc<Cache>,
+    /// Commits of which it is not known whether they happened when their session is lost, as they were not answered or are only prepared:
+    /// when they were made.
+    unsure: Mutex<HashMap<InodeNo, Vec<Option<Timestamp>>>>,
+}
+
+impl CommitObserver {
+    pub fn new(session: Arc<Session>, cache: Arc<Cache>) -> Self {
+        Self { session, cache, unsure: Mutex::default() }
+    }
+
+    // Every change is a single step: a poisoned map is whole.
+    fn unsure(&self) -> MutexGuard<'_, HashMap<InodeNo, Vec<Option<Timestamp>>>> {
+        self.unsure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes sure that nobody else has changed an inode since the lease on it was lost, nor will before the commit.
+    async fn regain(&self, ino: InodeNo) -> FsResult<()> {
+        // Names that went with its bytes may have been made in the old session.
+        self.session.names_are_settled(ino).await?;
+        let Some(version) = self.session.leases().lost_at(ino) else { return Ok(()) };
+        let ticket = self.cache.ticket();
+        // Whoever holds a lease has not to wait for one, behind those who may wait for his: nobody else changes the inode.
+        let op = if self.session.leases().tenure(ino).is_some() {
+            let question = v1::GetAttr { ino: ino.get(), generation: 0 };
+            request::Op::Query(v1::Query { op: Some(query::Op::GetAttr(question)) })
+        } else {
+            let take = v1::TakeLease { ino: ino.get(), kind: LeaseKind::LeaseWrite.into() };
+            request::Op::Hold(v1::Hold { op: Some(hold::Op::TakeLease(take)) })
+        };
+        let heard = self.session.ask_before_commit(&own_cred(), op, ino).await;
+        let attr = match heard.result? {
+            answer::Body::Leased(v1::Leased { attr: Some(attr) })
+            | answer::Body::Entry(v1::Entry { attr: Some(attr), .. }) => attr,
+            other => return Err(super::unexpected(&other)),
+        };
+        let unsure = self.unsure().remove(&ino).unwrap_or_default();
+        // The last commits in the old session may have happened: those were this client's own changes.
+        if !is_own(&unsure, version, &attr) {
+            let text = "the session was lost, and somebody else has changed the file since: what was written is lost";
+            tracing::error!(%ino, was = version, is = attr.version, "{text}");
+            return Err(FsError::new(ErrorCode::ErrorIo, text));
+        }
+        self.cache.put_attr(&ticket.at(heard.seen), &attr);
+        self.session.leases().settle_lost(ino, version);
+        Ok(())
+    }
+}
+
+/// Whether nobody else has changed an inode since its lease was lost at the version `was`: each of the commits that may have
+/// happened is one change at most, and the last change is one of them. Those that were sent again are there more than once.
+fn is_own(unsure: &[Option<Timestamp>], was: u64, attr: &v1::Attr) -> bool {
+    match attr.version.checked_sub(was) {
+        Some(0) => true,
+        Some(changes) => changes <= unsure.len() as u64 && unsure.contains(&attr.ctime),
+        None => false,
+    }
+}
+
+#[async_trait]
+impl Master for CommitObserver {
+    async fn mutate(&self, cred: &Cred, change: mutation::Op) -> FsResult<answer::Body> {
+        Master::mutate(&*self.session, cred, change).await
+    }
+
+    async fn commit(
+        &self,
+        cred: &Cred,
+        commit: v1::Commit,
+        last_for: &[QueuePosition],
+    ) -> FsResult<answer::Body> {
+        let (ino, made, prepare) = (InodeNo(commit.ino), commit.ctime, commit.prepare);
+        if self.session.leases().lost_at(ino).is_some() {
+            // Whatever the cause, what was kept must not be committed any more: the data plane drops it and tells.
+            let regained = self.regain(ino).await;
+            regained.map_err(|error| FsError { code: ErrorCode::ErrorConflict, ..error })?;
+        }
+        // Under a write lease nobody else can see it before its answer is here.
+        let seen_by_others = self.session.leases().kind(ino) != Some(Kind::Write);
+        let mut doubt = seen_by_others.then(|| MutationGuard::begin(&self.cache, Touched::inode(ino)));
+        let (ticket, session) = (self.cache.ticket(), self.session.session());
+        let heard = self.session.commit(cred, commit, last_for).await;
+        match &heard.result {
+            Ok(answer::Body::Entry(v1::Entry { attr: Some(attr), .. })) => {
+                if prepare {
+                    self.unsure().insert(ino, vec![made]);
+                } else {
+                    self.unsure().remove(&ino);
+                }
+                self.cache.committed(&ticket.at(heard.seen), attr);
+            }
+            Err(_) if !heard.answered || self.session.session() != session => {
+                self.unsure().entry(ino).or_default().push(made);
+            }
+            Err(error) if error.code == ErrorCode::ErrorStale => drop(self.unsure().remove(&ino)),
+            _ => {}
+        }
+        if let Some(doubt) = &mut doubt {
+            doubt.answered = heard.answered;
+        }
+        heard.result
+    }
+
+    fn followed(&self, ino: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
+        self.cache.names_follow(ino, committed.is_ok());
+        self.session.followed(place, committed);
+    }
+
+    async fn query(&self, cred: &Cred, question: v1::query::Op) -> FsResult<answer::Body> {
+        self.session.query(cred, question).await
+    }
+
+    async fn hold(&self, cred: &Cred, hold: hold::Op) -> FsResult<answer::Body> {
+        self.session.hold(cred, hold).await
+    }
+
+    fn now(&self) -> Timestamp {
+        self.session.now()
+    }
+
+    fn session(&self) -> SessionId {
+        self.session.session()
+    }
+
+    fn defaults(&self) -> Defaults {
+        self.session.defaults()
+    }
+
+    fn session_changed(&self) -> watch::Receiver<SessionId> {
+        self.session.session_changed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_this_client_may_have_changed_itself_is_no_change_of_others() {
+        let at = |seconds| Some(Timestamp { seconds, nanos: 0 });
+        let is_own = |unsure: &[Option<Timestamp>], version, changed| {
+            is_own(unsure, 7, &v1::Attr { version, ctime: at(changed), ..v1::Attr::default() })
+        };
+        assert!(is_own(&[], 7, 1) && !is_own(&[], 8, 1) && !is_own(&[at(2)], 6, 2));
+        // One commit was prepared, and the next one was not answered.
+        let unsure = [at(2), at(3)];
+        assert!(is_own(&unsure, 8, 2) && is_own(&unsure, 8, 3) && is_own(&unsure, 9, 3));
+        assert!(!is_own(&unsure, 9, 4) && !is_own(&unsure, 10, 3));
+        // Its time was up, and so it was sent again.
+        assert!(is_own(&[at(2), at(3), at(3), None], 9, 3));
+    }
+}

@@ -1,0 +1,233 @@
+//! Open file table: one [`OpenFile`] for each open, one [`FileState`] for each open inode.
+
+use crate::data::read::ReadState;
+use dfs_proto::InodeNo;
+use dfs_proto::v1::Cred;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// How a file is opened; as in open(2).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OpenFlags {
+    pub read: bool,
+    pub write: bool,
+    /// For [`crate::Client::append`] (O_APPEND): so an append-only file can be opened to write.
+    pub append: bool,
+    /// The file is cut to nothing (O_TRUNC).
+    pub truncate: bool,
+    /// Opened to be executed: needs the right to execute, not to read.
+    pub exec: bool,
+    /// Every write returns when it is durable (O_SYNC, O_DSYNC).
+    pub sync: bool,
+}
+
+/// What a write does to set-user-id, set-group-id and file capabilities.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Privileges {
+    /// A writer with CAP_FSETID leaves them, unless the masters take root for nobody here.
+    Keep,
+    /// Anybody else's write ends them. Who: set-group-id without the right to execute stays for members of the group.
+    EndedBy(Cred),
+}
+
+impl Privileges {
+    /// What a write by a process does.
+    #[must_use]
+    pub fn of_writer(cred: &Cred) -> Self {
+        if cred.uid == 0 { Self::Keep } else { Self::EndedBy(cred.clone()) }
+    }
+}
+
+/// An open file. Give it back with [`crate::Client::release`]: dropping it does not close it at the master.
+pub struct OpenFile {
+    pub ino: InodeNo,
+    pub flags: OpenFlags,
+    /// Whether a write through it has ended privileges yet.
+    pub(super) dropped: AtomicBool,
+    /// Reading through it leaves the access time alone.
+    pub(super) noatime: AtomicBool,
+    pub(super) state: Arc<FileState>,
+    /// Where the last reads were, for readahead.
+    pub(super) read_state: ReadState,
+}
+
+impl OpenFile {
+    pub(super) fn new(state: Arc<FileState>, flags: OpenFlags) -> Arc<Self> {
+        state.written.fetch_or(flags.write || flags.append, Ordering::Relaxed);
+        Arc::new(Self {
+            ino: state.ino,
+            flags,
+            dropped: AtomicBool::new(false),
+            noatime: AtomicBool::new(false),
+            state,
+            read_state: ReadState::default(),
+        })
+    }
+
+    /// From now on reading through it leaves the access time alone (O_NOATIME).
+    pub fn leave_atime(&self) {
+        self.noatime.store(true, Ordering::Relaxed);
+    }
+}
+
+/// What all opens of one inode share.
+pub(super) struct FileState {
+    pub ino: InodeNo,
+    /// Held while an append finds the end and writes there: appends of this client do not overlap.
+    pub append: tokio::sync::Mutex<()>,
+    /// The last name is gone: bytes nobody has read by the last close need not be written.
+    unlinked: AtomicBool,
+    /// How many of the opens the master has not answered yet.
+    opening: AtomicUsize,
+    /// The directory that it was made in by one of these opens.
+    home: OnceLock<InodeNo>,
+    /// One of them is to write.
+    pub written: AtomicBool,
+}
+
+impl FileState {
+    /// The master has answered one of the opens, or never will.
+    pub fn was_opened(&self) {
+        self.opening.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub fn made_in(&self, dir: InodeNo) {
+        // It is made once.
+        let _known = self.home.set(dir);
+    }
+
+    pub fn home(&self) -> Option<InodeNo> {
+        self.home.get().copied()
+    }
+}
+
+/// What is left of an inode after a close.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AfterClose {
+    /// Others of this client have it open.
+    Open,
+    /// It has names, and nobody here has it open.
+    Named,
+    /// It has no name either.
+    Nothing,
+}
+
+/// The inodes that are open, and how often. An inode leaves when its last open has been flushed and closed, so bytes
+/// that are not committed belong to an inode in here.
+#[derive(Default)]
+pub(super) struct OpenFiles {
+    open: Mutex<HashMap<InodeNo, (Arc<FileState>, usize)>>,
+}
+
+impl OpenFiles {
+    /// Counts one more open of an inode.
+    pub fn opened(&self, ino: InodeNo) -> Arc<FileState> {
+        self.count(ino, 0)
+    }
+
+    /// The same before the master is asked; [`FileState::was_opened`] when it has answered.
+    pub fn opening(&self, ino: InodeNo) -> Arc<FileState> {
+        self.count(ino, 1)
+    }
+
+    fn count(&self, ino: InodeNo, opening: usize) -> Arc<FileState> {
+        let mut open = self.lock();
+        let (state, count) = open.entry(ino).or_insert_with(|| {
+            let (append, unlinked) = (tokio::sync::Mutex::new(()), AtomicBool::new(false));
+            let (home, written) = (OnceLock::new(), AtomicBool::new(false));
+            let opening = AtomicUsize::new(0);
+            let state = FileState { ino, append, unlinked, opening, home, written };
+            (Arc::new(state), 0)
+        });
+        *count += 1;
+        state.opening.fetch_add(opening, Ordering::Relaxed);
+        Arc::clone(state)
+    }
+
+    /// Counts one open less. Answers what is left. `last` is done when that is nothing, before anybody can open the inode again; it must not
+    /// look at what is open.
+    pub fn closed(&self, ino: InodeNo, last: impl FnOnce()) -> AfterClose {
+        let mut open = self.lock();
+        // Whoever is not in here has closed before.
+        let Some((state, count)) = open.get_mut(&ino) else { return AfterClose::Open };
+        *count -= 1;
+        if *count > 0 {
+            return AfterClose::Open;
+        }
+        let unlinked = state.unlinked.load(Ordering::Relaxed);
+        open.remove(&ino);
+        last();
+        if unlinked { AfterClose::Nothing } else { AfterClose::Named }
+    }
+
+    /// The inode lost its last name. Answers whether this client has it open.
+    pub fn unlinked(&self, ino: InodeNo) -> bool {
+        match self.lock().get(&ino) {
+            Some((state, _)) => {
+                state.unlinked.store(true, Ordering::Relaxed);
+                true
+            }
+            None => false,
+        }
+    }
+
+    /// The inode has a name again (linkat of an O_TMPFILE).
+    pub fn linked(&self, ino: InodeNo) {
+        if let Some((state, _)) = self.lock().get(&ino) {
+            state.unlinked.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether an inode is open.
+    pub fn is_open(&self, ino: InodeNo) -> bool {
+        self.lock().contains_key(&ino)
+    }
+
+    /// Whether an inode is open, and that not only by somebody whom the master has not answered yet.
+    pub fn is_opened(&self, ino: InodeNo) -> bool {
+        self.lock().get(&ino).is_some_and(|(state, count)| *count > state.opening.load(Ordering::Relaxed))
+    }
+
+    /// Whether an inode is open, and was opened to write by one of those who have it or had it meanwhile.
+    pub fn is_written(&self, ino: InodeNo) -> bool {
+        self.lock().get(&ino).is_some_and(|(state, _)| state.written.load(Ordering::Relaxed))
+    }
+
+    /// Whether nothing is open.
+    pub fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, (Arc<FileState>, usize)>> {
+        // Every change is a single step: a poisoned table is whole.
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_close_of_an_unlinked_inode_says_so() {
+        let (files, ino) = (OpenFiles::default(), InodeNo(5));
+        assert!(!files.unlinked(ino) && files.is_empty());
+        let first = files.opened(ino);
+        let second = files.opened(ino);
+        assert!(Arc::ptr_eq(&first, &second));
+        assert!(files.unlinked(ino));
+        assert_eq!(files.closed(ino, || ()), AfterClose::Open);
+        assert_eq!(files.closed(ino, || ()), AfterClose::Nothing);
+        assert!(files.is_empty());
+        files.opened(ino);
+        files.unlinked(ino);
+        files.linked(ino);
+        assert_eq!(files.closed(ino, || ()), AfterClose::Named);
+        let opening = files.opening(ino);
+        assert!(files.is_open(ino) && !files.is_opened(ino) && files.unlinked(ino));
+        opening.was_opened();
+        assert!(files.is_opened(ino));
+        assert_eq!(files.closed(ino, || ()), AfterClose::Nothing);
+    }
+}

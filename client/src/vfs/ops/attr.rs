@@ -1,0 +1,407 @@
+//! Attribute operations: lookup, getattr, setattr, access.
+
+use crate::cache::Touched;
+use crate::data::AttrSet;
+use crate::leases::LeaseTerm;
+use crate::vfs::{Client, ClientState, attr_of, check_name, entry, own_cred};
+use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::time::Duration;
+
+impl Client {
+    /// What a name in a directory stands for. `..` is the parent.
+    ///
+    /// # Errors
+    /// ErrorNotFound, ErrorNotDir, ErrorAccess (no right to search the directory), and the session's.
+    pub async fn lookup(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<Attr> {
+        check_name(name)?;
+        match self.cached_lookup(parent, name) {
+            Some(Ok((attr, _))) => Ok(attr),
+            // Others may not be allowed to know.
+            Some(Err(error)) if self.knows_all(cred) => Err(error),
+            None if self.knows_all(cred) && self.inner.learn_names(parent).await => {
+                match self.cached_lookup(parent, name) {
+                    Some(known) => known.map(|(attr, _)| attr),
+                    None => self.inner.lookup_at_master(cred, parent, name).await,
+                }
+            }
+            _ => self.inner.lookup_at_master(cred, parent, name).await,
+        }
+    }
+
+    fn knows_all(&self, cred: &Cred) -> bool {
+        cred.uid == 0 && !self.inner.session.squashes_root()
+    }
+
+    /// Whom the masters take somebody for: where root is nobody (`root_squash`) that is not who he says he is.
+    #[must_use]
+    pub fn taken_for(&self, cred: &Cred) -> Cred {
+        self.inner.taken_for(cred)
+    }
+
+    /// What [`Client::getattr`] answers if it has neither to wait nor to settle anything first, and how long that may still be
+    /// believed.
+    #[must_use]
+    pub fn attr_at_once(&self, ino: InodeNo) -> Option<(Attr, Duration)> {
+        if self.inner.session.leases().lost_at(ino).is_some() {
+            return None;
+        }
+        self.cached_attr(ino)
+    }
+
+    /// The attributes of an inode, if they are known: what [`Client::getattr`] would answer, without waiting. The
+    /// duration is how long they may still be believed.
+    #[must_use]
+    pub fn cached_attr(&self, ino: InodeNo) -> Option<(Attr, Duration)> {
+        // What this client still has of it decides what it looks like.
+        if self.inner.session.leases().lost_at(ino).is_some() && self.inner.data.dirty(ino).is_some() {
+            return None;
+        }
+        let (attr, left) = self.inner.cache.attr(ino)?;
+        Some((self.inner.overlaid(attr), left))
+    }
+
+    /// What [`Client::lookup`] would answer, if that is known. A name that is known to be absent is ErrorNotFound.
+    #[must_use]
+    pub fn cached_lookup(&self, parent: InodeNo, name: &[u8]) -> Option<FsResult<(Attr, Duration)>> {
+        let (attr, left) = self.looked_up(parent, name)?;
+        Some(attr.map(|attr| (attr, left)).ok_or_else(|| ErrorCode::ErrorNotFound.into()))
+    }
+
+    /// What a name stands for (`None`: nothing) and how long that may still be believed, if it is known.
+    #[must_use]
+    pub fn looked_up(&self, parent: InodeNo, name: &[u8]) -> Option<(Option<Attr>, Duration)> {
+        let (ino, left) = self.inner.cache.name(parent, name)?;
+        let Some(ino) = ino else { return Some((None, left)) };
+        self.cached_attr(ino).map(|(attr, attr_left)| (Some(attr), left.min(attr_left)))
+    }
+
+    /// The inode that a name is known to stand for, with its attributes as they were last known: they are not to be believed.
+    /// For root only, to whom owner and mode mean nothing.
+    #[must_use]
+    pub fn known_name(&self, parent: InodeNo, name: &[u8]) -> Option<Attr> {
+        let (ino, _) = self.inner.cache.name(parent, name)?;
+        let attr = self.inner.cache.last_attr(ino?).filter(|_| !self.inner.session.squashes_root())?;
+        Some(self.inner.overlaid(attr))
+    }
+
+    /// Whether the blocks that a file's attributes show are a guess: how much of one with holes is allocated only the master knows, when
+    /// he has made the commit.
+    #[must_use]
+    pub fn guesses_blocks(&self, ino: InodeNo) -> bool {
+        let dense = self.inner.cache.last_attr(ino).filter(is_dense);
+        self.inner.data.moves_holes(ino, dense.map(|attr| attr.size))
+    }
+
+    /// Attributes from a directory's page with what this client knows better.
+    #[must_use]
+    pub fn listed(&self, attr: Attr) -> Attr {
+        self.inner.overlaid(attr)
+    }
+
+    /// For how long a name's answer may be believed, whatever it stands for; nothing: not at all.
+    #[must_use]
+    pub fn name_left(&self, parent: InodeNo, name: &[u8]) -> Duration {
+        self.inner.cache.name(parent, name).map_or(Duration::ZERO, |(_, left)| left)
+    }
+
+    /// The lease on an inode, if there is one: what was read of the inode in one term is good as long as the term lasts.
+    #[must_use]
+    pub fn lease_term(&self, ino: InodeNo) -> Option<LeaseTerm> {
+        self.inner.session.leases().term(ino)
+    }
+
+    /// Whether there is a lease on the inode, be it given up or not.
+    #[must_use]
+    pub fn is_leased(&self, ino: InodeNo) -> bool {
+        self.inner.session.leases().tenure(ino).is_some()
+    }
+
+    /// The attributes of an inode, with the size and the times that this client's own writes gave it.
+    ///
+    /// # Errors
+    /// ErrorStale when the inode is gone, and the session's.
+    pub async fn getattr(&self, ino: InodeNo) -> FsResult<Attr> {
+        self.inner.settle_lost_soon(ino).await;
+        match self.cached_attr(ino) {
+            Some((attr, _)) => Ok(attr),
+            None => match self.inner.ask_attr(ino).await {
+                Err(error) if error.code == ErrorCode::ErrorStale => self.inner.left_of(ino).ok_or(error),
+                asked => asked,
+            },
+        }
+    }
+
+    /// Whether a program here has an inode open, or has closed it just now.
+    #[must_use]
+    pub fn is_open(&self, ino: InodeNo) -> bool {
+        self.inner.files.is_open(ino)
+    }
+
+    /// The attributes of an inode for whoever kept a handle of it (open_by_handle_at, NFS).
+    ///
+    /// # Errors
+    /// ErrorStale when the inode is gone, or has no name and no program here has it open; and the session's.
+    pub async fn getattr_by_handle(&self, ino: InodeNo) -> FsResult<Attr> {
+        let attr = self.getattr(ino).await?;
+        // To the master a file is open until the bytes are stored that it was closed with. Of anything else that a program still has
+        // the kernel knows the inode, and does not ask.
+        let is_left = attr.nlink == 0 && !self.inner.files.is_open(ino);
+        if is_left { Err(ErrorCode::ErrorStale.into()) } else { Ok(attr) }
+    }
+
+    /// Changes attributes; a size cuts or extends the file. Mode, owner and times of a file with bytes that are not
+    /// committed go to the master together with the bytes; before other changes the bytes are flushed. An open
+    /// file that is given the size that it has only gets other times.
+    ///
+    /// Clearing set-user-id, set-group-id and capabilities, as an unprivileged truncate does, is decided here.
+    ///
+    /// # Errors
+    /// ErrorNotPermitted, ErrorAccess, ErrorFileTooBig, ErrorInvalid, and those of a flush.
+    pub async fn setattr(&self, cred: &Cred, mut change: v1::SetAttr) -> FsResult<Attr> {
+        let ino = InodeNo(change.ino);
+        if change.size.is_some() && change.by_handle {
+            // The masters let whoever has it open for writing cut it.
+            self.inner.attr_now(ino).await?;
+            self.inner.check_mutable(ino, 0).await?;
+        }
+        let lighter = self.inner.without_size(&change).unwrap_or(change);
+        if let Some(attr) = self.inner.set_with_bytes(cred, &lighter) {
+            return Ok(attr);
+        }
+        self.inner.session.before_change(&[], change.size.is_some()).await?;
+        let mut told = self.inner.set_async(cred, &lighter);
+        let may_be_told = || AttrSet::of(&change, self.inner.master.now()).is_some();
+        if told.is_none() && may_be_told() && self.inner.take_beside(cred, ino).await {
+            told = self.inner.set_async(cred, &change);
+        }
+        if let Some(attr) = told {
+            return Ok(self.inner.overlaid(attr));
+        }
+        // A commit that came later would bring back the old size, or the time of the write.
+        self.inner.flush_if_dirty(ino).await?;
+        if change.atime.is_some() || change.atime_now {
+            self.inner.atimes.forget(ino);
+        }
+        if change.size.is_some() && cred.uid != 0 {
+            change.kill_priv = true;
+        }
+        let resized = change.size.is_some();
+        let policy = change.sets_policy();
+        let (made, answer) =
+            self.inner.change(cred, mutation::Op::SetAttr(change), Touched::inode(ino)).await;
+        if resized {
+            self.inner.data.forget_layout(ino);
+        }
+        match answer.and_then(entry) {
+            Ok(attr) => {
+                self.inner.cache.learn(&made.ticket, &attr);
+                // Removed, but not freed yet: then this is what is left of it.
+                self.inner.removed.keep(&attr);
+                if policy {
+                    self.inner.follow_policy(&attr);
+                }
+                Ok(self.inner.overlaid(attr))
+            }
+            Err(error) => {
+                self.inner.cache.forget_attr(ino);
+                let is_left = error.code == ErrorCode::ErrorStale && self.inner.left_of(ino).is_some();
+                let changed = if is_left {
+                    self.inner.removed.change(cred, &change, self.inner.master.now())
+                } else {
+                    None
+                };
+                changed.ok_or(error)
+            }
+        }
+    }
+
+    /// Whether `cred` may read (4), write (2), execute or search (1) an inode.
+    ///
+    /// # Errors
+    /// ErrorAccess when not, and the session's.
+    pub async fn access(&self, cred: &Cred, ino: InodeNo, mask: u32) -> FsResult<()> {
+        self.inner.settle_attrs(ino).await?;
+        let ticket = self.inner.cache.ticket();
+        let question = query::Op::Access(v1::Access { ino: ino.get(), mask });
+        let heard = self.inner.session.ask(cred, question).await;
+        let attr = heard.result.and_then(entry)?;
+        self.inner.cache.put_attr(&ticket.at(heard.seen), &attr);
+        Ok(())
+    }
+}
+
+impl ClientState {
+    pub fn taken_for(&self, cred: &Cred) -> Cred {
+        if self.session.squashes_root() { cred.clone().squashed() } else { cred.clone() }
+    }
+
+    /// What is left of a change that gives an open file the size that it has: its times move. `rsync --inplace`
+    /// cuts every file where it has written the last byte. None: the size is another one or not certain, or there
+    /// are privileges to end.
+    fn without_size(&self, change: &v1::SetAttr) -> Option<v1::SetAttr> {
+        let ino = InodeNo(change.ino);
+        // Who does not have it open needs the right to write it, which the master checks.
+        let size = change.size.filter(|_| change.by_handle && self.session.leases().may_write(ino))?;
+        let (known, _) = self.cache.attr(ino)?;
+        let attr = self.overlaid(known);
+        let keeps = attr.size == size && attr.mode & PRIVILEGED == 0;
+        let mtime_now = change.mtime.is_none();
+        keeps.then_some(v1::SetAttr { size: None, by_handle: false, mtime_now, ..*change })
+    }
+
+    /// Keeps a change of a file with bytes that are not committed, to be committed together with them, if the master
+    /// will certainly take it. Answers the attributes then.
+    pub(in crate::vfs) fn set_with_bytes(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
+        let ino = InodeNo(change.ino);
+        let set = AttrSet::of(change, self.master.now())?;
+        if cred.uid == 0 && self.session.squashes_root() {
+            return None;
+        }
+        let (known, _) = self.cache.attr(ino)?;
+        if !set.is_certain(cred, &self.overlaid(known)) {
+            return None;
+        }
+        self.session
+            .leases()
+            .writing(ino, None, || self.data.set_attrs(ino, cred, set))
+            .filter(|kept| *kept)?;
+        if set.atime.is_some() {
+            self.atimes.forget(ino);
+        }
+        Some(self.overlaid(known))
+    }
+
+    /// Attributes as this client's programs see them: with what it holds but has not committed.
+    pub fn overlaid(&self, mut attr: Attr) -> Attr {
+        let ino = InodeNo(attr.ino);
+        if attr.kind != v1::Kind::File as i32 {
+            return self.with_atime(attr);
+        }
+        // The answer to a commit is learned before the bytes leave memory. Looked at in the other order, the attributes
+        // could be from before the commit and the bytes gone: the file would seem shorter than it was.
+        let lost = self.session.leases().lost_at(ino).is_some();
+        let dirty = self.data.dirty(ino).filter(|_| !lost);
+        if let Some(known) = self.cache.last_attr(ino).filter(|known| known.version > attr.version) {
+            attr = known;
+        }
+        if let Some(dirty) = dirty {
+            if dirty.end > attr.size {
+                // Roughly: a hole before the written bytes would be counted, but never more than fits in memory.
+                let grown = (dirty.end - attr.size).min(self.config.write_memory);
+                attr.blocks = if is_dense(&attr) {
+                    attr.blocks.max((attr.size + grown).div_ceil(512))
+                } else {
+                    attr.blocks + grown.div_ceil(512)
+                };
+                attr.size = dirty.end;
+            }
+            if dirty.whole && dirty.end == attr.size {
+                // No hole is left that it had, as in a file that was made as long as it is and then filled.
+                attr.blocks = attr.size.div_ceil(512);
+            }
+            let mut changed = |seen: Timestamp| {
+                if attr.ctime.is_none_or(|time| time.key() < seen.key()) {
+                    attr.ctime = Some(seen);
+                }
+            };
+            if dirty.end > 0 {
+                changed(dirty.mtime);
+                // Also where a program had set a time to come.
+                attr.mtime = Some(dirty.mtime);
+                // Who copies a file with holes takes one without blocks for a single hole.
+                attr.blocks = attr.blocks.max(1);
+            }
+            if let Some((set, ctime)) = dirty.set {
+                changed(ctime);
+                set.show(&mut attr);
+            }
+        }
+        self.with_atime(attr)
+    }
+
+    fn with_atime(&self, mut attr: Attr) -> Attr {
+        if let Some(read) = self.atimes.pending(InodeNo(attr.ino)) {
+            attr.was_read(&read);
+        }
+        attr
+    }
+
+    pub async fn lookup_at_master(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<Attr> {
+        let ticket = self.cache.ticket();
+        let question = v1::Lookup { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name) };
+        let heard = self.session.ask(cred, query::Op::Lookup(question)).await;
+        let ticket = ticket.at(heard.seen);
+        match heard.result.and_then(entry) {
+            Ok(attr) => {
+                self.cache.put_attr(&ticket, &attr);
+                if name != b".." && name != b"." {
+                    self.cache.put_name(&ticket, parent, name, Some(InodeNo(attr.ino)));
+                }
+                Ok(self.overlaid(attr))
+            }
+            Err(error) => {
+                if error.code == ErrorCode::ErrorNotFound {
+                    self.cache.put_name(&ticket, parent, name, None);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Of a directory whose names this client alone may change it gets to know what it needs to do so without asking.
+    pub async fn know_dir(&self, dir: InodeNo) {
+        if self.session.leases().may_write(dir)
+            && self.cache.attr(dir).is_none()
+            && let Err(error) = self.ask_attr(dir).await
+        {
+            tracing::debug!(%dir, %error, "nothing is known of a directory");
+        }
+    }
+
+    /// What is left of a directory, FIFO, socket or device that is gone: a program may still have it. If somebody
+    /// else has removed it, that is what was last known of it here.
+    fn left_of(&self, ino: InodeNo) -> Option<Attr> {
+        self.removed.attr(ino).or_else(|| {
+            let last = Attr { nlink: 0, ..self.cache.last_attr(ino)? };
+            self.removed.keep(&last);
+            self.removed.attr(ino)
+        })
+    }
+
+    pub async fn ask_attr(&self, ino: InodeNo) -> FsResult<Attr> {
+        let ticket = self.cache.ticket();
+        let question = query::Op::GetAttr(v1::GetAttr { ino: ino.get(), generation: 0 });
+        let heard = self.session.ask(&own_cred(), question).await;
+        match heard.result? {
+            v1::answer::Body::Entry(answer) => {
+                let attr = attr_of(answer.attr)?;
+                self.cache.put_attr(&ticket.at(heard.seen), &attr);
+                Ok(self.overlaid(attr))
+            }
+            other => Err(crate::vfs::unexpected(&other)),
+        }
+    }
+
+    /// The attributes, asked only when they are not known.
+    pub async fn attr_now(&self, ino: InodeNo) -> FsResult<Attr> {
+        match self.cache.attr(ino) {
+            Some((attr, _)) => Ok(self.overlaid(attr)),
+            None => self.ask_attr(ino).await,
+        }
+    }
+}
+
+/// Whether every byte of a file is allocated, as far as its blocks tell.
+pub(in crate::vfs) fn is_dense(attr: &Attr) -> bool {
+    attr.blocks.saturating_mul(512) >= attr.size
+}
+
+/// A size that a file may not have.
+pub(in crate::vfs) fn check_end(offset: u64, len: u64) -> FsResult<u64> {
+    match offset.checked_add(len) {
+        Some(end) if end <= dfs_proto::limits::FILE_SIZE_MAX => Ok(end),
+        _ => Err(FsError::new(ErrorCode::ErrorFileTooBig, format!("{len} bytes at offset {offset}"))),
+    }
+}

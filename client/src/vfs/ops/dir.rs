@@ -1,0 +1,152 @@
+//! Directory listing: readdir and readdirplus.
+
+use crate::cache::Edition;
+use crate::vfs::{Client, ClientState, unexpected};
+use dfs_proto::v1::{self, Cred, answer, query};
+use dfs_proto::{FsResult, InodeNo, limits};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+impl Client {
+    /// The entries that follow `cookie` (0: from the start), at most `max` of them; with `plus` each with its attributes.
+    ///
+    /// # Errors
+    /// ErrorNotDir, ErrorAccess, and the session's.
+    pub async fn read_dir(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        cookie: u64,
+        max: u32,
+        plus: bool,
+    ) -> FsResult<v1::DirPage> {
+        let (mut page, _) = self.list_dir(cred, ino, cookie, max, plus).await?;
+        for attr in page.entries.iter_mut().filter_map(|entry| entry.attr.as_mut()) {
+            *attr = self.listed(*attr);
+        }
+        Ok(page)
+    }
+
+    /// As [`Client::read_dir`], and as of what the entries are, if that is known: as long as it is the directory's edition, they
+    /// are what an answer would show. Their attributes are to go through [`Client::listed`].
+    ///
+    /// # Errors
+    /// As [`Client::read_dir`].
+    pub async fn list_dir(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        cookie: u64,
+        max: u32,
+        plus: bool,
+    ) -> FsResult<(v1::DirPage, Option<Edition>)> {
+        let inner = &self.inner;
+        let max = max.clamp(1, limits::DIR_PAGE_MAX);
+        if cookie == 0 {
+            inner.statahead.arrives(ino).await;
+        }
+        // Before it is looked whether the page is believed: it is of this edition, or of a later one.
+        let edition = inner.cache.edition(ino);
+        // Whoever may list it has been found out when it was opened.
+        let (page, edition) = match self.known_page(ino, cookie, max, plus) {
+            Some(page) => (page, edition),
+            None => inner.ask_page(cred, ino, cookie, max, plus).await?,
+        };
+        if cookie == 0
+            && let Some((attr, _)) = inner.cache.attr(ino)
+        {
+            inner.accessed(&attr);
+            if plus && !inner.session.squashes_root() {
+                inner.walk_on(cred, &attr, &page, max);
+            }
+        }
+        Ok((page, edition))
+    }
+
+    /// The edition of a directory, if it can be believed, and everybody may list what the kernel lets him.
+    #[must_use]
+    pub fn edition(&self, dir: InodeNo) -> Option<Edition> {
+        self.inner.cache.edition(dir).filter(|_| !self.inner.session.squashes_root())
+    }
+
+    /// The first entries of a directory that was listed before, without attributes, if they are still believed; what
+    /// [`Client::read_dir`] would answer, without waiting. For whoever has opened it, and so may list it.
+    #[must_use]
+    pub fn names_listed(&self, dir: InodeNo, max: u32) -> Option<(v1::DirPage, Option<Edition>)> {
+        let edition = self.inner.cache.edition(dir);
+        Some((self.known_page(dir, 0, max, false)?, edition))
+    }
+
+    /// A page that was listed before, if everything in it is still believed.
+    fn known_page(&self, dir: InodeNo, cookie: u64, max: u32, plus: bool) -> Option<v1::DirPage> {
+        if self.inner.session.squashes_root() {
+            return None;
+        }
+        let mut page = self.inner.cache.page(dir, cookie, max as usize)?;
+        if plus {
+            let leases = self.inner.session.leases();
+            for entry in &mut page.entries {
+                let ino = InodeNo(entry.ino);
+                // What this client still has of it decides what it looks like.
+                if leases.lost_at(ino).is_some() && self.inner.data.dirty(ino).is_some() {
+                    return None;
+                }
+                entry.attr = Some(self.inner.cache.attr_listed(ino)?);
+            }
+        }
+        Some(page)
+    }
+}
+
+impl ClientState {
+    /// Asks the master for entries, and keeps what it says.
+    async fn ask_page(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        cookie: u64,
+        max: u32,
+        plus: bool,
+    ) -> FsResult<(v1::DirPage, Option<Edition>)> {
+        let cache = &self.cache;
+        let ticket = cache.ticket();
+        let question = v1::ReadDir { ino: dir.get(), cookie, max_entries: max, plus, take: false };
+        let heard = self.session.ask(cred, query::Op::ReadDir(question)).await;
+        let ticket = ticket.at(heard.seen);
+        let mut page = match heard.result? {
+            answer::Body::DirPage(page) => page,
+            other => return Err(unexpected(&other)),
+        };
+        cache.put_page(&ticket, dir, cookie, &page);
+        for entry in &mut page.entries {
+            if let Some(attr) = &mut entry.attr {
+                cache.put_attr(&ticket, attr);
+                cache.put_name(&ticket, dir, &entry.name, Some(InodeNo(entry.ino)));
+                // What is known of later is shown: this page may be older than this client's own last change.
+                let newest = cache.attr(InodeNo(entry.ino)).map_or(*attr, |(known, _)| known);
+                *attr = self.overlaid(newest);
+            }
+        }
+        Ok((page, cache.edition_of(&ticket, dir)))
+    }
+
+    /// Somebody has listed a directory: asks for those that he will list next.
+    fn walk_on(self: &Arc<Self>, cred: &Cred, dir: &v1::Attr, page: &v1::DirPage, max: u32) {
+        let is_dir = |entry: &&v1::DirEntry| entry.kind == v1::Kind::Dir as i32;
+        let within = page.entries.iter().filter(is_dir).map(|entry| InodeNo(entry.ino)).collect();
+        for (next, coming) in self.statahead.listed(InodeNo(dir.ino), InodeNo(dir.parent), within) {
+            // What is known already is answered from the cache.
+            if self.cache.page(next, 0, 1).is_some() {
+                continue;
+            }
+            let (inner, cred) = (Arc::clone(self), cred.clone());
+            let asks = async move {
+                let _coming = coming;
+                if let Err(error) = inner.ask_page(&cred, next, 0, max, true).await {
+                    tracing::debug!(dir = %next, %error, "a directory was not listed ahead");
+                }
+            };
+            dfs_env::begin(&Handle::current(), asks, || ());
+        }
+    }
+}

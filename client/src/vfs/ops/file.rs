@@ -1,0 +1,545 @@
+//! File I/O: open, read, write, append, flush, fsync, release.
+
+use super::attr::{check_end, is_dense};
+use crate::data::read::ANY_VERSION;
+use crate::data::{Under, WriteBackError};
+use crate::leases::LeaseTerm;
+use crate::vfs::lease_recall::surrender;
+use crate::vfs::open_files::{AfterClose, FileState};
+use crate::vfs::{Client, ClientState, OpenFile, OpenFlags, Privileges, attr_of, unexpected};
+use bytes::Bytes;
+use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
+use dfs_proto::v1::{self, Cred, ErrorCode, answer, hold};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How often a read begins again because somebody else has changed the file meanwhile.
+const READ_ATTEMPTS: u32 = 8;
+/// Files that are closed and not stored yet, up to which close does not wait.
+const LEFT_MAX: usize = 1024;
+/// How often it is looked whether a closed file is stored, and how many times at most while others have it open here: they may write
+/// on for ever, and what they write is for their own close to wait for.
+const LOOK: Duration = Duration::from_millis(50);
+const LOOKS: u32 = 8;
+
+/// A file that is being opened. Whoever removes its last name meanwhile keeps its bytes, as he does for one that is open.
+struct Opening<'i> {
+    inner: &'i ClientState,
+    state: Arc<FileState>,
+    opened: bool,
+}
+
+impl<'i> Opening<'i> {
+    fn begin(inner: &'i ClientState, ino: InodeNo) -> Self {
+        Self { inner, state: inner.files.opening(ino), opened: false }
+    }
+
+    /// It is open.
+    fn done(mut self) -> Arc<FileState> {
+        self.opened = true;
+        Arc::clone(&self.state)
+    }
+}
+
+impl Drop for Opening<'_> {
+    fn drop(&mut self) {
+        let (inner, ino) = (self.inner, self.state.ino);
+        if !self.opened && inner.files.closed(ino, || inner.data.keep_priv(ino)) == AfterClose::Nothing {
+            inner.abandon(ino);
+        }
+        self.state.was_opened();
+    }
+}
+
+impl Client {
+    /// Opens a regular file: the master checks the right to and keeps the inode while it is open. Its first slices come
+    /// with the answer, so reading a small file asks the master nothing more. To read what is known here under a lease asks it nothing.
+    ///
+    /// # Errors
+    /// ErrorAccess, ErrorIsDir, ErrorStale, and the session's.
+    pub async fn open(&self, cred: &Cred, ino: InodeNo, flags: OpenFlags) -> FsResult<Arc<OpenFile>> {
+        let inner = &self.inner;
+        let to_read = OpenFlags { read: true, ..OpenFlags::default() };
+        if flags == to_read
+            && let Some(state) = inner.open_unasked(cred, ino)
+        {
+            return Ok(OpenFile::new(state, flags));
+        }
+        let opening = Opening::begin(inner, ino);
+        inner.settle_attrs(ino).await?;
+        let (ticket, asked) = (inner.cache.ticket(), inner.data.asking());
+        let question = v1::Open {
+            ino: ino.get(),
+            read: flags.read,
+            write: flags.write || flags.truncate,
+            exec: flags.exec,
+            append: flags.append,
+            beside: flags == to_read && inner.data.reads_on(ino),
+        };
+        let heard = inner.session.get(cred, hold::Op::Open(question)).await;
+        let ticket = ticket.at(heard.seen);
+        let opened = match heard.result? {
+            answer::Body::Opened(opened) => opened,
+            other => return Err(unexpected(&other)),
+        };
+        let file = OpenFile::new(opening.done(), flags);
+        let attr = match attr_of(opened.attr) {
+            Ok(attr) => attr,
+            Err(error) => {
+                self.release(file).await?;
+                return Err(error);
+            }
+        };
+        inner.cache.put_attr(&ticket, &attr);
+        for layout in &opened.beside {
+            if let Some(attr) = &layout.attr {
+                inner.cache.put_attr(&ticket, attr);
+                inner.data.learn_layout(InodeNo(attr.ino), layout, asked);
+            }
+        }
+        if flags.write || flags.append {
+            inner.follow_policy(&attr);
+        }
+        if flags.truncate {
+            let cut =
+                v1::SetAttr { ino: ino.get(), size: Some(0), by_handle: true, ..v1::SetAttr::default() };
+            if let Err(error) = self.setattr(cred, cut).await {
+                self.release(file).await?;
+                return Err(error);
+            }
+        } else if let Some(layout) = &opened.layout {
+            inner.data.learn_layout(ino, layout, asked);
+        }
+        Ok(file)
+    }
+
+    /// Reads; fewer bytes than asked only at the end of the file.
+    ///
+    /// # Errors
+    /// ErrorIo when no replica has the bytes, ErrorStale, ErrorTimedOut, and the session's.
+    pub async fn read(&self, file: &OpenFile, offset: u64, len: usize) -> FsResult<Bytes> {
+        let (inner, leases) = (&self.inner, self.inner.session.leases());
+        for attempt in 0.. {
+            inner.settle_lost(file.ino).await;
+            let tenure = leases.tenure(file.ino);
+            let mut attr = inner.attr_now(file.ino).await?;
+            if offset >= attr.size || len == 0 {
+                return Ok(Bytes::new());
+            }
+            if !file.noatime.load(Ordering::Relaxed) {
+                inner.accessed(&attr);
+            }
+            let left = usize::try_from(attr.size - offset).unwrap_or(usize::MAX);
+            if attempt == READ_ATTEMPTS {
+                attr.version = ANY_VERSION;
+            }
+            match inner.data.read(file.ino, &file.read_state, &attr, offset, len.min(left)).await {
+                // Where the bytes are was asked for after somebody had changed the file.
+                Err(error) if error.code == ErrorCode::ErrorConflict && attempt < READ_ATTEMPTS => {}
+                // A part may have come from what was kept here, another from what somebody else wrote after that.
+                Ok(_) if tenure.is_some() && leases.tenure(file.ino) != tenure && attempt < READ_ATTEMPTS => {
+                }
+                result => return result,
+            }
+        }
+        unreachable!("the last attempt takes any version")
+    }
+
+    /// Writes without waiting, if that is possible; `None`: call [`Client::write`] (or [`Client::append`]).
+    pub fn try_write(
+        &self,
+        file: &OpenFile,
+        offset: u64,
+        data: &[u8],
+        privileges: &Privileges,
+    ) -> Option<FsResult<()>> {
+        let inner = &self.inner;
+        let waits = file.flags.append || file.flags.sync || inner.was_fixed(file.ino);
+        if waits || inner.loses_privileges(file, privileges) {
+            return None;
+        }
+        if let Err(error) = check_writable(file).and_then(|()| check_end(offset, data.len() as u64)) {
+            return Some(Err(error));
+        }
+        inner.mark_written(file, privileges, false);
+        let leases = inner.session.leases();
+        leases.writing(file.ino, None, || inner.data.try_write(file.ino, offset, data)).flatten()
+    }
+
+    /// Writes. The bytes are buffered unless the file was opened with `sync`. Waits while too many bytes are buffered.
+    ///
+    /// # Errors
+    /// ErrorFileTooBig; ErrorNoSpace, ErrorIo, ErrorTimedOut, also of an earlier write in the background.
+    pub async fn write(
+        &self,
+        file: &OpenFile,
+        offset: u64,
+        data: &[u8],
+        privileges: &Privileges,
+    ) -> FsResult<()> {
+        self.inner.write_at(file, offset, data, privileges).await
+    }
+
+    /// Takes what the kernel writes back of a shared mapping, without waiting, if that is possible; `None`: call
+    /// [`Client::write_back`].
+    pub fn try_write_back(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
+        if let Err(error) = check_end(offset, data.len() as u64) {
+            return Some(Err(error));
+        }
+        let leases = self.inner.session.leases();
+        leases.keeping(ino, || self.inner.data.try_write(ino, offset, data)).flatten()
+    }
+
+    /// Takes what the kernel writes back of a shared mapping. Under any lease it waits for nobody else: he may wait for the
+    /// lease, and the lease for these pages.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn write_back(&self, ino: InodeNo, offset: u64, data: &[u8]) -> FsResult<()> {
+        check_end(offset, data.len() as u64)?;
+        let leases = self.inner.session.leases();
+        self.inner.write_under(ino, offset, data, Under::AnyLease(leases)).await
+    }
+
+    /// The lease under which an inode may be read and what was read be kept, waited for in its turn if there is none.
+    /// None: there is none to be had now.
+    pub async fn read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
+        self.inner.take_read_lease(ino).await
+    }
+
+    /// What was read under a lease is where it is to be kept: others may have the lease now.
+    pub fn has_read(&self, ino: InodeNo) {
+        self.inner.session.leases().used(ino);
+    }
+
+    /// Writes at the end of the file as it is at that moment, and answers where that was.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn append(&self, file: &OpenFile, data: &[u8], privileges: &Privileges) -> FsResult<u64> {
+        self.append_marked(file, data, privileges, || ()).await.map(|(offset, ())| offset)
+    }
+
+    /// As [`Client::append`]; `mark` is called before anybody can see the file's new end, and what it answers lives for as long as the caller
+    /// wants. It must not look at leases.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn append_marked<M>(
+        &self,
+        file: &OpenFile,
+        data: &[u8],
+        privileges: &Privileges,
+        mark: impl Fn() -> M,
+    ) -> FsResult<(u64, M)> {
+        let _one_at_a_time = file.state.append.lock().await;
+        let (inner, ino) = (&self.inner, file.ino);
+        let leases = inner.session.leases();
+        check_writable(file)?;
+        inner.check_mutable(ino, u64::MAX).await?;
+        let loses = inner.loses_privileges(file, privileges);
+        inner.mark_written(file, privileges, loses);
+        loop {
+            inner.settle_lost(ino).await;
+            // Nobody else can move the end while this client alone may write.
+            inner.take_write_lease(ino).await?;
+            inner.check_mutable(ino, u64::MAX).await?;
+            let term = leases.term(ino);
+            let offset = inner.attr_now(ino).await?.size;
+            check_end(offset, data.len() as u64)?;
+            let write = || {
+                let marked = mark();
+                inner.data.try_write(ino, offset, data).map(|result| result.map(|()| marked))
+            };
+            match term.and_then(|_| leases.writing(ino, term, write)) {
+                Some(Some(result)) => {
+                    let marked = result?;
+                    inner.settle_write(file, loses).await?;
+                    return Ok((offset, marked));
+                }
+                Some(None) => inner.data.room().await?,
+                // The lease was wanted elsewhere before it served here.
+                None => {}
+            }
+        }
+    }
+
+    /// Everything written through this client is committed and durable, and an error of a write in the background is reported.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn flush(&self, file: &OpenFile) -> FsResult<()> {
+        if file.flags.write || file.flags.append {
+            self.fsync(file.ino).await?;
+        }
+        Ok(())
+    }
+
+    /// What close(2) does: an error of a write in the background is reported, and what was written is on its way. Waits until it is
+    /// durable unless it is little, the file has no holes, and everything goes well (`data/write/close_policy.rs`): then that takes some
+    /// milliseconds more, and an error is for whoever writes or syncs the file next.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn close(&self, file: &OpenFile) -> FsResult<()> {
+        let mut told = Ok(());
+        self.close_for(file, |closed| hear(&mut told, closed)).await;
+        told
+    }
+
+    /// As [`Client::close`], for a program that may not wait for the answer: as [`Client::fsync_for`].
+    pub async fn close_for(&self, file: &OpenFile, tell: impl FnOnce(FsResult<()>) -> bool) {
+        if !file.flags.write && !file.flags.append {
+            tell(Ok(()));
+            return;
+        }
+        let inner = &self.inner;
+        let may_leave = !inner.config.flush_on_close && inner.background.count() < LEFT_MAX;
+        if may_leave && inner.session.is_connected() {
+            let dirty = inner.data.dirty(file.ino);
+            // Who knows how long a file will be may make it so long first, and then fill it.
+            let is_filled =
+                |attr: &v1::Attr| dirty.is_some_and(|dirty| dirty.whole && dirty.end >= attr.size);
+            let dense = inner.cache.last_attr(file.ino).filter(|attr| is_dense(attr) || is_filled(attr));
+            match inner.data.leave(file.ino, dense.map(|attr| attr.size)) {
+                Ok(true) => {
+                    tell(Ok(()));
+                    return;
+                }
+                Ok(false) => {}
+                Err(loss) => {
+                    loss.tell(|error| inner.tell(file.ino, Err(error), tell));
+                    return;
+                }
+            }
+        }
+        self.fsync_for(file.ino, tell).await;
+    }
+
+    /// Returns when the bytes, size and times of an inode are durable: the bytes on every replica, the commit on a majority of masters;
+    /// and with them every change of names and attributes that a program was told of before.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn fsync(&self, ino: InodeNo) -> FsResult<()> {
+        let mut told = Ok(());
+        self.fsync_for(ino, |synced| hear(&mut told, synced)).await;
+        told
+    }
+
+    /// As [`Client::fsync`], for a program that may not wait for the answer. `tell` says whether it was there to hear it: if not, and nobody else
+    /// waited, whoever writes, syncs or closes the file next is told of lost bytes.
+    pub async fn fsync_for(&self, ino: InodeNo, tell: impl FnOnce(FsResult<()>) -> bool) {
+        let stored = self.inner.sync(ino).await;
+        let caught_up = self.inner.session.caught_up().await;
+        let refused = caught_up.as_ref().ok().and_then(|()| self.inner.session.tell_sync(Some(ino)).err());
+        let heard = match stored {
+            Ok(()) => self.inner.tell(ino, caught_up.and(refused.clone().map_or(Ok(()), Err)), tell),
+            Err(loss) => loss.tell(|error| self.inner.tell(ino, Err(error), tell)),
+        };
+        if let Some(error) = refused.filter(|_| !heard) {
+            self.inner.session.not_heard(ino, &error);
+        }
+    }
+
+    /// How many times fsync had the masters note a commit while its bytes were on their way.
+    #[must_use]
+    pub fn noted(&self) -> u64 {
+        self.inner.data.noted()
+    }
+
+    /// Gives back an open file. Does not wait for the master: what is left to write is stored and the open is given back in the
+    /// background, in this order, as the master takes bytes and what is set with them for open files only. A write lease becomes a
+    /// read lease, so that others can look at the file without asking for it.
+    ///
+    /// # Errors
+    /// When the session is broken for good.
+    pub async fn release(&self, file: Arc<OpenFile>) -> FsResult<()> {
+        let inner = &self.inner;
+        let ino = file.ino;
+        let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
+        // Who has only read has taken no lease to write: what there is, is for the names in its directory.
+        if remains == AfterClose::Nothing {
+            inner.abandon(ino);
+        }
+        if inner.data.dirty(ino).is_none() {
+            match remains {
+                AfterClose::Nothing => surrender(&inner.session, &inner.data, ino),
+                AfterClose::Named if !inner.keeps_lease(&file.state) => {
+                    inner.session.write_no_more(ino, || inner.data.dirty(ino).is_none());
+                }
+                AfterClose::Named | AfterClose::Open => {}
+            }
+            return inner.session.close(ino).await;
+        }
+        let (data, session) = (Arc::clone(&inner.data), Arc::clone(&inner.session));
+        let files = Arc::clone(&inner.files);
+        let keeps_lease = remains == AfterClose::Named && inner.keeps_lease(&file.state);
+        inner.background.spawn(async move {
+            // An error is kept for who calls next: nobody waits here who could be told.
+            for look in 0.. {
+                // Whom the master has not answered yet does not keep it open there: bytes are taken for open files only.
+                let others_write = look >= LOOKS && files.is_opened(ino);
+                if data.dirty(ino).is_none() || others_write {
+                    break;
+                }
+                tokio::time::sleep(LOOK).await;
+            }
+            if remains == AfterClose::Nothing {
+                surrender(&session, &data, ino);
+            } else if remains == AfterClose::Named && !keeps_lease && !files.is_open(ino) {
+                session.write_no_more(ino, || data.dirty(ino).is_none());
+            }
+            if let Err(error) = session.close(ino).await {
+                tracing::warn!(%ino, %error, "a file could not be closed at the master");
+            }
+        });
+        Ok(())
+    }
+}
+
+impl ClientState {
+    /// Opens a file to read of which everything is known here. None: the master is to be asked.
+    fn open_unasked(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
+        // Whoever removes its last name without a question has done so before this, or sees that it is open.
+        let _order = self.async_meta.order();
+        let opens = self.may_read_unasked(cred, ino) && self.session.open_quietly(cred, ino);
+        opens.then(|| self.files.opened(ino))
+    }
+
+    /// Whether somebody may certainly read a file of which everything is known here.
+    fn may_read_unasked(&self, cred: &Cred, ino: InodeNo) -> bool {
+        let known = self.cache.attr(ino).filter(|(attr, _)| attr.nlink > 0 && self.data.knows_layout(attr));
+        !self.is_squashed(cred) && known.is_some_and(|(attr, _)| self.overlaid(attr).surely_lets_read(cred))
+    }
+
+    async fn write_at(
+        &self,
+        file: &OpenFile,
+        offset: u64,
+        data: &[u8],
+        privileges: &Privileges,
+    ) -> FsResult<()> {
+        check_writable(file)?;
+        self.check_mutable(file.ino, offset).await?;
+        check_end(offset, data.len() as u64)?;
+        let loses = self.loses_privileges(file, privileges);
+        self.mark_written(file, privileges, loses);
+        let leases = self.session.leases();
+        self.write_under(file.ino, offset, data, Under::WriteLease(leases)).await?;
+        self.settle_write(file, loses).await
+    }
+
+    /// Waits for what was just written, where it must.
+    async fn settle_write(&self, file: &OpenFile, loses_privileges: bool) -> FsResult<()> {
+        if !loses_privileges && !file.flags.sync {
+            return Ok(());
+        }
+        // The cleared bits must show at once, not when the bytes happen to be committed.
+        self.data.settle_write(file.ino, loses_privileges, self.plain(file.ino)).await
+    }
+
+    /// Tells a program what became of an inode. Answers whether it was there to hear it.
+    fn tell(&self, ino: InodeNo, result: FsResult<()>, tell: impl FnOnce(FsResult<()>) -> bool) -> bool {
+        let failed = result.is_err();
+        let heard = tell(result);
+        if failed && heard {
+            self.session.heard_of(ino);
+        }
+        heard
+    }
+
+    /// Returns when the bytes of an inode are durable.
+    async fn sync(&self, ino: InodeNo) -> Result<(), WriteBackError> {
+        self.data.sync(ino, self.plain(ino)).await
+    }
+
+    /// Up to where the masters know an inode, if it has no holes and nobody else looks at it before this client allows it.
+    fn plain(&self, ino: InodeNo) -> Option<u64> {
+        let alone = self.session.leases().may_write(ino) && self.session.may_prepare();
+        // How much of a sparse file is allocated only the master knows, when it has made the commit.
+        let plain = self.cache.last_attr(ino).filter(|attr| alone && is_dense(attr) && attr.flags == 0);
+        plain.map(|attr| attr.size)
+    }
+
+    /// Buffers bytes under write leases. Nobody sees them here before anybody could see them elsewhere.
+    async fn write_under(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<()> {
+        let mut done = 0;
+        loop {
+            done += self.data.write(ino, offset + done as u64, &data[done..], under).await?;
+            if done == data.len() {
+                return Ok(());
+            }
+            self.settle_lost(ino).await;
+            // Under any lease there is nothing to wait for but what was settled just now.
+            let enough = matches!(under, Under::AnyLease(leases) if leases.tenure(ino).is_some());
+            if !enough {
+                self.take_write_lease(ino).await?;
+            }
+            if matches!(under, Under::WriteLease(_)) {
+                // Somebody else may have changed that before the lease came.
+                self.check_mutable(ino, offset).await?;
+            }
+        }
+    }
+
+    /// What has become immutable since it was opened is changed no more, and what may only grow not before its end: the masters would
+    /// refuse the bytes when nobody waits for them. Nobody is refused for what was so once: others may have changed it back.
+    pub async fn check_mutable(&self, ino: InodeNo, offset: u64) -> FsResult<()> {
+        if !self.was_fixed(ino) {
+            return Ok(());
+        }
+        let attr = self.attr_now(ino).await?;
+        let refusal = if attr.flags & FLAG_IMMUTABLE != 0 {
+            "the immutable flag is set"
+        } else if attr.flags & FLAG_APPEND != 0 && offset < attr.size {
+            "the append-only flag is set"
+        } else {
+            return Ok(());
+        };
+        Err(FsError::new(ErrorCode::ErrorNotPermitted, refusal))
+    }
+
+    /// Whether an inode was immutable, or could only grow, when it was last heard of.
+    fn was_fixed(&self, ino: InodeNo) -> bool {
+        self.cache.last_attr(ino).is_some_and(|attr| attr.flags & (FLAG_IMMUTABLE | FLAG_APPEND) != 0)
+    }
+
+    /// Whether a write through this file must clear set-user-id, set-group-id or a capability.
+    fn loses_privileges(&self, file: &OpenFile, privileges: &Privileges) -> bool {
+        let known = || self.cache.last_attr(file.ino).map(|attr| self.overlaid(attr));
+        self.ends_privileges(privileges) && known().is_some_and(|attr| attr.is_privileged())
+    }
+
+    /// Whether a write ends privileges. To the kernel root's does not, also where the masters take him for nobody.
+    fn ends_privileges(&self, privileges: &Privileges) -> bool {
+        *privileges != Privileges::Keep || self.session.squashes_root()
+    }
+
+    /// Writes that end privileges say so with their bytes: those that find some, and the first through each open, as what
+    /// this client knows of them may be old.
+    fn mark_written(&self, file: &OpenFile, privileges: &Privileges, loses: bool) {
+        if self.ends_privileges(privileges) && (!file.dropped.swap(true, Ordering::Relaxed) || loses) {
+            let writer = match privileges {
+                Privileges::Keep => Cred::nobody(),
+                Privileges::EndedBy(writer) => self.taken_for(writer),
+            };
+            self.data.kill_priv(file.ino, &writer);
+        }
+    }
+}
+
+/// The caller waits for the result, and hears it.
+fn hear(told: &mut FsResult<()>, result: FsResult<()>) -> bool {
+    *told = result;
+    true
+}
+
+fn check_writable(file: &OpenFile) -> FsResult<()> {
+    if file.flags.write || file.flags.append {
+        return Ok(());
+    }
+    Err(FsError::new(ErrorCode::ErrorAccess, "the file is not open for writing"))
+}

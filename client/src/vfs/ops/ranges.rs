@@ -1,0 +1,248 @@
+//! Byte range operations: fallocate, lseek for data and holes, copy_file_range.
+
+use super::attr::check_end;
+use crate::cache::Touched;
+use crate::vfs::{Client, OpenFile, Privileges, entry, own_cred, unexpected};
+use dfs_proto::v1::{self, Cred, ErrorCode, answer, mutation, query};
+use dfs_proto::{FsError, FsResult, InodeNo, limits};
+use std::time::Duration;
+
+/// Up to so many bytes are copied as bytes: that is less work than a change that the master has to make and the program to wait for.
+const COPIED_MAX: usize = 64 << 10;
+
+/// Who allocates less is not told before he writes that there is no room.
+const ALLOCATED_UNASKED: u64 = 1 << 20;
+/// Within this time whoever leads the masters has heard of all daemons, and of their space.
+const HEARD_OF_ALL: Duration = Duration::from_millis(limits::NODE_SUSPECT_MS);
+
+/// A block with a byte of data in it is data, as on a disk: programs find out how large blocks are, and expect nothing smaller.
+const BLOCK: u64 = 4096;
+
+/// What lseek(2) looks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeekKind {
+    Data,
+    Hole,
+}
+
+impl Client {
+    /// fallocate(2). Flushes what is held of the file before.
+    ///
+    /// # Errors
+    /// ErrorInvalid, ErrorFileTooBig, ErrorNotSupported, ErrorNoSpace (more than there is room for), and those of the flush.
+    #[expect(clippy::too_many_arguments, reason = "they are fallocate's, its mode as names")]
+    pub async fn fallocate(
+        &self,
+        cred: &Cred,
+        file: &OpenFile,
+        offset: u64,
+        length: u64,
+        keep_size: bool,
+        punch_hole: bool,
+        zero_range: bool,
+    ) -> FsResult<()> {
+        if length == 0 {
+            return Err(FsError::new(ErrorCode::ErrorInvalid, "an empty range"));
+        }
+        check_end(offset, length)?;
+        let inner = &self.inner;
+        inner.flush_if_dirty(file.ino).await?;
+        if !punch_hole && !zero_range {
+            self.check_room(file.ino, length).await?;
+        }
+        let change = v1::Fallocate { ino: file.ino.get(), offset, length, keep_size, punch_hole, zero_range };
+        let touched = Touched::inode(file.ino);
+        let (made, answer) = inner.change(cred, mutation::Op::Fallocate(change), touched).await;
+        inner.data.forget_layout(file.ino);
+        match answer.and_then(entry) {
+            Ok(attr) => {
+                inner.cache.learn(&made.ticket, &attr);
+                Ok(())
+            }
+            Err(error) => {
+                inner.cache.forget_attr(file.ino);
+                Err(error)
+            }
+        }
+    }
+
+    /// Refuses to allocate what there is certainly no room for. Nothing is set aside, but whoever asks first is told first.
+    async fn check_room(&self, ino: InodeNo, length: u64) -> FsResult<()> {
+        if length < ALLOCATED_UNASKED {
+            return Ok(());
+        }
+        let attr = self.inner.attr_now(ino).await?;
+        let missing = length.saturating_sub(attr.blocks.saturating_mul(512));
+        // What is free is told for files with the cluster's own number of replicas.
+        let usual = u64::from(self.inner.master.defaults().replicas.max(1));
+        let replicas = if attr.replicas == 0 { usual } else { usual.min(attr.replicas.into()) };
+        let needed = missing.saturating_mul(replicas) / usual;
+        for first in [true, false] {
+            let v1::FsStats { free_bytes, given_up_bytes, .. } = self.statfs().await?;
+            // It moves all the time.
+            let room = free_bytes.saturating_add(free_bytes / 16).saturating_add(given_up_bytes);
+            if needed <= room {
+                return Ok(());
+            }
+            if first {
+                tokio::time::sleep(HEARD_OF_ALL).await;
+            }
+        }
+        Err(FsError::new(ErrorCode::ErrorNoSpace, format!("there is no room for {missing} bytes")))
+    }
+
+    /// The next byte of data, or of a hole, at `offset` or after it. The end of the file counts as a hole.
+    ///
+    /// # Errors
+    /// ErrorNoDeviceAddress (ENXIO) at or past the end of the file, or when no data follows; those of the flush.
+    pub async fn seek(&self, file: &OpenFile, offset: u64, kind: SeekKind) -> FsResult<u64> {
+        let inner = &self.inner;
+        inner.flush_if_dirty(file.ino).await?;
+        let size = inner.attr_now(file.ino).await?.size;
+        let past_the_end = || FsError::new(ErrorCode::ErrorNoDeviceAddress, "no data there");
+        if offset >= size {
+            return Err(past_the_end());
+        }
+        let mut at = offset;
+        while at < size {
+            let from = at - at % BLOCK;
+            let layout = self.layout(file.ino, from, size - from).await?;
+            if let Some(found) = scan(&layout.slices, &mut at, size, kind) {
+                return Ok(found);
+            }
+            // Slices up to `complete_to` were looked at; without progress there would be no end.
+            let next = layout.complete_to.max(at);
+            if next <= at && layout.slices.is_empty() {
+                break;
+            }
+            if kind == SeekKind::Hole && layout.complete_to > at {
+                return Ok(at);
+            }
+            at = next;
+        }
+        match kind {
+            SeekKind::Data => Err(past_the_end()),
+            SeekKind::Hole => Ok(size),
+        }
+    }
+
+    /// Copies a range, a long one by reference: then no bytes are moved, and what is held of both files is flushed before, so that the
+    /// master's committed map is what the program wrote. Answers how many bytes were copied.
+    ///
+    /// # Errors
+    /// ErrorInvalid (overlapping ranges of one file), ErrorFileTooBig, and those of the flush.
+    pub async fn copy_range(
+        &self,
+        cred: &Cred,
+        from: &OpenFile,
+        from_offset: u64,
+        to: &OpenFile,
+        to_offset: u64,
+        length: u64,
+    ) -> FsResult<u64> {
+        check_end(to_offset, length)?;
+        let inner = &self.inner;
+        inner.settle_lost(from.ino).await;
+        let left = inner.attr_now(from.ino).await?.size.saturating_sub(from_offset);
+        if left == 0 {
+            return Ok(0);
+        }
+        if let Ok(few) = usize::try_from(length.min(left))
+            && few <= COPIED_MAX
+            && from.ino != to.ino
+        {
+            let bytes = self.read(from, from_offset, few).await?;
+            self.write(to, to_offset, &bytes, &Privileges::of_writer(cred)).await?;
+            return Ok(bytes.len() as u64);
+        }
+        inner.flush_if_dirty(from.ino).await?;
+        inner.flush_if_dirty(to.ino).await?;
+        let change = v1::CopyRange {
+            from: from.ino.get(),
+            from_offset,
+            to: to.ino.get(),
+            to_offset,
+            length,
+            kill_priv: !inner.taken_for(cred).is_root(),
+        };
+        let touched = Touched::inode(to.ino);
+        let (made, answer) = inner.change(cred, mutation::Op::CopyRange(change), touched).await;
+        inner.data.forget_layout(to.ino);
+        match answer {
+            Ok(answer::Body::Copied(copied)) => {
+                match &copied.attr {
+                    Some(attr) => inner.cache.learn(&made.ticket, attr),
+                    None => inner.cache.forget_attr(to.ino),
+                }
+                Ok(copied.length)
+            }
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => {
+                inner.cache.forget_attr(to.ino);
+                Err(error)
+            }
+        }
+    }
+
+    async fn layout(&self, ino: InodeNo, offset: u64, length: u64) -> FsResult<v1::Layout> {
+        let max_slices = limits::LAYOUT_SLICES_MAX;
+        let question = query::Op::GetSlices(v1::GetSlices { ino: ino.get(), offset, length, max_slices });
+        match self.inner.master.query(&own_cred(), question).await? {
+            answer::Body::Layout(layout) => Ok(layout),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+/// Looks through slices in file order. Moves `at` over what it has seen; answers the position if it was found.
+fn scan(slices: &[v1::Slice], at: &mut u64, size: u64, kind: SeekKind) -> Option<u64> {
+    for slice in slices {
+        let start = slice.file_offset - slice.file_offset % BLOCK;
+        let end = (slice.file_offset + slice.length).next_multiple_of(BLOCK);
+        if end <= *at {
+            continue;
+        }
+        match kind {
+            SeekKind::Data => return Some(start.max(*at)).filter(|found| *found < size),
+            SeekKind::Hole if start > *at => return Some(*at),
+            SeekKind::Hole => *at = end.min(size),
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn slice(file_offset: u64, length: u64) -> v1::Slice {
+        v1::Slice { file_offset, length, ..v1::Slice::default() }
+    }
+
+    #[test]
+    fn data_and_holes_are_found_between_slices() {
+        let slices =
+            [slice(10 * BLOCK, 5 * BLOCK), slice(15 * BLOCK, 5 * BLOCK), slice(30 * BLOCK, 5 * BLOCK)];
+        let find = |block: u64, kind| {
+            let mut at = block * BLOCK;
+            scan(&slices, &mut at, 40 * BLOCK, kind).map(|found| found / BLOCK).ok_or(at / BLOCK)
+        };
+        assert_eq!(find(0, SeekKind::Data), Ok(10));
+        assert_eq!(find(12, SeekKind::Data), Ok(12));
+        assert_eq!(find(20, SeekKind::Data), Ok(30));
+        assert_eq!(find(35, SeekKind::Data), Err(35));
+        assert_eq!(find(0, SeekKind::Hole), Ok(0));
+        assert_eq!(find(10, SeekKind::Hole), Ok(20));
+        assert_eq!(find(32, SeekKind::Hole), Err(35));
+    }
+
+    #[test]
+    fn a_byte_of_data_makes_its_block_data() {
+        let slices = [slice(100, 1), slice(2 * BLOCK + 7, 1)];
+        let size = 2 * BLOCK + 9;
+        let find = |mut at: u64, kind| scan(&slices, &mut at, size, kind).ok_or(at);
+        assert_eq!([0, 50, 200, BLOCK].map(|at| find(at, SeekKind::Data)), [0, 50, 200, 2 * BLOCK].map(Ok));
+        assert_eq!([0, 200, BLOCK + 1].map(|at| find(at, SeekKind::Hole)), [BLOCK, BLOCK, BLOCK + 1].map(Ok));
+        assert_eq!(find(2 * BLOCK, SeekKind::Hole), Err(size));
+    }
+}

@@ -1,0 +1,172 @@
+//! Extended attribute (xattr) operations: get, set, list, remove.
+
+use crate::cache::Touched;
+use crate::vfs::{Client, ClientState, entry, unexpected};
+use bytes::Bytes;
+use dfs_proto::acl::Acl;
+use dfs_proto::attr::CAPABILITY;
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, answer, mutation, query};
+use dfs_proto::{FsError, FsResult, InodeNo, acl, limits};
+
+impl Client {
+    /// Whether an inode is known to have no extended attribute of this name: [`Client::getxattr`] asks nobody then.
+    #[must_use]
+    pub fn lacks_xattr(&self, ino: InodeNo, name: &[u8]) -> bool {
+        let known = || self.inner.cache.attr(ino);
+        check_xattr_name(name).is_ok() && known().is_some_and(|(attr, _)| lacks(&attr, name))
+    }
+
+    /// Whether an inode is known to have no extended attributes: [`Client::listxattr`] asks nobody then.
+    #[must_use]
+    pub fn lacks_xattrs(&self, ino: InodeNo) -> bool {
+        self.inner.cache.attr(ino).is_some_and(|(attr, _)| {
+            attr.bare && !(attr.has_acl || attr.has_default_acl || attr.has_capability)
+        })
+    }
+
+    /// The value of an extended attribute.
+    ///
+    /// # Errors
+    /// ErrorNoData when there is none of that name, ErrorAccess, and the session's.
+    pub async fn getxattr(&self, cred: &Cred, ino: InodeNo, name: &[u8]) -> FsResult<Bytes> {
+        check_xattr_name(name)?;
+        if self.lacks_xattr(ino, name) {
+            return Err(ErrorCode::ErrorNoData.into());
+        }
+        let question = v1::GetXattr { ino: ino.get(), name: Bytes::copy_from_slice(name) };
+        match self.inner.master.query(cred, query::Op::GetXattr(question)).await? {
+            answer::Body::Data(value) => Ok(value),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Sets an extended attribute; `create`: only if it is new, `replace`: only if it is there.
+    ///
+    /// # Errors
+    /// ErrorExists, ErrorNoData, ErrorTooBig, ErrorNotPermitted, and the session's.
+    pub async fn setxattr(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        name: &[u8],
+        value: &[u8],
+        create: bool,
+        replace: bool,
+    ) -> FsResult<()> {
+        check_xattr_name(name)?;
+        if value.len() > limits::XATTR_VALUE_MAX {
+            return Err(FsError::new(
+                ErrorCode::ErrorTooBig,
+                format!("a value of {} bytes; {} are allowed", value.len(), limits::XATTR_VALUE_MAX),
+            ));
+        }
+        let change = v1::SetXattr {
+            ino: ino.get(),
+            name: Bytes::copy_from_slice(name),
+            value: Bytes::copy_from_slice(value),
+            create,
+            replace,
+        };
+        self.change_xattr(cred, ino, mutation::Op::SetXattr(change)).await
+    }
+
+    /// The names of the extended attributes that the caller may see: `trusted.*` is for root.
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn listxattr(&self, cred: &Cred, ino: InodeNo) -> FsResult<Vec<Bytes>> {
+        if self.lacks_xattrs(ino) {
+            return Ok(Vec::new());
+        }
+        let question = query::Op::ListXattr(v1::ListXattr { ino: ino.get() });
+        match self.inner.master.query(cred, question).await? {
+            answer::Body::Names(names) => Ok(names.names),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Removes an extended attribute.
+    ///
+    /// # Errors
+    /// ErrorNoData, ErrorNotPermitted, and the session's.
+    pub async fn removexattr(&self, cred: &Cred, ino: InodeNo, name: &[u8]) -> FsResult<()> {
+        check_xattr_name(name)?;
+        let change = v1::RemoveXattr { ino: ino.get(), name: Bytes::copy_from_slice(name) };
+        self.change_xattr(cred, ino, mutation::Op::RemoveXattr(change)).await
+    }
+
+    /// Also an ACL, which changes the mode: the attributes come with the answer.
+    async fn change_xattr(&self, cred: &Cred, ino: InodeNo, change: mutation::Op) -> FsResult<()> {
+        self.inner.session.before_change(&[], false).await?;
+        let told = || {
+            let labelled = self.inner.xattr_async(cred, ino, &change);
+            labelled.or_else(|| self.inner.set_plain_acl(cred, ino, &change)).is_some()
+        };
+        let is_bare = || self.inner.cache.attr(ino).is_some_and(|(attr, _)| attr.bare);
+        if told() || (is_bare() && self.inner.take_beside(cred, ino).await && told()) {
+            return Ok(());
+        }
+        self.inner.settle_attrs(ino).await?;
+        let (made, answer) = self.inner.change(cred, change, Touched::inode(ino)).await;
+        // While it is under way nobody is told of another one early.
+        self.inner.xattrs.forget(ino);
+        match answer.and_then(entry) {
+            Ok(attr) => {
+                self.inner.cache.learn(&made.ticket, &attr);
+                self.inner.removed.keep(&attr);
+                // The change may have been one of replicas or chunk size.
+                self.inner.follow_policy(&attr);
+                Ok(())
+            }
+            Err(error) => {
+                self.inner.cache.forget_attr(ino);
+                Err(error)
+            }
+        }
+    }
+}
+
+impl ClientState {
+    /// Gives an inode without an ACL one that says no more than a mode, or none, as `cp -p` does with each file: that is a chmod(2), or nothing.
+    /// None: only the master can say what comes of it.
+    fn set_plain_acl(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
+        let (known, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
+        let attr = self.overlaid(known);
+        match change {
+            mutation::Op::SetXattr(set) if set.name == acl::ACCESS && !set.create && !set.replace => {
+                let list = Acl::parse(&set.value).ok()?.filter(Acl::is_minimal)?;
+                // Another thread may be about to change the other bits.
+                let mode = (attr.mode & !0o777 == 0).then(|| list.mode())?;
+                let chmod = v1::SetAttr { ino: ino.get(), mode: Some(mode), ..v1::SetAttr::default() };
+                self.set_with_bytes(cred, &chmod).or_else(|| self.set_async(cred, &chmod)).map(drop)
+            }
+            mutation::Op::RemoveXattr(remove) if [acl::ACCESS, acl::DEFAULT].contains(&&remove.name[..]) => {
+                let may = !self.is_squashed(cred) && (cred.is_root() || cred.uid == attr.uid);
+                (may && attr.flags == 0 && lacks(&attr, &remove.name)).then_some(())
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Whether attributes tell that an inode has no such extended attribute. The kernel asks for these before each write and
+/// each change of owner.
+fn lacks(attr: &Attr, name: &[u8]) -> bool {
+    match name {
+        CAPABILITY => !attr.has_capability,
+        acl::ACCESS => !attr.has_acl,
+        acl::DEFAULT => !attr.has_default_acl,
+        // Not user.*: who may read these depends on who asks, and some are shown of every file.
+        _ => attr.bare && [&b"security."[..], b"trusted."].iter().any(|space| name.starts_with(space)),
+    }
+}
+
+fn check_xattr_name(name: &[u8]) -> FsResult<()> {
+    if name.is_empty() || name.len() > limits::XATTR_NAME_MAX {
+        return Err(FsError::new(
+            ErrorCode::ErrorRange,
+            format!("an attribute name of {} bytes", name.len()),
+        ));
+    }
+    Ok(())
+}
