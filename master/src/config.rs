@@ -1,6 +1,7 @@
-//! The settings of a master: `master.toml`, checked before anything is touched.
+//! Configuration: the settings in `master.toml`. They are validated before the master touches its data directory.
 
-use crate::raft::{RaftConfig, Storage};
+use crate::raft::RaftConfig;
+use crate::storage::Storage;
 use dfs_env::Env;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::units::{ByteSize, format_bytes};

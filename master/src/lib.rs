@@ -1,35 +1,47 @@
-//! The master: namespace, permissions, chunk map and placement, replicated by Raft.
+//! The master: the metadata server of dfs. It holds the namespace, permissions and the chunk map, and replicates them with Raft.
 //!
-//! `state/` says what a command does, purely. `raft/` orders commands and keeps them. `leases/`, `placement.rs`, `repair.rs`,
-//! `compact.rs`, `review.rs` and `seal.rs` decide what the leader keeps in memory or does in the background, purely too. `server/`
-//! connects them with clients and chunk daemons.
+//! Each folder uses only folders above it in this table.
+//!
+//! | folder | job |
+//! |---|---|
+//! | `state/` | the deterministic state machine: what a command does, what a query returns |
+//! | `storage/` | the state store, checkpoints and the data directory |
+//! | `raft/` | consensus; it sees commands only through `commands.rs` |
+//! | `leader/` | state common to a term of leadership, and the supervisor of background jobs |
+//! | `chunks/` | chunk daemons, placement, and the jobs that seal, repair, compact and delete chunks |
+//! | `namespace/` | client sessions, mutations, queries, leases and locks |
+//! | `backup/`, `fsck/` | backup and restore; the consistency check |
+//! | `rpc/` | the gRPC services |
+//!
+//! `subsystems.rs` assembles the leader's parts after each election.
 
-pub mod compact;
+pub mod backup;
+pub mod chunks;
+mod commands;
 pub mod config;
-pub mod defragment;
-pub mod leases;
-pub mod operate;
-pub mod placement;
-pub mod quorum;
+mod error;
+mod fsck;
+mod leader;
+pub mod namespace;
 pub mod raft;
-pub mod repair;
-mod restore_check;
-pub mod review;
-pub mod seal;
-pub mod server;
+mod rpc;
 pub mod state;
+pub mod storage;
+mod subsystems;
 
-pub use config::{Config, ConfigError};
-pub use raft::StartError;
-
-use dfs_env::{Env, Listener, rpc};
+use dfs_env::rpc::{Tuning, incoming, server as grpc_server};
+use dfs_env::{Env, Listener};
 use futures::future::BoxFuture;
+use leader::context::{MasterContext, Settings};
+use leader::supervisor::{self, Supervisor};
 use raft::RaftConfig;
-use server::{Settings, Shared};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+
+pub use config::{Config, ConfigError};
+pub use error::StartError;
 
 /// How long a stop waits for streams to end, and for everything together.
 const STREAMS_END: Duration = Duration::from_secs(2);
@@ -37,7 +49,7 @@ const STOP: Duration = Duration::from_secs(10);
 
 /// A running master. Dropped without [`Master::shutdown`] it goes on until the runtime ends.
 pub struct Master {
-    shared: Arc<Shared>,
+    master: Arc<MasterContext>,
     address: String,
     leader: JoinHandle<()>,
     server: JoinHandle<Result<(), tonic::transport::Error>>,
@@ -76,20 +88,21 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         compaction_bandwidth: config.compaction_bandwidth,
         compact_after: Duration::from_millis(config.compact_after_ms),
     };
-    let shared = Shared::new(env, Arc::clone(&node), config.key, address.clone(), settings);
+    let master = MasterContext::new(env, Arc::clone(&node), config.key, address.clone(), settings);
+    let supervisor = Supervisor::new(Arc::clone(&master));
     let (stop, stopped) = oneshot::channel();
-    let router = rpc::server(rpc::Tuning::default())
+    let router = grpc_server(Tuning::default())
         .add_service(node.service())
-        .add_service(shared.session_service())
-        .add_service(shared.control_service())
-        .add_service(shared.admin_service());
+        .add_service(rpc::session_service(&supervisor))
+        .add_service(rpc::control_service(&supervisor))
+        .add_service(rpc::admin_service(&supervisor));
     let server = tokio::spawn(async move {
         // The sender is dropped or used: either way it is time to stop.
         let stopped = async move { drop(stopped.await) };
-        router.serve_with_incoming_shutdown(rpc::incoming(listener), stopped).await
+        router.serve_with_incoming_shutdown(incoming(listener), stopped).await
     });
-    let leader = tokio::spawn(server::run(Arc::clone(&shared)));
-    Ok(Master { shared, address, leader, server, stop: Some(stop) })
+    let leader = tokio::spawn(supervisor::run(supervisor));
+    Ok(Master { master, address, leader, server, stop: Some(stop) })
 }
 
 async fn listen(env: &Env, address: &str) -> Result<Box<dyn Listener>, StartError> {
@@ -145,21 +158,21 @@ impl Master {
     /// Its part in the Raft group.
     #[must_use]
     pub fn node(&self) -> &Arc<raft::Node> {
-        &self.shared.node
+        &self.master.node
     }
 
     /// Returns why, when this master cannot go on: its disk has failed, say.
     pub async fn failed(&self) -> String {
-        self.shared.node.failed().await
+        self.master.node.failed().await
     }
 
     /// Hands over to another master if this one leads, stops serving, then stops the log. Bounded: what does not end in
     /// time is left.
     pub async fn shutdown(mut self) {
-        if let Err(reason) = self.shared.node.hand_over(true).await {
+        if let Err(reason) = self.master.node.hand_over(true).await {
             tracing::info!(%reason, "stopping without a successor");
         }
-        self.shared.stop();
+        self.master.stop();
         let stop = async {
             if let Err(error) = (&mut self.leader).await {
                 tracing::error!(%error, "the leader's task ended");
@@ -169,7 +182,7 @@ impl Master {
                 // Streams of peers that do not read, and the other masters' streams.
                 self.server.abort();
             }
-            self.shared.node.shutdown().await;
+            self.master.node.shutdown().await;
         };
         if tokio::time::timeout(STOP, stop).await.is_err() {
             tracing::warn!("stopped before everything had ended");

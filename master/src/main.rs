@@ -3,7 +3,8 @@
 use clap::Parser;
 use clap::error::ErrorKind;
 use dfs_env::Env;
-use dfs_master::{Config, Master, StartError, operate};
+use dfs_master::backup::commands;
+use dfs_master::{Config, Master, StartError};
 use dfs_proto::limits::BACKUP_KEEP_MAX_S;
 use sd_notify::NotifyState;
 use std::io::IsTerminal;
@@ -155,12 +156,12 @@ fn main() -> ExitCode {
 
 async fn carry_out(env: Env, config: &Config, command: Command) -> Result<String, StartError> {
     match command {
-        Command::Backup { out, keep } => operate::backup_and_keep(&env, config, &out, keep).await,
+        Command::Backup { out, keep } => commands::backup_and_keep(&env, config, &out, keep).await,
         Command::Restore { file, discard_newer } => {
-            operate::restore(&env, config, &file, discard_newer).await
+            commands::restore(&env, config, &file, discard_newer).await
         }
-        Command::Recover { others_are_lost } => operate::recover(&env, config, others_are_lost).await,
-        Command::ForgetNewer => operate::forget_newer(&env, config).await,
+        Command::Recover { others_are_lost } => commands::recover(&env, config, others_are_lost).await,
+        Command::ForgetNewer => commands::forget_newer(&env, config).await,
         Command::Authority => dfs_env::tls::authority_pem(&config.key)
             .map(|certificate| certificate.trim_end().to_owned())
             .map_err(|error| StartError::Failed(format!("cannot make a certificate: {error}"))),

@@ -12,7 +12,7 @@ use crate::strikes::{self, Cluster, Damage};
 use crate::workload::{Violation, list, read_whole};
 use crate::world;
 use dfs_client::{Attr, Client, ClientConfig, OpenFlags, Privileges};
-use dfs_master::raft::SimStorage;
+use dfs_master::storage::SimStorage;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{Create, Cred, Kind, SetAttr};
 use dfs_proto::{FsResult, InodeNo};

@@ -2,8 +2,8 @@
 //! sent to come after them.
 
 use dfs_client::Client;
-use dfs_master::raft::SimStorage;
 use dfs_master::state;
+use dfs_master::storage::SimStorage;
 use dfs_proto::v1::{Cred, SealChunk, hold};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::sync::Arc;

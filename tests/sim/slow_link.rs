@@ -5,7 +5,7 @@ use crate::bandwidth::SLOW;
 use crate::group::{Group, host};
 use crate::seeds::Report;
 use crate::workload::Violation;
-use dfs_master::raft::SimStorage;
+use dfs_master::storage::SimStorage;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::time::Duration;
 

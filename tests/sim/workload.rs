@@ -7,7 +7,7 @@
 
 use crate::seals::Seals;
 use dfs_client::{Client, OpenFlags, Privileges};
-use dfs_master::raft::SimStorage;
+use dfs_master::storage::SimStorage;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Create, Cred, Kind, SetAttr};
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};

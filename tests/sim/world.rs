@@ -11,7 +11,7 @@ use crate::strikes::{self, Cluster, Machine, Master};
 use crate::workload::{Model, Violation, Workload, verify_dir};
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Disk;
-use dfs_master::raft::{SimStorage, Storage};
+use dfs_master::storage::{SimStorage, Storage};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::units::ByteSize;
 use dfs_proto::{ByteOffset, InodeNo};

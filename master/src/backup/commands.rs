@@ -1,11 +1,14 @@
-//! What an operator has `dfs-master` do besides serving: backups, and making a data directory from one.
+//! Operator commands of `dfs-master`: backup, restore, recover and forget-newer.
 //!
-//! A backup is asked of the leader over the network, with the cluster key: the data directory of a running master is locked,
-//! only the leader surely has everything that was acknowledged, and so it is taken on any machine that has the key.
+//! The backup command fetches the state from the leader over the network and authenticates with the cluster key. It does not read
+//! the data directory: a running master locks it, and only the leader is sure to have every acknowledged change. So any machine
+//! with the key can take a backup.
 
-use crate::raft::{self, Restore};
-use crate::server::backup::{PART, part_bytes};
-use crate::{Config, StartError, restore_check};
+use super::restore::Restore;
+use super::stream::{PART, part_bytes};
+use super::{file, inventory, quorum_recovery, restore_check};
+use crate::storage::identity;
+use crate::{Config, StartError};
 use dfs_env::Env;
 use dfs_env::rpc::{Tuning, connect};
 use dfs_proto::limits::{BACKUP_PROGRESS_MS, MESSAGE_MAX};
@@ -147,7 +150,7 @@ impl Draft {
         let (out, dir) = (out.to_owned(), directory(out));
         let finish = move || {
             file.sync_all()?;
-            let (found, index) = raft::check_backup(&path)?;
+            let (found, index) = file::check(&path)?;
             if found != cluster {
                 return Err(io::Error::other(format!("it is of cluster {found}, not of {cluster}")));
             }
@@ -184,7 +187,7 @@ fn directory(path: &Path) -> PathBuf {
 /// Makes this master's empty data directory from a backup; answers a line for people.
 ///
 /// # Errors
-/// See [`Restore::run`].
+/// See `Restore::run`.
 pub async fn restore(
     env: &Env,
     config: &Config,
@@ -193,7 +196,7 @@ pub async fn restore(
 ) -> Result<String, StartError> {
     let done = restore_of(env, config, file, discard_newer).run(env).await?;
     let path = file.to_owned();
-    let checked = match env.blocking(move || raft::Inventory::read(&path)).await {
+    let checked = match env.blocking(move || inventory::Inventory::read(&path)).await {
         Ok(inventory) => restore_check::run(env, &config.key, &inventory).await,
         Err(error) => format!("its chunks were not checked ({error}): run `dfs fsck`"),
     };
@@ -221,7 +224,7 @@ fn restore_of(env: &Env, config: &Config, file: &Path, discard_newer: bool) -> R
 /// Makes this master, which is stopped, a group of one with what it has itself: the others are lost. Answers a line for people.
 ///
 /// # Errors
-/// `Usage` without the confirmation; see [`raft::recover_alone`].
+/// `Usage` without the confirmation; see `quorum_recovery.rs`.
 pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<String, StartError> {
     if !confirmed {
         let text = "what only the other masters have is lost for good, and they must never run again with their data: say so \
@@ -229,14 +232,14 @@ pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<Stri
         return Err(StartError::Usage(text.to_owned()));
     }
     let restore = restore_of(env, config, Path::new(""), false);
-    let done = raft::recover_alone(env, restore, config.state_cache_bytes).await?;
+    let done = quorum_recovery::recover(env, restore, config.state_cache_bytes).await?;
     Ok(format!(
         "{}: {} files and {} chunks as of log entry {}; this master is a group of one; what was there before is in {}",
         config.data.display(),
         done.files,
         done.chunks,
         done.index,
-        raft::BEFORE_RECOVERY
+        identity::BEFORE
     ))
 }
 

@@ -1,8 +1,9 @@
-//! A backup: the state as of one log entry, as the bytes of a snapshot file, while entries go on being applied.
+//! The backup file: the state as of one log entry, in the checkpoint format. Entries continue to be applied during the export.
 
-use super::snapshot::{Draft, SnapshotData, SnapshotWriter};
-use super::store::{Shared, StateExport};
-use super::{Piece, codec};
+use crate::raft::replica::{ReplicaState, StateExport};
+use crate::storage::checkpoint::{CheckpointData, CheckpointWriter, Draft};
+use crate::storage::files;
+use crate::storage::state_store::export::Piece;
 use bytes::Bytes;
 use std::io;
 use std::path::Path;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 pub struct Backup {
     export: StateExport,
     /// None after the end.
-    writer: Option<SnapshotWriter>,
+    writer: Option<CheckpointWriter>,
 }
 
 impl Backup {
@@ -20,9 +21,9 @@ impl Backup {
     ///
     /// # Errors
     /// When the state store cannot be read.
-    pub fn begin(shared: &Arc<Shared>) -> io::Result<Self> {
+    pub fn begin(shared: &Arc<ReplicaState>) -> io::Result<Self> {
         let (export, header) = shared.export_with_header()?;
-        let writer = SnapshotWriter::new(Draft::Memory(Vec::new()), &header)?;
+        let writer = CheckpointWriter::new(Draft::Memory(Vec::new()), &header)?;
         Ok(Self { export, writer: Some(writer) })
     }
 
@@ -51,8 +52,8 @@ impl Backup {
 /// # Errors
 /// When it cannot be read, or is damaged, cut off or of another format: one line, without the file's name.
 pub fn check(path: &Path) -> io::Result<(String, u64)> {
-    let row = SnapshotData::file(path)?.verify().map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => codec::invalid("it is cut off, or no backup at all"),
+    let row = CheckpointData::file(path)?.verify().map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => files::invalid("it is cut off, or no backup at all"),
         _ => error,
     })?;
     let index = row.last().map_or(0, |last| last.index);

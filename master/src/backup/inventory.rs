@@ -1,7 +1,7 @@
 //! The inventory of a backup file: the chunks that its files need, and the chunk daemons that it knows.
 
-use super::snapshot::{RowIter, SnapshotData};
 use crate::state::keys::tag;
+use crate::storage::checkpoint::{CheckpointData, RowIter};
 use dfs_proto::v1::{ChunkState, NodeRow};
 use prost::Message;
 use std::io;
@@ -31,7 +31,7 @@ impl Inventory {
     /// When it cannot be read or is damaged.
     pub fn read(path: &Path) -> io::Result<Self> {
         let mut inventory = Self::default();
-        for row in RowIter::from(SnapshotData::file(path)?.open()?) {
+        for row in RowIter::from(CheckpointData::file(path)?.open()?) {
             let (key, value) = row?;
             match key.first().copied() {
                 Some(tag::CHUNK) => {

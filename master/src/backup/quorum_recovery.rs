@@ -1,31 +1,28 @@
-//! The way back when of all masters only one is left: its own log and state become those of a group of one.
+//! Recovery from quorum loss: turns the log and state of the last surviving master into a group of one.
 //!
 //! ```text
 //!   IDENTITY, log/, snapshots/, state-N/ ──> RECOVERY: all of it as a backup file, synced and checked
 //!        ──> IDENTITY first, then the rest, moved into before-recovery/ ──> RECOVERY restored (`restore`) ──> served
 //! ```
 //!
-//! Every entry of the log counts, also those that may never have been committed: whoever proposed them was not told that they
-//! were not. Entries that only the lost masters had are lost; so the same holds as after a restore, and it is made the same way:
-//! no number that may have been given in them is given again, sessions end, chunk daemons and other masters see a later group.
-//! A stop anywhere leaves a directory that no master uses and that a repeated recovery goes on with.
+//! Every log entry is applied, even one that may not have been committed: its proposer was never told that it failed. Entries
+//! that only the lost masters had are lost. Recovery therefore works like a restore and has the same effects: it skips every
+//! number that those entries may have assigned, ends all sessions, and shows chunk daemons and other masters a later group. A
+//! crash at any point leaves a directory that no master uses and that a repeated recovery resumes.
 
-use super::backup::{self, Backup};
-use super::identity::{self, RESTORING};
-use super::replay::replay;
+use super::file::{self, Backup};
 use super::restore::{Restore, Restored};
-use super::sled_kv::sync_dir;
-use super::store::Shared;
-use super::{StartError, recover};
+use crate::error::StartError;
+use crate::raft::replay::replay;
+use crate::raft::replica::ReplicaState;
+use crate::raft::startup;
+use crate::storage::files::sync_dir;
+use crate::storage::identity::{self, BEFORE, RECOVERY, RESTORING};
 use dfs_env::Env;
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
-
-/// What is to be restored, and where what was there before is kept.
-pub const RECOVERY: &str = "RECOVERY";
-pub const BEFORE: &str = "before-recovery";
 
 /// Makes a stopped master's data directory that of a group of one; `restore` says whose, its file is not used.
 ///
@@ -82,7 +79,7 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
     };
     let disk = env.clone();
     let opened =
-        env.blocking(move || Ok(recover::open_disk(&disk, &dir, &cluster, id, false, cache_bytes, 0))).await;
+        env.blocking(move || Ok(startup::open_disk(&disk, &dir, &cluster, id, false, cache_bytes, 0))).await;
     let opened = opened.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))?;
     if opened.joining.active() {
         return Err(StartError::Usage(format!(
@@ -91,7 +88,7 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
         )));
     }
     let (store, log, lock) = (Arc::clone(&opened.store), opened.log.clone(), opened.lock);
-    let shared = Shared::new(
+    let shared = ReplicaState::new(
         env.clone(),
         restore.cluster.clone(),
         opened.store,
@@ -116,7 +113,7 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
     written.map_err(|error| failed(&error))
 }
 
-fn write(shared: &Arc<Shared>, path: &Path) -> io::Result<()> {
+fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
     let draft = path.with_extension("tmp");
     let mut file = fs::File::create(&draft)?;
     let mut backup = Backup::begin(shared)?;
@@ -124,7 +121,7 @@ fn write(shared: &Arc<Shared>, path: &Path) -> io::Result<()> {
         file.write_all(&bytes)?;
     }
     file.sync_all()?;
-    backup::check(&draft)?;
+    file::check(&draft)?;
     fs::rename(&draft, path)?;
     sync_dir(path.parent().unwrap_or(path))
 }

@@ -1,35 +1,34 @@
-//! Makes a data directory from a backup: that of a master that is a group of one.
+//! Restore: builds the data directory of a single-master group from a backup file.
 //!
 //! ```text
 //!   empty directory ──> RESTORING ──> snapshots/, log/, all synced ──rename──> IDENTITY
 //! ```
 //!
-//! A stop anywhere before the last step leaves a directory that no master uses, and that a repeated restore begins anew.
+//! A crash before the last step leaves a directory that no master uses. A repeated restore starts over.
 //!
-//! The group's term, and the entry that the state is as of, are counted in milliseconds of the clock: chunk daemons remember
-//! the highest term that they have seen, and a group never gets through a term in a millisecond. `state::restored` says what
-//! becomes of the state itself.
+//! The new term and the index of the state's entry are the clock's time in milliseconds. Chunk daemons remember the highest term
+//! that they have seen, and no group goes through a term in a millisecond. `state::restored` describes the changes to the state
+//! itself.
 
-use super::codec::{AppliedRow, applied_row};
-use super::disk_log::DiskLog;
-use super::identity::{self, RESTORING};
-use super::room::Room;
-use super::sled_kv::{replace_file, sync_dir};
-use super::snapshot::{RowIter, SnapshotData, SnapshotWriter, Snapshots, snapshot_id};
-use super::types::{LogId, Membership, StoredMembership, Vote};
-use super::{StartError, backup};
+use super::file;
+use crate::error::StartError;
+use crate::raft::log::disk::DiskLog;
 use crate::state::restored::{Base, Restoring};
-use crate::state::{keys, level};
+use crate::state::{feature_level, keys};
+use crate::storage::checkpoint::{CheckpointData, CheckpointWriter, Checkpoints, RowIter, snapshot_id};
+use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::files::{self, replace_file, sync_dir};
+use crate::storage::identity::{self, RESTORING};
+use crate::storage::raft_meta::{AppliedRow, LogId, Membership, StoredMembership, Vote, applied_row};
 use dfs_env::Env;
 use dfs_proto::FeatureLevel;
 use dfs_proto::v1::ClusterRow;
 use openraft::{BasicNode, CommittedLeaderId};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 /// Rows written at once.
 const ROWS: usize = 1000;
@@ -91,8 +90,8 @@ impl Restore {
     /// Checks everything before anything is touched, and takes the directory.
     fn begin(&self) -> Result<(fs::File, u64), StartError> {
         let shown = self.file.display();
-        let (cluster, index) = backup::check(&self.file)
-            .map_err(|error| StartError::Usage(format!("backup {shown}: {error}")))?;
+        let (cluster, index) =
+            file::check(&self.file).map_err(|error| StartError::Usage(format!("backup {shown}: {error}")))?;
         if cluster != self.cluster {
             let text = format!(
                 "backup {shown}: it is of cluster {cluster}, the cluster key is that of {}",
@@ -120,7 +119,7 @@ impl Restore {
         let this = self.clone();
         let cluster = env.blocking(move || this.make_snapshot()).await?;
         let dir = self.dir.join("log");
-        let log = env.blocking(move || DiskLog::open(&dir, &Arc::new(Room::unlimited()))).await?;
+        let log = env.blocking(move || DiskLog::open(&dir, &Arc::new(DiskReserve::unlimited()))).await?;
         let saved = log.save_vote(Vote::new(self.now_ms, self.id)).await;
         let this = self.clone();
         env.blocking(move || {
@@ -142,21 +141,21 @@ impl Restore {
 
     fn make_snapshot(&self) -> io::Result<ClusterRow> {
         self.write_identity(FeatureLevel::V1)?;
-        let snapshots = Snapshots::open(self.dir.join("snapshots"))?;
-        let reader = SnapshotData::file(&self.file)?.open()?;
+        let snapshots = Checkpoints::open(self.dir.join("snapshots"))?;
+        let reader = CheckpointData::file(&self.file)?.open()?;
         let header = self.header(&reader.header);
         let reader_term = reader.header.last().map_or(0, |last| last.leader_id.term);
-        let mut writer = SnapshotWriter::new(snapshots.draft("restore")?, &header)?;
+        let mut writer = CheckpointWriter::new(snapshots.draft("restore")?, &header)?;
         let restoring = Restoring::new(Base::of_second(self.now_ms / 1000), self.discard_newer);
         let (mut rows, mut cluster) = (Vec::with_capacity(ROWS), None);
         for row in RowIter::from(reader) {
             let (key, value) = row?;
             if let Some(value) = restoring.row(&key, value)? {
                 if key == keys::cluster() {
-                    let row = ClusterRow::decode(value.as_slice()).map_err(super::codec::invalid)?;
+                    let row = ClusterRow::decode(value.as_slice()).map_err(files::invalid)?;
                     let since_1970 = row.now.as_ref().map_or(0, |now| now.seconds);
                     self.check_clock(since_1970, reader_term)?;
-                    self.write_identity(level::of_row(&row)?)?;
+                    self.write_identity(feature_level::of_row(&row)?)?;
                     cluster = Some(row);
                 }
                 rows.push((key, value));
@@ -168,7 +167,7 @@ impl Restore {
         }
         writer.block(&rows)?;
         snapshots.keep(writer.finish()?, &self.cluster)?;
-        cluster.ok_or_else(|| super::codec::invalid("the backup is of a cluster that had not begun"))
+        cluster.ok_or_else(|| files::invalid("the backup is of a cluster that had not begun"))
     }
 
     /// Terms and numbers are counted by the clock: one that is behind would begin a history that daemons and masters take for
@@ -177,7 +176,7 @@ impl Restore {
         let now_seconds = i64::try_from(self.now_ms / 1000).unwrap_or(i64::MAX);
         if now_seconds < backup_seconds || self.now_ms <= backup_term {
             let behind = "the clock of this machine is behind the time of the backup: set it right first";
-            return Err(super::codec::invalid(behind));
+            return Err(files::invalid(behind));
         }
         Ok(())
     }

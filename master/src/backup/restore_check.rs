@@ -1,9 +1,9 @@
-//! The check after a restore: do the chunk daemons still have the chunks that the backup refers to?
+//! Restore verification: checks that the chunk daemons still have the chunks that the backup refers to.
 //!
 //! No master runs at that time, so this asks the daemons directly. It reads the last committed byte of each chunk: first from the
 //! daemons that the backup lists for it, then from the others, since a replica may have moved.
 
-use crate::raft::{Inventory, Needed};
+use super::inventory::{Inventory, Needed};
 use dfs_env::Env;
 use dfs_env::rpc::{Tuning, connect};
 use dfs_proto::limits::MESSAGE_MAX;

@@ -2,9 +2,9 @@
 //!
 //! What a hold covers is decided in [`crate::state::retention`].
 
-use super::admin::not_here;
-use super::term::Term;
-use super::{Gone, store_failed};
+use super::state::Backups;
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{NotLeading, not_here, store_failed};
 use crate::state::retention::{self, UNBOUNDED};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::BACKUP_KEEP_MAX_S;
@@ -17,7 +17,7 @@ use tonic::Status;
 const TICK: Duration = Duration::from_secs(1);
 
 /// Begins a hold that lasts `keep_s` seconds; none for 0. The caller has the term's backup permit, and exports the state afterwards.
-pub async fn begin(term: &Term, keep_s: u64) -> Result<Option<BackupHold>, Status> {
+pub async fn begin(backups: &Backups, keep_s: u64) -> Result<Option<BackupHold>, Status> {
     if keep_s == 0 || defect::has(Defect::BackupNotHeld) {
         return Ok(None);
     }
@@ -26,9 +26,10 @@ pub async fn begin(term: &Term, keep_s: u64) -> Result<Option<BackupHold>, Statu
             "a backup holds chunks for at most {BACKUP_KEEP_MAX_S} s"
         )));
     }
-    let until = Timestamp::from_system(term.shared.env.clock.system() + Duration::from_secs(keep_s));
+    let until =
+        Timestamp::from_system(backups.leader.master.env.clock.system() + Duration::from_secs(keep_s));
     let begin = system::Op::BeginHold(v1::BeginHold { until: Some(until) });
-    match term.shared.system(begin).await.map_err(|_| not_here())? {
+    match backups.leader.master.system(begin).await.map_err(|_| not_here())? {
         Ok(system_answer::Body::Hold(hold)) => Ok(Some(hold)),
         Ok(other) => Err(Status::internal(format!("beginning a hold: unexpected answer {other:?}"))),
         Err(error) => Err(Status::failed_precondition(error.message)),
@@ -36,11 +37,17 @@ pub async fn begin(term: &Term, keep_s: u64) -> Result<Option<BackupHold>, Statu
 }
 
 /// Releases a hold, and returns whether it existed. `reason` is for the log.
-pub async fn release(term: &Term, id: u64, reason: &str) -> Result<bool, Status> {
-    match term.shared.system(system::Op::ReleaseHold(v1::ReleaseHold { id })).await.map_err(|_| not_here())? {
+pub async fn release(backups: &Backups, id: u64, reason: &str) -> Result<bool, Status> {
+    match backups
+        .leader
+        .master
+        .system(system::Op::ReleaseHold(v1::ReleaseHold { id }))
+        .await
+        .map_err(|_| not_here())?
+    {
         Ok(_) => {
             tracing::info!(backup = id, reason, "released the chunks that a backup held");
-            term.walk.notify_one();
+            backups.chunks.walk.notify_one();
             Ok(true)
         }
         Err(error) if error.code == ErrorCode::ErrorNotFound => Ok(false),
@@ -48,32 +55,37 @@ pub async fn release(term: &Term, id: u64, reason: &str) -> Result<bool, Status>
     }
 }
 
-/// Bounds and expires holds until the term ends.
-pub async fn run(term: Arc<Term>) {
-    loop {
-        tokio::time::sleep(TICK).await;
-        if tend(&term).await.is_err() {
-            return;
+/// The job that bounds and expires backup holds.
+pub struct HoldExpiry(pub Arc<Backups>);
+
+impl BackgroundJob for HoldExpiry {
+    async fn run(self) {
+        let Self(backups) = self;
+        loop {
+            tokio::time::sleep(TICK).await;
+            if tend(&backups).await.is_err() {
+                return;
+            }
         }
     }
 }
 
-async fn tend(term: &Term) -> Result<(), Gone> {
-    let holds = retention::holds(&*term.kv()).unwrap_or_else(|error| {
+async fn tend(backups: &Backups) -> Result<(), NotLeading> {
+    let holds = retention::holds(&*backups.leader.kv()).unwrap_or_else(|error| {
         store_failed("reading the holds of backups", &error);
         Vec::new()
     });
     // Checked after the holds were read: the backups of those have ended then.
-    if term.backup.available_permits() == 0 {
+    if backups.permit.available_permits() == 0 {
         return Ok(());
     }
-    let now = Timestamp::from_system(term.shared.env.clock.system());
+    let now = Timestamp::from_system(backups.leader.master.env.clock.system());
     for BackupHold { id, until, chunk_bound, .. } in holds {
         // A command that fails is repeated at the next tick.
         if until.unwrap_or_default().key() < now.key() {
-            drop(release(term, id, "the hold has expired").await);
+            drop(release(backups, id, "the hold has expired").await);
         } else if chunk_bound == UNBOUNDED {
-            drop(term.shared.system(system::Op::BoundHold(v1::BoundHold { id })).await?);
+            drop(backups.leader.master.system(system::Op::BoundHold(v1::BoundHold { id })).await?);
         }
     }
     Ok(())

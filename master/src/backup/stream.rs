@@ -1,8 +1,8 @@
-//! Sends a backup of the state to whoever shows that he has the cluster key.
+//! Backup streaming: the leader sends a consistent copy of the state, in signed parts, to a caller that has the cluster key.
 
+use super::file::Backup;
 use super::retention;
-use super::term::Term;
-use crate::raft::Backup;
+use super::state::Backups;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{BackupHold, BackupPart};
@@ -28,17 +28,17 @@ pub fn part_bytes(call_ms: u64, offset: u64, last: bool, data: &[u8]) -> Vec<u8>
 
 /// Begins a backup whose chunks are kept for `keep_s` seconds. One runs at a time, as rows that change meanwhile are kept in memory.
 pub fn start(
-    term: Arc<Term>,
+    backups: Arc<Backups>,
     call_ms: u64,
     keep_s: u64,
 ) -> Result<ReceiverStream<Result<BackupPart, Status>>, Status> {
-    let alone = Arc::clone(&term.backup).try_acquire_owned();
+    let alone = Arc::clone(&backups.permit).try_acquire_owned();
     let alone = alone.map_err(|_| Status::resource_exhausted("another backup is being taken"))?;
     let (parts, outgoing) = mpsc::channel(1);
     // In a task of its own: a caller that goes away must not leave a hold behind.
     tokio::spawn(async move {
-        match retention::begin(&term, keep_s).await {
-            Ok(hold) => run(&term, call_ms, hold, &parts).await,
+        match retention::begin(&backups, keep_s).await {
+            Ok(hold) => run(&backups, call_ms, hold, &parts).await,
             Err(status) => drop(parts.try_send(Err(status))),
         }
         drop(alone);
@@ -48,14 +48,14 @@ pub fn start(
 
 /// Sends a backup, until it is complete, nobody listens or takes anything, or this master leads no more.
 async fn run(
-    term: &Arc<Term>,
+    backups: &Arc<Backups>,
     call_ms: u64,
     hold: Option<BackupHold>,
     parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) {
-    let mut ended = term.ended();
+    let mut ended = backups.leader.ended();
     let result = tokio::select! {
-        result = send(term, call_ms, hold, parts) => result,
+        result = send(backups, call_ms, hold, parts) => result,
         _ = ended.wait_for(|ended| *ended) => Err(Status::unavailable("this master does not lead any more")),
     };
     match result {
@@ -64,7 +64,7 @@ async fn run(
             tracing::warn!(error = status.message(), "a backup was not completed");
             if let Some(hold) = hold {
                 // After a change of leader this fails, and the hold stays until it expires or is released.
-                drop(retention::release(term, hold.id, "the backup was not completed").await);
+                drop(retention::release(backups, hold.id, "the backup was not completed").await);
             }
             // The caller may have gone, or may have stopped reading.
             drop(parts.try_send(Err(status)));
@@ -73,16 +73,21 @@ async fn run(
 }
 
 async fn send(
-    term: &Arc<Term>,
+    backups: &Arc<Backups>,
     call_ms: u64,
     hold: Option<BackupHold>,
     parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<u64, Status> {
-    term.shared.confirm().await.map_err(|_| Status::unavailable("this master does not lead any more"))?;
-    let env = &term.shared.env;
+    backups
+        .leader
+        .master
+        .confirm()
+        .await
+        .map_err(|_| Status::unavailable("this master does not lead any more"))?;
+    let env = &backups.leader.master.env;
     let failed = |error: std::io::Error| Status::internal(format!("reading the state: {error}"));
-    let node = Arc::clone(&term.shared.node);
-    let mut backup = env.blocking(move || node.backup()).await.map_err(failed)?;
+    let node = Arc::clone(&backups.leader.master.node);
+    let mut backup = env.blocking(move || Backup::begin(node.replica())).await.map_err(failed)?;
     let mut offset = 0;
     loop {
         let step = env.blocking(move || next(backup)).await.map_err(failed)?;
@@ -94,7 +99,7 @@ async fn send(
             continue;
         }
         let length = data.len() as u64;
-        let proof = prove(&term.shared.key, call_ms, offset, last, &data);
+        let proof = prove(&backups.leader.master.key, call_ms, offset, last, &data);
         let part = BackupPart { data, last, proof, hold: hold.filter(|_| last) };
         let bound = Duration::from_millis(BACKUP_PROGRESS_MS);
         match tokio::time::timeout(bound, parts.send(Ok(part))).await {

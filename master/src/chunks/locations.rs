@@ -1,11 +1,12 @@
-//! Completes the state machine's answers with what is not replicated: addresses, access tokens and space.
+//! Chunk locations: adds to a response what the replicated state lacks: daemon addresses, access tokens and free space.
 
-use super::term::Term;
-use crate::placement::Health;
+use super::manager::ChunkManager;
+use super::placement::Health;
 use bytes::Bytes;
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::token::Rights;
-use dfs_proto::v1::{self, ChunkAccess, FsStats, answer::Body};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, ChunkAccess, FsStats};
 use dfs_proto::{ChunkId, SessionId};
 
 /// What `statfs` shows while no daemon has reported yet: some programs divide by it.
@@ -20,7 +21,7 @@ pub enum Appends {
     None,
 }
 
-impl Term {
+impl ChunkManager {
     /// Fills in what the state machine left open.
     pub fn complete(&self, session: SessionId, answer: &mut v1::Answer, appends: Appends) {
         match &mut answer.body {
@@ -37,14 +38,14 @@ impl Term {
     }
 
     fn complete_all(&self, session: SessionId, chunks: &mut [ChunkAccess], appends: Appends) {
-        let expiry = self.shared.env.clock.system_ms().saturating_add(TOKEN_TTL_MS);
+        let expiry = self.leader.master.env.clock.system_ms().saturating_add(TOKEN_TTL_MS);
         for access in chunks {
             let append = match appends {
                 Appends::All => true,
                 Appends::None => false,
             };
             let rights = if append { Rights::READ.and(Rights::APPEND) } else { Rights::READ };
-            let token = self.shared.key.issue(session, ChunkId(access.chunk), rights, expiry);
+            let token = self.leader.master.key.issue(session, ChunkId(access.chunk), rights, expiry);
             access.token = Bytes::from(token);
             let mut healths: Vec<(Health, v1::Replica)> = std::mem::take(&mut access.replicas)
                 .into_iter()
@@ -60,7 +61,7 @@ impl Term {
 
     fn complete_stats(&self, stats: &mut FsStats) {
         let space = self.nodes.space();
-        let replicas = u64::from(self.replicas.max(1));
+        let replicas = u64::from(self.leader.replicas.max(1));
         let total = space.total / replicas;
         let free = (space.free / replicas).min(total);
         stats.total_bytes = total.max(stats.live_bytes).max(LEAST_TOTAL);

@@ -1,13 +1,25 @@
-//! Where replicas go.
+//! Replica placement: chooses the daemons for a chunk's replicas.
 //!
-//! Replicas go to distinct racks as long as there are any, then to distinct hosts, then to distinct daemons; among those
-//! to a random one, weighted by free space, so that a new daemon fills faster without taking every write at once. Suspect
-//! and dead daemons and those that are drained get nothing; one that is merely doubted gets something only when there
-//! would be too few replicas without it, one that is distrusted only when there would be a single one.
-//! With fewer daemons than wanted a chunk gets as many replicas as there are.
+//! Replicas go to distinct racks while there are any, then to distinct hosts, then to distinct daemons. Among equals the choice
+//! is random and weighted by free space, so a new daemon fills faster without taking every write. Suspect, dead and draining
+//! daemons get nothing. A doubted daemon is chosen only if the chunk would otherwise have too few replicas, and a distrusted one
+//! only if it would have a single replica. With fewer daemons than the replication factor, a chunk gets one replica on each.
 
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::{ByteLen, NodeId};
+
+/// A daemon that is listed as holding a replica.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Holder {
+    pub node: NodeId,
+    pub domain: Domain,
+    pub health: Health,
+    pub draining: bool,
+    /// Since it is there it has told everything it has.
+    pub reported: bool,
+    /// How full it is, in thousandths.
+    pub fill: u64,
+}
 
 /// Whether a daemon can be relied on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

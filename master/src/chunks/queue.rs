@@ -1,11 +1,19 @@
-//! What the leader still has to do with chunks: each job once, in one of two lanes, so that seals, for which clients wait,
-//! never wait for daemons that are slow to delete.
+//! The chunk work queue: pending seals and replica checks, each queued at most once.
+//!
+//! It has two lanes, so that seals, which clients wait for, never queue behind daemons that are slow to delete.
 
 use dfs_env::Seldom;
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
+
+/// What follows a job.
+pub(super) enum After {
+    Done,
+    Park(ChunkId),
+    Another(Job),
+}
 
 /// The most jobs that wait in a lane. A seal that does not fit is found again by the census, what is to be done with a replica when its
 /// daemon reports again.
@@ -38,16 +46,16 @@ impl Job {
     }
 }
 
-/// The queues.
+/// The chunk work queue, behind one leaf lock.
 #[derive(Default)]
 pub struct Jobs {
-    inner: Mutex<Inner>,
+    inner: Mutex<JobQueues>,
     /// For each lane.
     wake: [Notify; 2],
 }
 
 #[derive(Default)]
-struct Inner {
+struct JobQueues {
     /// For each lane.
     queues: [VecDeque<Job>; 2],
     /// Everything that waits or is being done, for each lane.
@@ -60,7 +68,7 @@ struct Inner {
 }
 
 impl Jobs {
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, JobQueues> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,26 +1,25 @@
-//! Has a new chunk made of pieces of others, for compaction and defragmentation: every replica by its own daemon.
+//! Chunk rewrite: builds a new chunk from pieces of others, for compaction and defragmentation. Each daemon builds its own
+//! replica.
 //!
 //! ```text
-//!   Reserve (Raft) ──▶ Gather orders, one to each new replica ──▶ all durable and alike ──▶ files are told (Raft)
+//!   Reserve (Raft) ──▶ Gather orders, one to each new replica ──▶ all durable and equal ──▶ files are updated (Raft)
 //!        │                                └── one fails ──▶ Release (Raft) ──▶ Delete orders
-//!        └── this master leads no more: the next one releases the number before it hears of any daemon
+//!        └── leadership is lost: the next leader releases the number before it reads any chunk report
 //! ```
 
-use super::Gone;
-use super::jobs::Job;
-use super::nodes::OrderError;
-use super::repairing::{self, hex};
-use super::term::Term;
-use crate::compact;
-use crate::placement::Health;
-use crate::repair::Holder;
+use super::manager::ChunkManager;
+use super::nodes::{OrderError, hex};
+use super::placement::{Health, Holder};
+use super::queue::Job;
+use super::{compact, repair, write_quorum};
+use crate::leader::NotLeading;
 use dfs_proto::limits::GATHER_PIECE_MS;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, OrderDone, order, system, system_answer};
 use dfs_proto::{ByteLen, ChunkId, Epoch, NodeId};
 use std::time::Duration;
 
-/// A chunk as it is to be.
-pub struct What<'w> {
+/// The description of a chunk to build.
+pub struct Rewrite<'w> {
     /// The chunks that its pieces are of; it is made where the first one is, if that is possible.
     pub sources: &'w [ChunkState],
     pub pieces: &'w [v1::GatherPiece],
@@ -28,9 +27,9 @@ pub struct What<'w> {
     pub replicas: u32,
 }
 
-/// Why there is no new chunk. Nothing is left of it.
+/// Why a rewrite failed. It leaves no chunk behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unmade {
+pub enum RewriteError {
     /// There are not enough daemons with space.
     NoPlace,
     /// A daemon did not do it, or not in time.
@@ -41,56 +40,59 @@ pub enum Unmade {
 
 /// A new chunk that every one of its replicas has on its disk, and of which the state knows only the number: it is to be given up or
 /// to be settled. Until then it is not compacted itself.
-pub struct Made<'t> {
-    term: &'t Term,
+pub struct RewrittenChunk<'t> {
+    manager: &'t ChunkManager,
     pub id: ChunkId,
     pub new: v1::NewChunk,
 }
 
-impl Drop for Made<'_> {
+impl Drop for RewrittenChunk<'_> {
     fn drop(&mut self) {
-        self.term.compactions.release(self.id);
+        self.manager.compactions.release(self.id);
     }
 }
 
 /// Has a chunk made.
-pub async fn make<'t>(term: &'t Term, what: &What<'_>) -> Result<Result<Made<'t>, Unmade>, Gone> {
-    let Some(nodes) = choose(term, what) else {
+pub async fn make<'t>(
+    manager: &'t ChunkManager,
+    what: &Rewrite<'_>,
+) -> Result<Result<RewrittenChunk<'t>, RewriteError>, NotLeading> {
+    let Some(nodes) = choose(manager, what) else {
         tracing::debug!(
             chunk = what.sources.first().map(|chunk| chunk.chunk),
             "there is no place to copy its bytes to"
         );
-        return Ok(Err(Unmade::NoPlace));
+        return Ok(Err(RewriteError::NoPlace));
     };
-    let id = match term.shared.system(system::Op::ReserveChunk(v1::ReserveChunk {})).await? {
+    let id = match manager.leader.master.system(system::Op::ReserveChunk(v1::ReserveChunk {})).await? {
         Ok(system_answer::Body::Chunks(list)) if list.chunks.len() == 1 => ChunkId(list.chunks[0]),
         other => {
             tracing::warn!(?other, "no number for a new chunk");
-            return Ok(Err(Unmade::Failed));
+            return Ok(Err(RewriteError::Failed));
         }
     };
-    term.compactions.hold(id);
+    manager.compactions.hold(id);
     let new = v1::NewChunk {
         length: what.length,
         nodes: nodes.iter().map(|node| node.get()).collect(),
         replicas: what.replicas,
     };
-    let made = Made { term, id, new };
-    match gather(term, id, what, &nodes).await {
+    let made = RewrittenChunk { manager, id, new };
+    match gather(manager, id, what, &nodes).await {
         Ok(()) => Ok(Ok(made)),
         Err(unmade) => made.give_up().await.map(|()| Err(unmade)),
     }
 }
 
-impl Made<'_> {
+impl RewrittenChunk<'_> {
     /// The number never becomes a chunk; what was made is deleted. Only then: a daemon that is still at it has it reported.
-    pub async fn give_up(self) -> Result<(), Gone> {
+    pub async fn give_up(self) -> Result<(), NotLeading> {
         let release = v1::ReleaseChunks { chunks: vec![self.id.get()] };
-        if let Err(error) = self.term.shared.system(system::Op::ReleaseChunks(release)).await? {
+        if let Err(error) = self.manager.leader.master.system(system::Op::ReleaseChunks(release)).await? {
             tracing::warn!(chunk = %self.id, %error, "a number was not released");
         }
         for node in self.nodes() {
-            self.term.jobs.add(Job::Delete { node, chunk: self.id }, false);
+            self.manager.jobs.add(Job::Delete { node, chunk: self.id }, false);
         }
         Ok(())
     }
@@ -98,9 +100,9 @@ impl Made<'_> {
     /// It is a chunk now, and files use it. What daemons said of it while it was nobody's was not listened to: they are asked.
     pub fn settle(self) {
         for node in self.nodes() {
-            self.term.jobs.add(Job::Mend { node, chunk: self.id }, false);
+            self.manager.jobs.add(Job::Mend { node, chunk: self.id }, false);
         }
-        repairing::consider(self.term, self.id);
+        repair::consider(self.manager, self.id);
     }
 
     fn nodes(&self) -> impl Iterator<Item = NodeId> {
@@ -108,40 +110,45 @@ impl Made<'_> {
     }
 }
 
-fn choose(term: &Term, what: &What<'_>) -> Option<Vec<NodeId>> {
+fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
     let first = what.sources.first().filter(|_| what.length > 0)?;
     let good = |chunk: &ChunkState| {
-        let (holders, flaws) = (term.nodes.holders(chunk), term.repairs.flaws(ChunkId(chunk.chunk)));
+        let (holders, flaws) = (manager.nodes.holders(chunk), manager.repairs.flaws(ChunkId(chunk.chunk)));
         // Those of drained daemons are as good as any until they are made up for.
         let is_good = |holder: &&Holder| holder.health != Health::Dead && !flaws.contains_key(&holder.node);
         // Replicas on dead daemons may come back: the new chunk must not replace them with fewer than the write quorum.
-        let quorum = super::write_quorum::required(term, 0, what.replicas).min(holders.len());
+        let quorum = write_quorum::required(manager, 0, what.replicas).min(holders.len());
         holders.iter().filter(is_good).count().max(quorum)
     };
-    let mut random = || term.shared.env.random();
-    compact::targets(
+    let mut random = || manager.leader.master.env.random();
+    compact::plan::targets(
         &ChunkState { wanted_replicas: what.replicas, ..first.clone() },
-        &term.nodes.holders(first),
+        &manager.nodes.holders(first),
         what.sources.iter().map(good).max().unwrap_or(0),
-        &term.nodes.candidates(),
-        &*term.placement,
+        &manager.nodes.candidates(),
+        &*manager.placement,
         ByteLen(what.length),
         &mut random,
     )
 }
 
 /// Every daemon makes its replica by itself. Well: all have it on their disks, and what they have is alike.
-async fn gather(term: &Term, id: ChunkId, what: &What<'_>, nodes: &[NodeId]) -> Result<(), Unmade> {
-    let limit = term.shared.settings.compaction_bandwidth;
+async fn gather(
+    manager: &ChunkManager,
+    id: ChunkId,
+    what: &Rewrite<'_>,
+    nodes: &[NodeId],
+) -> Result<(), RewriteError> {
+    let limit = manager.leader.master.settings.compaction_bandwidth;
     let source = |chunk: &ChunkState| {
-        let flaws = term.repairs.flaws(ChunkId(chunk.chunk));
+        let flaws = manager.repairs.flaws(ChunkId(chunk.chunk));
         let mut nodes: Vec<NodeId> = chunk.nodes.iter().copied().map(NodeId).collect();
         nodes.retain(|node| flaws.get(node).is_none_or(|flaw| !flaw.missing));
-        nodes.sort_by_key(|node| (flaws.contains_key(node), term.nodes.health(*node)));
-        let addresses = nodes.into_iter().filter_map(|node| term.nodes.address(node)).collect();
+        nodes.sort_by_key(|node| (flaws.contains_key(node), manager.nodes.health(*node)));
+        let addresses = nodes.into_iter().filter_map(|node| manager.nodes.address(node)).collect();
         v1::GatherSource { chunk: chunk.chunk, addresses }
     };
-    let wait = repairing::bytes_wait(what.length, limit)
+    let wait = repair::bytes_wait(what.length, limit)
         + Duration::from_millis(GATHER_PIECE_MS * what.pieces.len() as u64);
     let op = order::Op::Gather(v1::GatherOrder {
         chunk: id.get(),
@@ -152,7 +159,7 @@ async fn gather(term: &Term, id: ChunkId, what: &What<'_>, nodes: &[NodeId]) -> 
         bytes_per_second: limit,
         wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
     });
-    let orders = nodes.iter().map(|node| repairing::order_within(term, *node, &op, wait));
+    let orders = nodes.iter().map(|node| repair::order_within(manager, *node, &op, wait));
     let mut alike: Option<OrderDone> = None;
     let mut end = Ok(());
     for (node, done) in nodes.iter().zip(futures::future::join_all(orders).await) {
@@ -161,7 +168,7 @@ async fn gather(term: &Term, id: ChunkId, what: &What<'_>, nodes: &[NodeId]) -> 
                 let same = |other: &OrderDone| (other.length, other.checksum) == (done.length, done.checksum);
                 if done.length != what.length || !alike.as_ref().is_none_or(same) {
                     tracing::error!(chunk = %id, node = hex(*node), "replicas of a new chunk differ: it is given up");
-                    end = Err(Unmade::Failed);
+                    end = Err(RewriteError::Failed);
                 }
                 alike = Some(done);
             }
@@ -169,7 +176,7 @@ async fn gather(term: &Term, id: ChunkId, what: &What<'_>, nodes: &[NodeId]) -> 
                 tracing::warn!(chunk = %id, node = hex(*node), %error, "a new chunk was not made");
                 let lacking = matches!(&error, OrderError::Refused(error)
                     if matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk));
-                end = Err(if lacking { Unmade::Lacking } else { Unmade::Failed });
+                end = Err(if lacking { RewriteError::Lacking } else { RewriteError::Failed });
             }
         }
     }

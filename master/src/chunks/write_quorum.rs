@@ -1,11 +1,12 @@
 //! The write quorum (I12) where placement cannot enforce it: copies by reference, and clients that allocate chunks without knowing
 //! a file's quorum.
 
-use super::store_failed;
-use super::term::Term;
-use crate::{quorum, state};
+use super::manager::ChunkManager;
+use crate::leader::store_failed;
+use crate::state::{self, write_quorum};
 use dfs_proto::limits::LAYOUT_SLICES_MAX;
-use dfs_proto::v1::{self, ErrorCode, answer::Body};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -18,21 +19,21 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 const FILES_MAX: usize = 4096;
 
 /// The quorum of a file with this replication factor and this `min_replicas` of its own (0: none).
-pub fn required(term: &Term, own: u32, replicas: u32) -> usize {
-    let setting = if own == 0 { term.shared.settings.min_replicas } else { own };
-    quorum::required(setting, replicas, term.nodes.registered())
+pub fn required(manager: &ChunkManager, own: u32, replicas: u32) -> usize {
+    let setting = if own == 0 { manager.leader.master.settings.min_replicas } else { own };
+    write_quorum::required(setting, replicas, manager.nodes.registered())
 }
 
 /// Refuses a copy by reference of bytes that have fewer replicas than the target's quorum. The kernel then copies the bytes.
-pub fn check_copy(term: &Term, copy: &v1::CopyRange) -> FsResult<()> {
-    let kv = term.kv();
+pub fn check_copy(manager: &ChunkManager, copy: &v1::CopyRange) -> FsResult<()> {
+    let kv = manager.kv();
     let failed = |error| store_failed("reading the source of a copy", &error);
     let target = state::attr(&*kv, InodeNo(copy.to)).map_err(failed)?;
     let source = state::layout(&*kv, InodeNo(copy.from), copy.from_offset, copy.length, LAYOUT_SLICES_MAX);
     // The state machine refuses what else is wrong with the copy.
     let (Some(target), Ok(source)) = (target, source.map_err(failed)?) else { return Ok(()) };
-    let replicas = if target.replicas == 0 { term.replicas } else { target.replicas };
-    let required = required(term, target.min_replicas, replicas);
+    let replicas = if target.replicas == 0 { manager.leader.replicas } else { target.replicas };
+    let required = required(manager, target.min_replicas, replicas);
     if source.chunks.iter().all(|chunk| chunk.replicas.len() >= required) {
         return Ok(());
     }
@@ -50,7 +51,7 @@ impl Retries {
     /// the bytes to chunks with too few replicas for ever.
     pub fn limit(&self, ino: u64, answer: &mut v1::Answer, now: Duration) {
         let Some(Body::Failure(failure)) = &mut answer.body else { return };
-        if !quorum::is_commit_refusal(failure) {
+        if !write_quorum::is_commit_refusal(failure) {
             return;
         }
         let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -67,7 +68,7 @@ impl Retries {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::failed;
+    use crate::namespace::reply::failed;
 
     #[test]
     fn only_a_refusal_for_the_quorum_that_repeats_becomes_an_error() {
@@ -78,7 +79,7 @@ mod tests {
             let Some(Body::Failure(failure)) = answer.body else { panic!("not a failure") };
             failure.code()
         };
-        let (refusal, start) = (|| quorum::commit_refusal(2, 3), Duration::ZERO);
+        let (refusal, start) = (|| write_quorum::commit_refusal(2, 3), Duration::ZERO);
         for _ in 1..RETRIES {
             assert_eq!(code(1, refusal(), start), ErrorCode::ErrorStaleEpoch);
         }

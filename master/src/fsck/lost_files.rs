@@ -1,4 +1,4 @@
-//! Files with bytes in chunks of which nobody who is there has all: each is told on a line of its own, by its name.
+//! The lost file report: one line, with the path, for each file that has data in a chunk without a complete, reachable replica.
 
 use super::PROBLEMS_MAX;
 use crate::state;

@@ -1,29 +1,35 @@
-//! `dfs fsck`: proves I10 over a consistent view of the whole state, and I1 by asking every daemon for every replica that
-//! counts. Nothing stands still meanwhile. What is wrong with replicas is noted as a report would be, so it is mended.
+//! The online consistency check, `dfs fsck`. It verifies I10 on a consistent view of the whole state, and I1 by asking the
+//! daemons for every listed replica. The cluster keeps serving. A corrupt or missing replica is recorded as if its daemon had
+//! reported it, so repair replaces it.
 //!
-//! `--repair`: what the check of the state finds is mended by commands that judge it again ([`crate::state::Findings`]), and the
-//! state is checked again: mending one thing may show another, and what changed under the check is left to the next one. In the end
-//! the replicas that were found flawed are waited for. What nobody has any more is not: the files are named instead.
+//! With `--repair`, commands correct the faults in the state ([`crate::state::Findings`]); each verifies its fault again. The
+//! check then repeats, because one correction may expose another fault, and rows that changed during a check are left to the next
+//! one. Finally the check waits until the faulty replicas are re-replicated. Where no replica is left, it names the affected
+//! files instead.
 
-use super::sealing;
-use super::term::Term;
-use crate::placement::Health;
-use crate::raft::Piece;
-use crate::repair::Flaw;
+mod lost_files;
+mod repair;
+
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::placement::Health;
+use crate::chunks::repair::plan::Flaw;
+use crate::chunks::{self, replicas};
+use crate::leader::state::LeaderState;
+use crate::leader::store_failed;
+use crate::namespace::state::Namespace;
 use crate::state::{self, Findings};
+use crate::storage::state_store::export::Piece;
 use dfs_proto::limits::{COPY_WAIT_MS, SLOWEST_COPY};
-use dfs_proto::v1::{ChunkState, FsckReply, VerifyOrder, chunk_state::Phase, order};
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{ChunkState, FsckReply, VerifyOrder, order};
 use dfs_proto::{ByteLen, ChunkId, FsError, FsResult, NodeId};
 use futures::StreamExt;
-use lost::Lost;
+use lost_files::Lost;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 use tonic::Status;
-
-mod lost;
-mod mending;
 
 /// Chunks read at once, replicas asked for at once, and how many of these between two words about the progress.
 const PAGE: usize = 1024;
@@ -38,16 +44,16 @@ type Replies = mpsc::Sender<Result<FsckReply, Status>>;
 
 /// Checks everything and tells what it finds, until it is done or nobody listens. `_alone`: a check keeps about what the state
 /// takes in memory, so there is one at a time.
-pub async fn run(term: Arc<Term>, wish: Wish, replies: Replies, _alone: OwnedSemaphorePermit) {
-    let mut ended = term.ended();
+pub async fn run(namespace: Arc<Namespace>, wish: Options, replies: Replies, _alone: OwnedSemaphorePermit) {
+    let mut ended = namespace.leader.ended();
     let result = tokio::select! {
-        result = check(&term, wish, &replies) => result,
-        _ = ended.wait_for(|ended| *ended) => Err(Stop::Gone),
+        result = check(&namespace, wish, &replies) => result,
+        _ = ended.wait_for(|ended| *ended) => Err(Stop::NotLeading),
         () = replies.closed() => return,
     };
     let last = match result {
         Ok(()) => return,
-        Err(Stop::Gone) => Status::unavailable("this master does not lead any more: nothing is proved"),
+        Err(Stop::NotLeading) => Status::unavailable("this master does not lead any more: nothing is proved"),
         Err(Stop::Failed(error)) => Status::internal(error.to_string()),
     };
     // Whoever asked may have gone.
@@ -56,7 +62,7 @@ pub async fn run(term: Arc<Term>, wish: Wish, replies: Replies, _alone: OwnedSem
 
 /// What is to be done besides looking at the state and asking for replicas.
 #[derive(Clone, Copy)]
-pub struct Wish {
+pub struct Options {
     /// Have every byte of every replica read.
     pub deep: bool,
     /// Mend what can be mended.
@@ -65,7 +71,7 @@ pub struct Wish {
 
 /// Why a check did not come to its end.
 enum Stop {
-    Gone,
+    NotLeading,
     Failed(FsError),
 }
 
@@ -75,24 +81,24 @@ impl From<FsError> for Stop {
     }
 }
 
-async fn check(term: &Arc<Term>, wish: Wish, replies: &Replies) -> Result<(), Stop> {
-    let Wish { deep, repair } = wish;
-    term.shared.confirm().await.map_err(|_| Stop::Gone)?;
+async fn check(namespace: &Arc<Namespace>, wish: Options, replies: &Replies) -> Result<(), Stop> {
+    let Options { deep, repair } = wish;
+    namespace.leader.master.confirm().await.map_err(|_| Stop::NotLeading)?;
     let mut reply = FsckReply::default();
     if repair {
-        mending::mend_state(term, replies, &mut reply).await?;
+        repair::mend_state(namespace, replies, &mut reply).await?;
     }
-    let findings = check_state(term, &mut reply).await?;
+    let findings = check_state(&namespace.leader, &mut reply).await?;
     reply.problems = shortened(findings.problems);
     send(replies, &mut reply).await?;
     let (mut flawed, mut lost) = (Vec::new(), Lost::new());
     let mut after = ChunkId(0);
     loop {
-        let page = state::chunks(&*term.kv(), after, PAGE)
-            .map_err(|error| super::store_failed("reading the chunks", &error))?;
+        let page = state::chunks(&*namespace.kv(), after, PAGE)
+            .map_err(|error| store_failed("reading the chunks", &error))?;
         let Some(last) = page.last() else { break };
         after = ChunkId(last.chunk);
-        let found = check_chunks(term, &page, deep, replies, &mut reply, &mut lost).await?;
+        let found = check_chunks(&namespace.chunks, &page, deep, replies, &mut reply, &mut lost).await?;
         if repair {
             flawed.extend(found);
         } else {
@@ -100,13 +106,12 @@ async fn check(term: &Arc<Term>, wish: Wish, replies: &Replies) -> Result<(), St
             tell(replies, &mut reply, &problems).await?;
         }
     }
-    let left = mending::await_replicas(term, replies, flawed, &mut reply, &mut lost).await?;
+    let left = repair::await_replicas(&namespace.chunks, replies, flawed, &mut reply, &mut lost).await?;
     tell(replies, &mut reply, &left).await?;
     if !lost.is_empty() {
-        let kv = term.kv();
-        let files = term.shared.env.blocking(move || lost::tell(&*kv, &lost)).await;
-        let files =
-            files.map_err(|error| super::store_failed("looking whose bytes are lost or away", &error))?;
+        let kv = namespace.kv();
+        let files = namespace.leader.master.env.blocking(move || lost_files::tell(&*kv, &lost)).await;
+        let files = files.map_err(|error| store_failed("looking whose bytes are lost or away", &error))?;
         tell(replies, &mut reply, &files).await?;
     }
     reply.done = true;
@@ -116,22 +121,22 @@ async fn check(term: &Arc<Term>, wish: Wish, replies: &Replies) -> Result<(), St
 /// Asks for every replica of some chunks. Answers those that are missing or damaged, and notes the chunks of which nobody who is
 /// there has all.
 async fn check_chunks(
-    term: &Term,
+    manager: &ChunkManager,
     chunks: &[ChunkState],
     deep: bool,
     replies: &Replies,
     reply: &mut FsckReply,
     lost: &mut Lost,
-) -> Result<Vec<mending::Flawed>, Stop> {
+) -> Result<Vec<repair::Flawed>, Stop> {
     let mut replicas = Vec::new();
     for chunk in chunks {
         let id = ChunkId(chunk.chunk);
         if chunk.phase() != Phase::Sealed {
             // A file may wait for it though no byte of it is committed.
-            if term.jobs.is_parked(id) {
+            if manager.jobs.is_parked(id) {
                 lost.insert(id, true);
             }
-        } else if super::space::is_needed(term, chunk) {
+        } else if replicas::is_needed(manager, chunk) {
             reply.lacking += u64::from(chunk.nodes.len() < chunk.wanted_replicas as usize);
             let length = ByteLen(chunk.committed);
             replicas.extend(chunk.nodes.iter().map(|node| (id, length, NodeId(*node))));
@@ -141,7 +146,7 @@ async fn check_chunks(
     }
     let mut asked = futures::stream::iter(replicas)
         .map(|(chunk, length, node)| async move {
-            (chunk, length, node, check_replica(term, chunk, length, node, deep).await)
+            (chunk, length, node, check_replica(manager, chunk, length, node, deep).await)
         })
         .buffer_unordered(AT_ONCE);
     let mut flawed = Vec::new();
@@ -165,7 +170,7 @@ async fn check_chunks(
             Replica::Away => reply.away += 1,
             Replica::Flawed(_, problem) => {
                 reply.replicas_checked += 1;
-                flawed.push(mending::Flawed { chunk, length, node, problem });
+                flawed.push(repair::Flawed { chunk, length, node, problem });
             }
         }
         if reply.replicas.is_multiple_of(PROGRESS) {
@@ -189,17 +194,17 @@ async fn tell(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -> 
 /// Sends what was found; problems are told once.
 async fn send(replies: &Replies, reply: &mut FsckReply) -> Result<(), Stop> {
     let next = FsckReply { problems: Vec::new(), mended: Vec::new(), ..reply.clone() };
-    replies.send(Ok(std::mem::replace(reply, next))).await.map_err(|_| Stop::Gone)
+    replies.send(Ok(std::mem::replace(reply, next))).await.map_err(|_| Stop::NotLeading)
 }
 
 /// Reads the whole state as it is now, and counts what is in it.
-async fn check_state(term: &Arc<Term>, reply: &mut FsckReply) -> FsResult<Findings> {
-    let export = Arc::new(term.shared.node.export());
+async fn check_state(leader: &LeaderState, reply: &mut FsckReply) -> FsResult<Findings> {
+    let export = Arc::new(leader.master.node.export());
     let mut check = state::Check::default();
     loop {
         let (from, mut so_far) = (Arc::clone(&export), check);
-        let (back, more) = term
-            .shared
+        let (back, more) = leader
+            .master
             .env
             .blocking(move || {
                 let more = match from.next()? {
@@ -213,7 +218,7 @@ async fn check_state(term: &Arc<Term>, reply: &mut FsckReply) -> FsResult<Findin
                 Ok((so_far, more))
             })
             .await
-            .map_err(|error| super::store_failed("reading the state", &error))?;
+            .map_err(|error| store_failed("reading the state", &error))?;
         check = back;
         if !more {
             break;
@@ -221,7 +226,7 @@ async fn check_state(term: &Arc<Term>, reply: &mut FsckReply) -> FsResult<Findin
         tokio::task::yield_now().await;
     }
     (reply.files, reply.chunks) = check.seen();
-    Ok(term.shared.env.blocking(move || Ok(check.findings())).await?)
+    Ok(leader.master.env.blocking(move || Ok(check.findings())).await?)
 }
 
 /// As many problems as are told one by one.
@@ -241,24 +246,30 @@ enum Replica {
     Flawed(Flaw, String),
 }
 
-async fn check_replica(term: &Term, id: ChunkId, length: ByteLen, node: NodeId, deep: bool) -> Replica {
-    if !term.nodes.is_attached(node) || term.nodes.health(node) == Health::Dead {
+async fn check_replica(
+    manager: &ChunkManager,
+    id: ChunkId,
+    length: ByteLen,
+    node: NodeId,
+    deep: bool,
+) -> Replica {
+    if !manager.nodes.is_attached(node) || manager.nodes.health(node) == Health::Dead {
         return Replica::Away;
     }
-    let mut whole = sealing::is_there(term, id, node).await;
+    let mut whole = replicas::is_there(manager, id, node).await;
     if whole && deep {
         let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
         let wait = Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(length.get() / SLOWEST_COPY);
-        let verified = term.nodes.order(term.number, node, &verify, Instant::now() + wait).await;
-        whole = sealing::judge_answer(term, id, node, verified.map(drop));
+        let verified = manager.nodes.order(manager.leader.number, node, &verify, Instant::now() + wait).await;
+        whole = replicas::judge_answer(manager, id, node, verified.map(drop));
     }
-    if whole && !term.repairs.flaws(id).contains_key(&node) {
+    if whole && !manager.repairs.flaws(id).contains_key(&node) {
         return Replica::Whole;
     }
-    super::repairing::consider(term, id);
+    chunks::repair::consider(manager, id);
     // It may have been dropped, or moved, or its daemon may have gone while it was asked for.
-    let listed = sealing::read(term, id).is_some_and(|chunk| chunk.nodes.contains(&node.get()));
-    match term.repairs.flaws(id).get(&node) {
+    let listed = replicas::read(manager, id).is_some_and(|chunk| chunk.nodes.contains(&node.get()));
+    match manager.repairs.flaws(id).get(&node) {
         Some(flaw) if listed => {
             let what = match flaw {
                 Flaw { missing: true, .. } => "missing",

@@ -1,16 +1,16 @@
-//! Which proofs of orders are still good: each is good once.
+//! Replay protection for request signatures: the leader accepts each signature of an administrative request once.
 //!
-//! A proof is made for the challenge of one term of one leader, so what an earlier one obeyed, or this one before it was started
-//! again, is worth nothing. Within its term the leader remembers what it has obeyed, for as long as a proof is not too old; and as
-//! many as it can, the newest: what is no newer than one that was forgotten is refused, as if it had been used.
+//! A signature covers the challenge of one term of one leader, so it is void for any other term or after a restart. Within a term
+//! the leader remembers used signatures until they expire. The table is bounded and keeps the newest: a signature no newer than
+//! an evicted one is refused as used.
 
 use bytes::Bytes;
 use dfs_proto::limits::{PROOF_MS, PROOFS_MAX};
 use std::collections::BTreeSet;
 
-/// The proofs that were used in a term.
+/// The request signatures that were used in a term.
 #[derive(Default)]
-pub struct Proofs {
+pub struct UsedSignatures {
     /// By the time that they name.
     used: BTreeSet<(u64, Bytes)>,
     /// Of this time and before, none is good.
@@ -26,7 +26,7 @@ pub enum Bad {
     Used,
 }
 
-impl Proofs {
+impl UsedSignatures {
     /// Uses a proof of the time `at_ms`, up at the leader's time `now_ms`; both in milliseconds since 1970.
     ///
     /// # Errors
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn a_proof_is_good_once_and_only_about_now() {
-        let mut proofs = Proofs::default();
+        let mut proofs = UsedSignatures::default();
         assert_eq!(proofs.take(NOW, NOW, proof(1)), Ok(()));
         assert_eq!(proofs.take(NOW, NOW, proof(1)), Err(Bad::Used));
         assert_eq!(proofs.take(NOW + 5, NOW, proof(2)), Ok(()), "another order in the same moment");
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn what_is_forgotten_is_not_good_again_even_if_the_clock_is_set_back() {
-        let mut proofs = Proofs::default();
+        let mut proofs = UsedSignatures::default();
         assert_eq!(proofs.take(NOW, NOW, proof(1)), Ok(()));
         let later = NOW + PROOF_MS + 1;
         assert_eq!(proofs.take(later, later, proof(2)), Ok(()));
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn they_are_bounded_in_number_and_the_oldest_go_first() {
-        let mut proofs = Proofs::default();
+        let mut proofs = UsedSignatures::default();
         for number in 0..PROOFS_MAX + 10 {
             assert_eq!(proofs.take(NOW, NOW + number as u64, proof(number)), Ok(()));
             assert!(proofs.used.len() <= PROOFS_MAX);

@@ -1,13 +1,14 @@
 //! Rolling upgrades: the leader learns which feature level each master and chunk daemon supports, and raises the cluster's level when
 //! all support the newest.
 
-use super::admin::not_here;
-use super::term::Term;
-use super::{Shared, clocks};
+use super::context::MasterContext;
+use super::state::LeaderState;
+use super::supervisor::BackgroundJob;
+use super::{clock_skew, not_here};
 use crate::raft::Member;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::admin_client::AdminClient;
-use dfs_proto::v1::{self, DescribeReply, DescribeRequest, MasterStatus, UpgradeReply, system};
+use dfs_proto::v1::{self, DescribeReply, DescribeRequest, MasterStatus, NodeStatus, UpgradeReply, system};
 use dfs_proto::{FeatureLevel, FsError, limits};
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -58,18 +59,18 @@ impl Upgrades {
 }
 
 /// This master's answer to `Describe`.
-pub fn describe(shared: &Shared) -> DescribeReply {
-    DescribeReply { max_level: FeatureLevel::NEWEST.get(), now_ms: shared.env.clock.system_ms() }
+pub fn describe(master: &MasterContext) -> DescribeReply {
+    DescribeReply { max_level: FeatureLevel::NEWEST.get(), now_ms: master.env.clock.system_ms() }
 }
 
-async fn ask(shared: &Shared, address: &str) -> Result<Description, String> {
+async fn ask(master: &MasterContext, address: &str) -> Result<Description, String> {
     let asking = async {
-        let channel = rpc::connect(&shared.env, address, Tuning::default()).await;
+        let channel = rpc::connect(&master.env, address, Tuning::default()).await;
         let channel = channel.map_err(|error| error.to_string().replacen(&format!("{address}: "), "", 1))?;
         match AdminClient::new(channel).describe(DescribeRequest {}).await {
             Ok(reply) => {
                 let DescribeReply { max_level, now_ms } = reply.into_inner();
-                let clock_offset_ms = clocks::offset_ms(now_ms, &*shared.env.clock);
+                let clock_offset_ms = clock_skew::offset_ms(now_ms, &*master.env.clock);
                 Ok(Description { max_level: FeatureLevel::of(max_level), clock_offset_ms })
             }
             Err(status) if status.code() == Code::Unimplemented => {
@@ -82,40 +83,45 @@ async fn ask(shared: &Shared, address: &str) -> Result<Description, String> {
 }
 
 /// Asks all masters, learners included, at the same time.
-async fn survey(shared: &Shared) -> Survey {
-    let status = shared.node.status();
+async fn survey(master: &MasterContext) -> Survey {
+    let status = master.node.status();
     let own = Description { max_level: FeatureLevel::NEWEST, clock_offset_ms: Some(0) };
     let asked = status.members.iter().map(|member| async move {
-        (member.id, if member.id == status.id { Ok(own) } else { ask(shared, &member.address).await })
+        (member.id, if member.id == status.id { Ok(own) } else { ask(master, &member.address).await })
     });
     join_all(asked).await.into_iter().collect()
 }
 
-/// Keeps the survey up to date until the term ends.
-pub async fn run(term: Arc<Term>) {
-    loop {
-        let found = survey(&term.shared).await;
-        *term.upgrades.survey() = found;
-        let pending = term.shared.level().is_ok_and(|level| level < FeatureLevel::NEWEST);
-        tokio::time::sleep(if pending { SURVEY_PENDING } else { SURVEY }).await;
+/// The job that polls the masters for their feature levels and clocks.
+pub struct LevelSurvey(pub Arc<LeaderState>);
+
+impl BackgroundJob for LevelSurvey {
+    async fn run(self) {
+        let Self(leader) = self;
+        loop {
+            let found = survey(&leader.master).await;
+            *leader.upgrades.survey() = found;
+            let pending = leader.master.level().is_ok_and(|level| level < FeatureLevel::NEWEST);
+            tokio::time::sleep(if pending { SURVEY_PENDING } else { SURVEY }).await;
+        }
     }
 }
 
 /// The level that a new cluster starts at: the newest that the settings allow and all its masters support.
-pub async fn initial_level(shared: &Shared) -> FeatureLevel {
-    let wanted = shared.settings.initial_level;
-    let mut found = survey(shared).await;
+pub async fn initial_level(master: &MasterContext) -> FeatureLevel {
+    let wanted = master.settings.initial_level;
+    let mut found = survey(master).await;
     for _ in 1..FIRST_SURVEYS {
         if found.values().all(Result::is_ok) {
             break;
         }
         tokio::time::sleep(FIRST_PAUSE).await;
-        found = survey(shared).await;
+        found = survey(master).await;
     }
     let levels = found.values().map(|answer| answer.as_ref().map_or(FeatureLevel::V1, |of| of.max_level));
     let level = levels.fold(wanted, Ord::min);
     if level < wanted {
-        let cause = master_blockers(&shared.node.status().members, &found, wanted).join("; ");
+        let cause = master_blockers(&master.node.status().members, &found, wanted).join("; ");
         tracing::warn!(%level, cause, "the new cluster starts below the newest feature level");
     }
     level
@@ -135,15 +141,19 @@ fn master_blockers(members: &[Member], survey: &Survey, target: FeatureLevel) ->
 }
 
 /// One line for each master and registered chunk daemon that prevents an upgrade to the newest level, by the last survey.
-pub fn blockers(term: &Term) -> Vec<String> {
-    let survey = term.upgrades.survey().clone();
-    blockers_by(term, &survey)
+pub fn blockers(leader: &LeaderState, daemons: impl FnOnce() -> Vec<NodeStatus>) -> Vec<String> {
+    let survey = leader.upgrades.survey().clone();
+    blockers_by(leader, &survey, daemons)
 }
 
-fn blockers_by(term: &Term, survey: &Survey) -> Vec<String> {
+fn blockers_by(
+    leader: &LeaderState,
+    survey: &Survey,
+    daemons: impl FnOnce() -> Vec<NodeStatus>,
+) -> Vec<String> {
     let target = FeatureLevel::NEWEST;
-    let mut lines = master_blockers(&term.shared.node.status().members, survey, target);
-    for (node, ..) in term.nodes.status() {
+    let mut lines = master_blockers(&leader.master.node.status().members, survey, target);
+    for node in daemons() {
         let why = match node.max_level {
             0 => "cannot be asked (it is not attached)".to_owned(),
             level if level < target.get() => format!("supports only level {level}"),
@@ -160,13 +170,16 @@ fn internal(error: FsError) -> Status {
 }
 
 /// Raises the level to the newest; see admin.proto.
-pub async fn raise(term: &Term) -> Result<UpgradeReply, Status> {
-    let shared = &term.shared;
-    let _changing = term.upgrades.changing.lock().await;
-    shared.confirm().await.map_err(|_| not_here())?;
-    let (previous, target) = (shared.level().map_err(internal)?, FeatureLevel::NEWEST);
+pub async fn raise(
+    leader: &LeaderState,
+    daemons: impl FnOnce() -> Vec<NodeStatus>,
+) -> Result<UpgradeReply, Status> {
+    let master = &leader.master;
+    let _changing = leader.upgrades.changing.lock().await;
+    master.confirm().await.map_err(|_| not_here())?;
+    let (previous, target) = (master.level().map_err(internal)?, FeatureLevel::NEWEST);
     if previous < target {
-        let blockers = blockers_by(term, &survey(shared).await);
+        let blockers = blockers_by(leader, &survey(master).await, daemons);
         if !blockers.is_empty() {
             return Err(Status::failed_precondition(format!(
                 "cannot raise the feature level to {target}: {}; upgrade and start them, or remove them from the cluster",
@@ -174,7 +187,7 @@ pub async fn raise(term: &Term) -> Result<UpgradeReply, Status> {
             )));
         }
         let op = system::Op::RaiseLevel(v1::RaiseLevel { level: target.get() });
-        let raised = shared.system(op).await.map_err(|_| not_here())?;
+        let raised = master.system(op).await.map_err(|_| not_here())?;
         raised.map_err(|error| Status::failed_precondition(error.message))?;
         tracing::info!(%previous, level = %target, "the feature level was raised");
     }
@@ -183,10 +196,10 @@ pub async fn raise(term: &Term) -> Result<UpgradeReply, Status> {
 
 /// Refuses to add a master that is too old for the cluster. One that cannot be asked is left to the Raft probe that follows, which such
 /// a master cannot answer either.
-pub async fn check_new_master(shared: &Shared, address: &str) -> Result<(), Status> {
-    let level = shared.level().map_err(internal)?;
+pub async fn check_new_master(master: &MasterContext, address: &str) -> Result<(), Status> {
+    let level = master.level().map_err(internal)?;
     if level > FeatureLevel::V1
-        && let Ok(Description { max_level, .. }) = ask(shared, address).await
+        && let Ok(Description { max_level, .. }) = ask(master, address).await
         && max_level < level
     {
         return Err(Status::failed_precondition(format!(

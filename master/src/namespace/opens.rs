@@ -1,7 +1,8 @@
-//! Who has which inode open, and which inodes without a name may be freed.
+//! The open file table: which session has which inode open, and which orphans may be freed.
 //!
-//! An inode whose last name is gone is an *orphan*: it lives on while anyone holds it open. The leader counts opens in
-//! memory; an orphan nobody holds open is *queued*, then *reaping* while the command that frees it is on its way.
+//! An inode whose last name is gone is an *orphan*. It exists while any session holds it open. The leader counts opens in memory;
+//! they outlast the return of a lease. An orphan that is not open is *queued*, then *reaping* while the command that frees it is
+//! in flight.
 //!
 //! ```text
 //!  named ──last name gone──▶ orphan, open ──last close──▶ queued ──▶ reaping ──▶ gone
@@ -9,9 +10,9 @@
 //!                └──────────────────────────────────────────┘ └─▶ orphan, open (by a file handle)
 //! ```
 //!
-//! Two races decide the shape. An Open counts *before* it looks the inode up, so a reap either sees the count or the
-//! Open sees the reap. And a Create that opens learns its inode only from its answer: it takes a [`Ticket`] before it is
-//! proposed, and an orphan queued in the meantime waits until every such Create that could mean it has ended.
+//! Two races shape the table. An Open is counted *before* it reads the inode, so either the reap sees the count or the Open sees
+//! the reap. A Create that opens learns its inode only from its result. It takes a [`Ticket`] before it is proposed, and an
+//! orphan queued meanwhile waits until every Create that could refer to it has ended.
 
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,9 +35,9 @@ struct Held {
     access: Access,
 }
 
-/// The open table.
+/// The open files of all sessions, and the orphans that wait to be freed.
 #[derive(Debug, Default)]
-pub struct Opens {
+pub struct OpenTable {
     counts: BTreeMap<InodeNo, BTreeMap<SessionId, Held>>,
     by_session: BTreeMap<SessionId, BTreeSet<InodeNo>>,
     orphans: BTreeSet<InodeNo>,
@@ -48,7 +49,7 @@ pub struct Opens {
     next_ticket: u64,
 }
 
-impl Opens {
+impl OpenTable {
     /// Counts one open. False: the inode is being freed, nothing was counted.
     #[must_use]
     pub fn open(&mut self, session: SessionId, ino: InodeNo) -> bool {
@@ -225,7 +226,7 @@ mod tests {
 
     #[test]
     fn an_orphan_is_freed_when_the_last_holder_closes_it() {
-        let mut opens = Opens::default();
+        let mut opens = OpenTable::default();
         assert!(opens.open(A, INO) && opens.open(A, INO) && opens.open(B, INO));
         opens.orphaned(INO);
         assert!(opens.take_unused(10).is_empty());
@@ -241,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_client_that_asserts_the_greatest_count_may_open_once_more() {
-        let mut opens = Opens::default();
+        let mut opens = OpenTable::default();
         opens.assert_held(A, [(INO, u32::MAX, Access { read: true, write: false })]);
         assert!(opens.open(A, INO));
         assert!(!opens.close(A, INO), "it is open still");
@@ -249,7 +250,7 @@ mod tests {
 
     #[test]
     fn an_orphan_opened_by_its_handle_while_queued_lives_on() {
-        let mut opens = Opens::default();
+        let mut opens = OpenTable::default();
         opens.orphaned(INO);
         assert!(opens.open(A, INO));
         assert!(opens.take_unused(10).is_empty());
@@ -259,7 +260,7 @@ mod tests {
 
     #[test]
     fn an_inode_made_without_a_name_is_safe_once_it_has_one() {
-        let mut opens = Opens::default();
+        let mut opens = OpenTable::default();
         assert!(opens.open(A, INO));
         opens.orphaned(INO);
         opens.named(INO);
@@ -269,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_create_under_way_protects_orphans_queued_after_it_began() {
-        let mut opens = Opens::default();
+        let mut opens = OpenTable::default();
         let ticket = opens.creating();
         opens.orphaned(INO);
         let later = opens.creating();
@@ -284,7 +285,7 @@ mod tests {
 
     #[test]
     fn an_assertion_replaces_what_was_counted() {
-        let mut opens = Opens::default();
+        let mut opens = OpenTable::default();
         assert!(opens.open(A, INO) && opens.open(A, InodeNo(8)));
         opens.orphaned(INO);
         opens.orphaned(InodeNo(8));

@@ -1,18 +1,19 @@
-//! Answers questions, opens files and gives leases: what is read of the applied state and of the leader's memory.
+//! Queries: the read path. It answers lookups, opens and lease requests from the applied state and the session tables, and grants
+//! leases on what it returns.
 
-use super::answers::Appends;
-use super::change;
-use super::connection::{Done, Link};
-use super::requests::{Shown, leased, not_opened, opened, reply};
-use super::{Gone, answer, failed, store_failed};
-use crate::leases::locks::Owner;
-use crate::leases::opens::Access;
-use crate::leases::table::{Clock, Kind};
+use super::claim;
+use super::leases::table::{Clock, Kind};
+use super::link::{SessionLink, not_opened, opened};
+use super::locks::table::Owner;
+use super::opens::Access;
+use super::reply::{Done, Shown, answer, empty, failed, leased, reply};
+use crate::chunks::locations::Appends;
+use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::cred::PRIVILEGED;
-use dfs_proto::v1::{
-    self, Answer, Attr, Cred, ErrorCode, Query, answer::Body, chunk_state::Phase, hold, query,
-};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{self, Answer, Attr, Cred, ErrorCode, Query, hold, query};
 use dfs_proto::{ChunkId, FsError, InodeNo, NodeId};
 use futures::FutureExt;
 use std::sync::Arc;
@@ -50,10 +51,10 @@ pub enum ReadOp {
 
 /// Answers the questions of one frame after one confirmation that this master still leads: from then on the applied
 /// state holds everything that was answered before they arrived.
-pub async fn read(link: Arc<Link>, reads: Vec<Read>) -> Result<Done, Gone> {
-    // An Open counts before it looks; see `leases/opens.rs`.
+pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotLeading> {
+    // An Open counts before it looks; see `namespace/opens.rs`.
     let mut opens = reads.iter().map(|read| Opening::begin(&link, read)).collect::<Vec<_>>();
-    link.term.shared.confirm().await?;
+    link.namespace.leader.master.confirm().await?;
     let mut replies = Vec::with_capacity(reads.len());
     let mut waiting = Vec::new();
     for (at, (read, opening)) in reads.into_iter().zip(opens.drain(..)).enumerate() {
@@ -91,12 +92,12 @@ enum Patience {
 
 /// Answers when the changes that another session buffers are committed.
 async fn look_behind(
-    link: Arc<Link>,
+    link: Arc<SessionLink>,
     read: Read,
     opening: Option<Opening>,
     mut hidden: InodeNo,
-) -> Result<Done, Gone> {
-    let asked = link.term.now();
+) -> Result<Done, NotLeading> {
+    let asked = link.namespace.now();
     loop {
         // Whoever only wants to know what it looks like asks the one who changes it, and does not disturb him.
         if only_looks_at(&read, hidden)
@@ -104,8 +105,8 @@ async fn look_behind(
         {
             return Ok(Done::Reply(reply(read.seq, answer)));
         }
-        let _seen = change::see(&link, hidden).await?;
-        let left = NOTE_WAIT.saturating_sub(link.term.now().saturating_sub(asked));
+        let _seen = claim::see(&link, hidden).await?;
+        let left = NOTE_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let patience = if left.is_zero() { Patience::Nothing } else { Patience::ForNotes };
         match look(&link, &read, opening.as_ref(), patience) {
             Ok(shown) => return Ok(Done::Reply(leased(read.seq, shown))),
@@ -132,10 +133,14 @@ fn only_looks_at(read: &Read, ino: InodeNo) -> bool {
 }
 
 /// Answers with a page of a directory when leases on its entries are to be had: else each entry would be asked for again.
-async fn look_when_noted(link: Arc<Link>, read: Read, mut noted: watch::Receiver<u64>) -> Result<Done, Gone> {
-    let asked = link.term.now();
+async fn look_when_noted(
+    link: Arc<SessionLink>,
+    read: Read,
+    mut noted: watch::Receiver<u64>,
+) -> Result<Done, NotLeading> {
+    let asked = link.namespace.now();
     loop {
-        let left = NOTE_WAIT.saturating_sub(link.term.now().saturating_sub(asked));
+        let left = NOTE_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let in_time =
             !left.is_zero() && matches!(tokio::time::timeout(left, noted.changed()).await, Ok(Ok(())));
         let patience = if in_time { Patience::ForNotes } else { Patience::Nothing };
@@ -149,12 +154,12 @@ async fn look_when_noted(link: Arc<Link>, read: Read, mut noted: watch::Receiver
 
 /// The attributes of an inode with what another session buffers of it, or its extended attributes when the changes are made that this
 /// session's programs were told of. None: it does not say, or may keep what matters.
-async fn look_at_anothers(link: &Link, read: &Read, ino: InodeNo) -> Option<Answer> {
+async fn look_at_anothers(link: &SessionLink, read: &Read, ino: InodeNo) -> Option<Answer> {
     let ReadOp::Query(query) = &read.op else { return None };
     for _ in 0..ASKS {
         // Others have seen what is committed by now: he is to answer when he has heard of it, too.
-        let committed = state::attr(&*link.term.kv(), ino).ok()??.version;
-        let asked = link.term.memory().ask(link.session, ino, committed)?;
+        let committed = state::attr(&*link.namespace.kv(), ino).ok()??.version;
+        let asked = link.namespace.tables().ask(link.session, ino, committed)?;
         let v1::Told { attr, settled, .. } = tokio::time::timeout(ASK_WAIT, asked).await.ok()?.ok()?;
         let told = attr?;
         let is_label = matches!(query.op, Some(query::Op::GetXattr(_) | query::Op::ListXattr(_)));
@@ -190,12 +195,12 @@ async fn look_at_anothers(link: &Link, read: &Read, ino: InodeNo) -> Option<Answ
 
 /// Answers a question or a hold from the applied state.
 fn look(
-    link: &Arc<Link>,
+    link: &Arc<SessionLink>,
     read: &Read,
     opening: Option<&Opening>,
     patience: Patience,
 ) -> Result<Shown, Unready> {
-    let seen = link.term.memory().leases.clock();
+    let seen = link.namespace.tables().leases.clock();
     match &read.op {
         ReadOp::Query(query) => {
             let (answer, seen) = ask_in_time(link, &read.cred, query, seen)?;
@@ -212,7 +217,12 @@ fn look(
 
 /// Answers a question if nobody buffers changes that would falsify the answer, and says when that was seen. Whoever committed
 /// his and gave them up between the look at the state and the look at the leases has changed the inode since then.
-fn ask_in_time(link: &Link, cred: &Cred, query: &Query, mut seen: Clock) -> Result<(Answer, Clock), Unready> {
+fn ask_in_time(
+    link: &SessionLink,
+    cred: &Cred,
+    query: &Query,
+    mut seen: Clock,
+) -> Result<(Answer, Clock), Unready> {
     let mut looks = 1;
     loop {
         let (answer, hidden) = ask_for_names(link, cred, query);
@@ -221,25 +231,25 @@ fn ask_in_time(link: &Link, cred: &Cred, query: &Query, mut seen: Clock) -> Resu
         }
         let hides = query.op.as_ref().and_then(|op| state::shown_as_committed(op, &answer));
         let Some(ino) = hides else { return Ok((answer, seen)) };
-        let memory = link.term.memory();
-        if memory.leases.is_hidden(link.session, ino) {
+        let tables = link.namespace.tables();
+        if tables.leases.is_hidden(link.session, ino) {
             return Err(Unready::Hidden(ino));
         }
-        if !memory.leases.has_changed(link.session, ino, seen) {
+        if !tables.leases.has_changed(link.session, ino, seen) {
             return Ok((answer, seen));
         }
         if looks == LOOKS {
             return Err(Unready::Hidden(ino));
         }
-        (seen, looks) = (memory.leases.clock(), looks + 1);
+        (seen, looks) = (tables.leases.clock(), looks + 1);
     }
 }
 
 /// Answers a question, and says which directory, of those whose names decide the answer, another session may change on its own.
 /// Looked at before the state is: what programs were told by somebody who changes one no more is applied by then.
-fn ask_for_names(link: &Link, cred: &Cred, query: &Query) -> (Answer, Option<InodeNo>) {
+fn ask_for_names(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Option<InodeNo>) {
     let dirs = || match &query.op {
-        Some(op) => state::names_shown(&*link.term.kv(), op),
+        Some(op) => state::names_shown(&*link.namespace.kv(), op),
         None => Ok(Vec::new()),
     };
     let broken = |error| (failed(store_failed("looking whose names are shown", &error)), None);
@@ -248,7 +258,7 @@ fn ask_for_names(link: &Link, cred: &Cred, query: &Query) -> (Answer, Option<Ino
         Err(error) => return broken(error),
     };
     for _ in 0..LOOKS {
-        let hidden = |dir: &&InodeNo| link.term.memory().leases.is_hidden(link.session, **dir);
+        let hidden = |dir: &&InodeNo| link.namespace.tables().leases.is_hidden(link.session, **dir);
         if let Some(dir) = before.iter().find(hidden) {
             return (failed(ErrorCode::ErrorUnavailable), Some(*dir));
         }
@@ -264,7 +274,7 @@ fn ask_for_names(link: &Link, cred: &Cred, query: &Query) -> (Answer, Option<Ino
     (ask(link, cred, query), None)
 }
 
-fn ask(link: &Link, cred: &Cred, query: &Query) -> Answer {
+fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
     let access = match &query.op {
         Some(query::Op::GetSlices(slices)) => opened(link, slices.ino),
         Some(query::Op::GetChunks(chunks)) => opened(link, chunks.ino),
@@ -274,14 +284,14 @@ fn ask(link: &Link, cred: &Cred, query: &Query) -> Answer {
         Ok(access) => access.read,
         Err(error) => return failed(error),
     };
-    match state::query(&*link.term.kv(), cred, query) {
+    match state::query(&*link.namespace.kv(), cred, query) {
         Ok(mut answer) => {
             if let Some(Body::Layout(layout)) = &answer.body {
-                link.term.notice(layout);
+                link.namespace.chunks.notice(layout);
             }
             // Whoever has it open for writing only may see where its bytes are (lseek), but gets no token for them.
             if reads {
-                link.term.complete(link.session, &mut answer, Appends::None);
+                link.namespace.chunks.complete(link.session, &mut answer, Appends::None);
             }
             answer
         }
@@ -292,14 +302,14 @@ fn ask(link: &Link, cred: &Cred, query: &Query) -> Answer {
 /// Gives leases on what an answer shows, but for what others hold write leases on. With patience, a page of a directory many
 /// of whose entries come without one for a moment only is to be given again later.
 fn lease_what_is_shown(
-    link: &Link,
+    link: &SessionLink,
     query: &Query,
     answer: &Answer,
     seen: Clock,
     patience: Patience,
 ) -> Result<Vec<InodeNo>, Unready> {
     use query::Op;
-    let (mut memory, session) = (link.term.memory(), link.session);
+    let (mut tables, session) = (link.namespace.tables(), link.session);
     let dir = match &query.op {
         Some(Op::Lookup(lookup)) => Some(lookup.parent),
         Some(Op::ReadDir(read)) => Some(read.ino),
@@ -327,7 +337,7 @@ fn lease_what_is_shown(
         for entry in page.entries.iter().filter(|entry| entry.attr.is_some()) {
             // What others buffer is not in it: it is shown, but not to be believed.
             let ino = InodeNo(entry.ino);
-            if !memory.leases.is_hidden(session, ino) {
+            if !tables.leases.is_hidden(session, ino) {
                 granted.push(ino);
             }
         }
@@ -339,49 +349,49 @@ fn lease_what_is_shown(
     };
     let wanted = if taken.is_some() { Kind::Write } else { Kind::Read };
     // A stream that was replaced tells nobody of a lease.
-    let serving = memory.serves(session, link.generation);
+    let serving = tables.serves(session, link.generation);
     if serving && patience == Patience::ForNotes {
-        let unnoted = granted.iter().filter(|ino| !memory.leases.is_noted(session, **ino, wanted)).count();
+        let unnoted = granted.iter().filter(|ino| !tables.leases.is_noted(session, **ino, wanted)).count();
         if unnoted >= UNNOTED {
-            let noted = memory.tell_when_noted();
-            memory.dispatch();
+            let noted = tables.hints.tell_when_noted();
+            tables.dispatch();
             return Err(Unready::Unnoted(noted));
         }
     }
     // Others who look into the directory have its lease recalled first, and with it those on what is in it.
-    let with_it = taken.filter(|dir| serving && memory.leases.grant(session, *dir, Kind::Write, seen));
-    let alone = taken.is_some_and(|dir| memory.leases.held(session, dir) == Some(Kind::Write));
+    let with_it = taken.filter(|dir| serving && tables.leases.grant(session, *dir, Kind::Write, seen));
+    let alone = taken.is_some_and(|dir| tables.leases.held(session, dir) == Some(Kind::Write));
     let mut grant = |ino: &InodeNo| {
-        (alone && memory.leases.grant(session, *ino, Kind::Write, seen))
-            || memory.leases.grant(session, *ino, Kind::Read, seen)
+        (alone && tables.leases.grant(session, *ino, Kind::Write, seen))
+            || tables.leases.grant(session, *ino, Kind::Read, seen)
     };
     granted.retain(|ino| serving && grant(ino));
     granted.extend(with_it);
-    memory.dispatch();
+    tables.dispatch();
     Ok(granted)
 }
 
-fn hold_now(link: &Link, hold: &hold::Op) -> Answer {
-    let term = &link.term;
+fn hold_now(link: &SessionLink, hold: &hold::Op) -> Answer {
+    let namespace = &link.namespace;
     match hold {
         hold::Op::Close(close) => {
             let ino = InodeNo(close.ino);
-            let mut memory = term.memory();
-            if memory.serves(link.session, link.generation) && memory.opens.close(link.session, ino) {
-                let granted = memory.locks.release_file(ino, link.session);
-                memory.wake(granted);
+            let mut tables = namespace.tables();
+            if tables.serves(link.session, link.generation) && tables.opens.close(link.session, ino) {
+                let granted = tables.locks.table.release_file(ino, link.session);
+                tables.locks.wake(granted);
             }
             empty()
         }
         hold::Op::ReleaseLocks(release) => {
             let owner = Owner { session: link.session, key: release.owner };
-            let mut memory = term.memory();
-            let granted = memory.locks.release_owner(InodeNo(release.ino), owner);
-            memory.wake(granted);
+            let mut tables = namespace.tables();
+            let granted = tables.locks.table.release_owner(InodeNo(release.ino), owner);
+            tables.locks.wake(granted);
             empty()
         }
         hold::Op::CancelLock(cancel) => {
-            term.memory().cancel_wait(link.session, cancel.seq);
+            namespace.tables().locks.cancel_wait(link.session, cancel.seq);
             empty()
         }
         hold::Op::SealChunk(seal) => seal_chunk(link, seal),
@@ -396,33 +406,29 @@ fn gone(ino: InodeNo) -> FsError {
     FsError::new(ErrorCode::ErrorStale, format!("inode {ino} is gone"))
 }
 
-pub fn empty() -> Answer {
-    answer(Body::Empty(v1::Empty {}))
-}
-
 /// An Open that was counted, and is not granted yet.
 struct Opening {
-    link: Arc<Link>,
+    link: Arc<SessionLink>,
     ino: InodeNo,
     granted: AtomicBool,
 }
 
 impl Opening {
     /// Counts the open. None: it is not an Open, or the inode is being freed.
-    fn begin(link: &Arc<Link>, read: &Read) -> Option<Self> {
+    fn begin(link: &Arc<SessionLink>, read: &Read) -> Option<Self> {
         let ReadOp::Hold(hold::Op::Open(open)) = &read.op else { return None };
         let ino = InodeNo(open.ino);
-        let mut memory = link.term.memory();
-        let counts = memory.serves(link.session, link.generation) && memory.opens.open(link.session, ino);
-        drop(memory);
+        let mut tables = link.namespace.tables();
+        let counts = tables.serves(link.session, link.generation) && tables.opens.open(link.session, ino);
+        drop(tables);
         // Made only when it counts: dropping one takes the lock and takes a count back.
         counts.then(|| Self { link: Arc::clone(link), ino, granted: AtomicBool::new(false) })
     }
 
     fn look(&self, cred: &Cred, open: &v1::Open, seen: Clock) -> Result<Shown, Unready> {
-        let (kv, session) = (self.link.term.kv(), self.link.session);
+        let (kv, session) = (self.link.namespace.kv(), self.link.session);
         let refused = |error: FsError| Ok(Shown::new(failed(error), seen));
-        if self.link.term.memory().leases.is_hidden(session, self.ino) {
+        if self.link.namespace.tables().leases.is_hidden(session, self.ino) {
             return Err(Unready::Hidden(self.ino));
         }
         let attr = match state::check_open(&*kv, cred, open) {
@@ -431,27 +437,27 @@ impl Opening {
             Err(error) => return refused(store_failed("opening a file", &error)),
         };
         let mut leases = {
-            let mut memory = self.link.term.memory();
-            if memory.leases.is_hidden(session, self.ino) {
+            let mut tables = self.link.namespace.tables();
+            if tables.leases.is_hidden(session, self.ino) {
                 return Err(Unready::Hidden(self.ino));
             }
             self.granted.store(true, Ordering::Relaxed);
             let access = Access { read: open.read || open.exec, write: open.write };
-            memory.opens.allow(session, self.ino, access);
+            tables.opens.allow(session, self.ino, access);
             if attr.nlink == 0 {
-                memory.opens.orphaned(self.ino);
+                tables.opens.orphaned(self.ino);
             }
-            let granted = memory.serves(session, self.link.generation)
-                && ((open.write && memory.leases.grant(session, self.ino, Kind::Write, seen))
-                    || memory.leases.grant(session, self.ino, Kind::Read, seen));
-            memory.dispatch();
+            let granted = tables.serves(session, self.link.generation)
+                && ((open.write && tables.leases.grant(session, self.ino, Kind::Write, seen))
+                    || tables.leases.grant(session, self.ino, Kind::Read, seen));
+            tables.dispatch();
             if granted { vec![self.ino] } else { Vec::new() }
         };
         let mut layout = None;
         if open.read && attr.kind() == v1::Kind::File && attr.size > 0 {
             match state::layout(&*kv, self.ino, 0, attr.size, OPEN_SLICES) {
                 Ok(Ok(slices)) => {
-                    self.link.term.notice(&slices);
+                    self.link.namespace.chunks.notice(&slices);
                     layout = Some(slices);
                 }
                 // Only a courtesy: the client asks when it reads.
@@ -468,7 +474,7 @@ impl Opening {
             leases.extend(granted);
         }
         let mut answer = answer(Body::Opened(v1::Opened { attr: Some(attr), layout, beside }));
-        self.link.term.complete(session, &mut answer, Appends::None);
+        self.link.namespace.chunks.complete(session, &mut answer, Appends::None);
         Ok(Shown { answer, seen, leases })
     }
 
@@ -478,16 +484,16 @@ impl Opening {
         let (link, session) = (&self.link, self.link.session);
         let mut granted = Vec::new();
         let may_have = |ino| {
-            let mut memory = link.term.memory();
-            if !memory.serves(session, link.generation) {
+            let mut tables = link.namespace.tables();
+            if !tables.serves(session, link.generation) {
                 return false;
             }
-            let grants = memory.leases.grant(session, ino, Kind::Read, seen);
+            let grants = tables.leases.grant(session, ino, Kind::Read, seen);
             granted.extend(grants.then_some(ino));
-            grants || memory.leases.held(session, ino).is_some()
+            grants || tables.leases.held(session, ino).is_some()
         };
-        let layouts = state::layouts_beside(&*link.term.kv(), cred, self.ino, may_have);
-        link.term.memory().dispatch();
+        let layouts = state::layouts_beside(&*link.namespace.kv(), cred, self.ino, may_have);
+        link.namespace.tables().dispatch();
         let layouts = layouts.unwrap_or_else(|error| {
             store_failed("reading slices", &error);
             Vec::new()
@@ -499,16 +505,16 @@ impl Opening {
 impl Drop for Opening {
     fn drop(&mut self) {
         if !*self.granted.get_mut() {
-            let mut memory = self.link.term.memory();
-            if memory.serves(self.link.session, self.link.generation) {
-                memory.opens.close(self.link.session, self.ino);
+            let mut tables = self.link.namespace.tables();
+            if tables.serves(self.link.session, self.link.generation) {
+                tables.opens.close(self.link.session, self.ino);
             }
         }
     }
 }
 
 /// Gives a lease, once nobody else's is in its way.
-pub async fn take_lease(link: Arc<Link>, seq: u64, take: v1::TakeLease) -> Result<Done, Gone> {
+pub async fn take_lease(link: Arc<SessionLink>, seq: u64, take: v1::TakeLease) -> Result<Done, NotLeading> {
     let refused = |error: FsError| Ok(Done::Reply(reply(seq, failed(error))));
     let ino = InodeNo(take.ino);
     let kind = if take.kind() == v1::LeaseKind::LeaseWrite { Kind::Write } else { Kind::Read };
@@ -518,20 +524,20 @@ pub async fn take_lease(link: Arc<Link>, seq: u64, take: v1::TakeLease) -> Resul
             return refused(access.err().unwrap_or_else(|| not_opened(take.ino)));
         }
     }
-    match state::attr(&*link.term.kv(), ino) {
+    match state::attr(&*link.namespace.kv(), ino) {
         Ok(Some(_)) => {}
         Ok(None) => return refused(gone(ino)),
         Err(error) => return refused(store_failed("reading an inode", &error)),
     }
-    if link.term.memory().leases.is_full(link.session, ino) {
+    if link.namespace.tables().leases.is_full(link.session, ino) {
         // Whoever reads can do without; whoever writes tries again.
         let code = if kind == Kind::Read { ErrorCode::ErrorNoLocks } else { ErrorCode::ErrorUnavailable };
         return refused(FsError::new(code, "all leases are taken; some are asked back"));
     }
-    change::take(&link, ino, kind).await?;
-    link.term.shared.confirm().await?;
-    let seen = link.term.memory().leases.clock();
-    let answer = match state::attr(&*link.term.kv(), ino) {
+    claim::take(&link, ino, kind).await?;
+    link.namespace.leader.master.confirm().await?;
+    let seen = link.namespace.tables().leases.clock();
+    let answer = match state::attr(&*link.namespace.kv(), ino) {
         Ok(Some(attr)) => answer(Body::Leased(v1::Leased { attr: Some(attr) })),
         Ok(None) => failed(gone(ino)),
         Err(error) => failed(store_failed("reading an inode", &error)),
@@ -540,10 +546,10 @@ pub async fn take_lease(link: Arc<Link>, seq: u64, take: v1::TakeLease) -> Resul
 }
 
 /// The client appends no more to one of its chunks.
-fn seal_chunk(link: &Link, seal: &v1::SealChunk) -> Answer {
-    let term = &link.term;
+fn seal_chunk(link: &SessionLink, seal: &v1::SealChunk) -> Answer {
+    let namespace = &link.namespace;
     let id = ChunkId(seal.chunk);
-    match state::chunk_state(&*term.kv(), id) {
+    match state::chunk_state(&*namespace.kv(), id) {
         Ok(Some(chunk)) if chunk.session != link.session.get() => failed(FsError::new(
             ErrorCode::ErrorNotPermitted,
             format!("chunk {id} belongs to another session"),
@@ -551,11 +557,11 @@ fn seal_chunk(link: &Link, seal: &v1::SealChunk) -> Answer {
         Ok(Some(chunk)) => {
             if seal.failed {
                 for node in seal.suspects.iter().filter(|node| chunk.nodes.contains(node)) {
-                    term.nodes.suspect(NodeId(*node));
+                    namespace.chunks.nodes.suspect(NodeId(*node));
                 }
             }
             if chunk.phase() != Phase::Sealed {
-                term.jobs.seal(id, seal.failed);
+                namespace.chunks.jobs.seal(id, seal.failed);
             }
             empty()
         }

@@ -1,89 +1,39 @@
-//! What the leader knows of sessions, leases, opens and locks: one struct behind one mutex, never held across an await.
+//! The session tables: sessions, leases, open files and locks, and the operations that span several of them.
 
-use crate::leases::buckets::Buckets;
-use crate::leases::locks::{Lock, LockTable, Outcome, WaiterId};
-use crate::leases::names::{Name, Names, Turn};
-use crate::leases::opens::{Access, Opens, Ticket};
-use crate::leases::table::{Actions, ClaimId, Kind, Leases, Notes, Recall, What};
+use super::leases::callbacks::GetattrCallbacks;
+use super::leases::hint_queue::HintQueue;
+use super::leases::table::{Actions, ClaimId, Kind, LeaseHints, LeaseTable, Recall, What};
+use super::locks::Locks;
+use super::locks::table::Lock;
+use super::mutations::name_queue::NameQueue;
+use super::opens::{Access, OpenTable, Ticket};
+use super::sessions::Session;
+use crate::state::lease_hints::HintBuckets;
 use dfs_proto::v1::{self, SessionRow};
-use dfs_proto::{ChunkId, FeatureLevel, InodeNo, SessionId};
+use dfs_proto::{ChunkId, InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
-/// The most locks a session may hold and wait for.
-const LOCKS_PER_SESSION: usize = 65_536;
 /// The most leases of all sessions together: at [`BYTES_PER_LEASE`] this is 320 MB.
 ///
-/// [`BYTES_PER_LEASE`]: crate::leases::table::BYTES_PER_LEASE
+/// [`BYTES_PER_LEASE`]: crate::namespace::leases::table::BYTES_PER_LEASE
 const LEASES_MAX: usize = 2_000_000;
 
-/// A session as the leader sees it.
-pub struct Session {
-    pub row: SessionRow,
-    /// Time since boot at its last sign of life, or at the election.
-    pub seen: Duration,
-    /// Counts the streams that attached it; only the newest one serves.
-    pub generation: watch::Sender<u64>,
-    /// It is being closed: nobody attaches it any more.
-    pub closing: bool,
-    pub attached: bool,
-    /// It did not give back a lease in time, or is evicted: it is not listened to any more, and expires when it cannot believe
-    /// any longer that it holds one.
-    pub fenced: bool,
-    /// Leases to ask it for, and inodes to ask it about, when its stream sends next.
-    recalls: Vec<Recall>,
-    asks: Vec<v1::Ask>,
-    /// How many leases it is to give back, whichever it needs least.
-    surplus: usize,
-    /// How many requests it has made of this leader.
-    pub requests: u64,
-    /// The newest feature level that its client supports; None until the client attaches.
-    pub max_level: Option<FeatureLevel>,
-    /// How far its client's clock was ahead at the last keep-alive.
-    pub clock_offset_ms: Option<i64>,
-    /// Wakes its stream.
-    pub wake: Arc<Notify>,
-}
-
-/// How a wait for a lock ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
-    Held,
-    Interrupted,
-}
-
-struct Waiting {
-    session: SessionId,
-    seq: u64,
-    verdict: oneshot::Sender<Verdict>,
-}
-
-/// All of it.
-pub struct Memory {
+/// The tables of what sessions hold, all behind the one mutex that `Namespace::tables` takes.
+///
+/// One lock covers them because a grant, a recall or the end of a session changes several tables atomically. It is never held
+/// across an await. No method takes another lock: waiters are woken through channels.
+pub(crate) struct SessionTables {
     pub sessions: BTreeMap<SessionId, Session>,
-    pub leases: Leases,
-    names: Names,
-    /// Who waits for a claim to pass, or for his turn with names.
+    pub leases: LeaseTable,
+    /// Wakes the tasks whose claims have not passed yet.
     claimants: BTreeMap<ClaimId, oneshot::Sender<()>>,
-    turns: BTreeMap<Turn, oneshot::Sender<()>>,
-    /// Buckets that the log is to note, and whom to tell of new ones.
-    notes: BTreeSet<(SessionId, Kind, u32)>,
-    noting: BTreeSet<(SessionId, Kind, u32)>,
-    /// Notes that the log is forgetting.
-    forgetting: Vec<(SessionId, Kind, u32)>,
-    pub notes_wanted: Arc<Notify>,
-    /// How often the log has noted some.
-    noted: watch::Sender<u64>,
-    /// Questions to those who buffer changes: whom, and who waits for the answer.
-    asked: BTreeMap<u64, (SessionId, oneshot::Sender<v1::Told>)>,
-    next_ask: u64,
-    pub opens: Opens,
-    pub locks: LockTable,
-    waiting: BTreeMap<WaiterId, Waiting>,
-    /// Requests for locks that are not decided about yet: session, sequence, and the stream's generation.
-    lock_requests: BTreeSet<(SessionId, u64, u64)>,
+    pub hints: HintQueue,
+    pub callbacks: GetattrCallbacks,
+    pub names: NameQueue,
+    pub opens: OpenTable,
+    pub locks: Locks,
     /// Sessions of before the election that have not said yet what they hold.
     unclaimed: BTreeSet<SessionId>,
     /// Creates whose stream broke before their answer, and since when.
@@ -92,32 +42,24 @@ pub struct Memory {
     undecided: BTreeMap<ChunkId, Vec<InodeNo>>,
 }
 
-impl Memory {
+impl SessionTables {
     /// At an election: the sessions that exist, seen just now.
     pub fn new(
         sessions: Vec<(SessionId, SessionRow)>,
-        leased: BTreeMap<SessionId, Notes>,
+        leased: BTreeMap<SessionId, LeaseHints>,
         now: Duration,
     ) -> Self {
         let unclaimed = sessions.iter().map(|(id, _)| *id).collect();
         let sessions = sessions.into_iter().map(|(id, row)| (id, Session::new(row, now))).collect();
         Self {
             sessions,
-            leases: Leases::new(LEASES_MAX, leased),
-            names: Names::default(),
+            leases: LeaseTable::new(LEASES_MAX, leased),
             claimants: BTreeMap::new(),
-            turns: BTreeMap::new(),
-            notes: BTreeSet::new(),
-            noting: BTreeSet::new(),
-            forgetting: Vec::new(),
-            notes_wanted: Arc::default(),
-            noted: watch::Sender::new(0),
-            asked: BTreeMap::new(),
-            next_ask: 1,
-            opens: Opens::default(),
-            locks: LockTable::new(LOCKS_PER_SESSION),
-            waiting: BTreeMap::new(),
-            lock_requests: BTreeSet::new(),
+            hints: HintQueue::default(),
+            callbacks: GetattrCallbacks::default(),
+            names: NameQueue::default(),
+            opens: OpenTable::default(),
+            locks: Locks::new(),
             unclaimed,
             abandoned: VecDeque::new(),
             undecided: BTreeMap::new(),
@@ -140,7 +82,7 @@ impl Memory {
         session.asks.clear();
         session.surplus = 0;
         // What the old stream was asked, the new one is not: whoever waits looks again.
-        self.asked.retain(|_, (asked, _)| *asked != id);
+        self.callbacks.cancel(id);
         session.generation.send_modify(|generation| *generation += 1);
         let generation = session.generation.subscribe();
         let number = *generation.borrow();
@@ -191,8 +133,8 @@ impl Memory {
         now: Duration,
     ) -> bool {
         self.opens.assert_held(id, opens);
-        let granted = self.locks.assert_session(id, locks);
-        self.wake(granted);
+        let granted = self.locks.table.assert_session(id, locks);
+        self.locks.wake(granted);
         match leases {
             Some(leases) => self.leases.assert_session(id, leases, now),
             None => self.leases.end_session(id, now),
@@ -217,7 +159,7 @@ impl Memory {
         true
     }
 
-    /// As [`Memory::begin_closing`], unless the session was heard since `before`: None.
+    /// As [`SessionTables::begin_closing`], unless the session was heard since `before`: None.
     pub fn begin_expiring(&mut self, id: SessionId, before: Duration) -> Option<bool> {
         self.sessions.get(&id).filter(|session| session.seen < before)?;
         Some(self.begin_closing(id))
@@ -227,13 +169,13 @@ impl Memory {
     pub fn end_session(&mut self, id: SessionId, now: Duration) -> bool {
         self.sessions.remove(&id);
         self.leases.end_session(id, now);
-        self.notes.retain(|(session, ..)| *session != id);
-        self.asked.retain(|_, (asked, _)| *asked != id);
+        self.hints.notes.retain(|(session, ..)| *session != id);
+        self.callbacks.cancel(id);
         self.dispatch();
         self.end_claimants();
         self.opens.end_session(id);
-        let granted = self.locks.release_session(id);
-        self.wake(granted);
+        let granted = self.locks.table.release_session(id);
+        self.locks.wake(granted);
         self.claimed(id)
     }
 
@@ -257,83 +199,10 @@ impl Memory {
         }
     }
 
-    /// What a client says it holds on one file, about whose locks it decided alone, replaces what the leader thought.
-    pub fn assert_locks(&mut self, ino: InodeNo, session: SessionId, locks: &[Lock]) {
-        let granted = self.locks.assert_file(ino, session, locks);
-        self.wake(granted);
-    }
-
     /// Whether a session may decide about the locks on a file alone: whoever else wants one claims the file first.
     #[must_use]
     pub fn decides_alone(&self, ino: InodeNo, session: SessionId) -> bool {
-        self.leases.held(session, ino) == Some(Kind::Write) && self.locks.is_alone(ino, session)
-    }
-
-    /// Takes a lock or begins to wait for it; `Err` is how the end of the wait is learnt.
-    pub fn lock(
-        &mut self,
-        ino: InodeNo,
-        lock: Lock,
-        wait: bool,
-        seq: u64,
-    ) -> Result<Outcome, (WaiterId, oneshot::Receiver<Verdict>)> {
-        let (outcome, granted) = self.locks.request(ino, lock, wait);
-        self.wake(granted);
-        let Outcome::Waiting(id) = outcome else { return Ok(outcome) };
-        let (verdict, end) = oneshot::channel();
-        self.waiting.insert(id, Waiting { session: lock.owner.session, seq, verdict });
-        Err((id, end))
-    }
-
-    /// A wait ends without the lock, because its stream is gone.
-    pub fn forget_wait(&mut self, id: WaiterId) {
-        self.locks.cancel(id);
-        self.waiting.remove(&id);
-    }
-
-    /// A lock is asked for. Until it is decided about that can be taken back.
-    pub fn expect_lock(&mut self, session: SessionId, seq: u64, generation: u64) {
-        self.lock_requests.insert((session, seq, generation));
-    }
-
-    /// A lock is decided about now, or never. False: it is not wanted any more.
-    pub fn expects_lock(&mut self, session: SessionId, seq: u64, generation: u64) -> bool {
-        self.lock_requests.remove(&(session, seq, generation))
-    }
-
-    /// The client gives up a wait. The wait may have ended: then its answer is on the way.
-    pub fn cancel_wait(&mut self, session: SessionId, seq: u64) {
-        self.lock_requests.retain(|(asker, asked, _)| (*asker, *asked) != (session, seq));
-        let found = self.waiting.iter().find(|(_, wait)| wait.session == session && wait.seq == seq);
-        if let Some(id) = found.map(|(id, _)| *id)
-            && self.locks.cancel(id)
-        {
-            self.end_wait(id, Verdict::Interrupted);
-        }
-    }
-
-    /// The client leaves: it waits for nothing any more.
-    pub fn cancel_waits(&mut self, session: SessionId) {
-        self.lock_requests.retain(|(asker, ..)| *asker != session);
-        let waits = self.waiting.iter().filter(|(_, wait)| wait.session == session);
-        for id in waits.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.locks.cancel(id);
-            self.end_wait(id, Verdict::Interrupted);
-        }
-    }
-
-    /// Tells waiters that they hold their locks now.
-    pub fn wake(&mut self, granted: Vec<WaiterId>) {
-        for id in granted {
-            self.end_wait(id, Verdict::Held);
-        }
-    }
-
-    fn end_wait(&mut self, id: WaiterId, verdict: Verdict) {
-        if let Some(wait) = self.waiting.remove(&id) {
-            // A stream that broke in between holds the lock until its client attaches again and says what it knows.
-            let _gone = wait.verdict.send(verdict);
-        }
+        self.leases.held(session, ino) == Some(Kind::Write) && self.locks.table.is_alone(ino, session)
     }
 
     /// A Create with `open` lost its stream before it was answered. It may yet be applied and its client may yet ask
@@ -352,33 +221,7 @@ impl Memory {
 }
 
 /// Leases, names and those who wait for them.
-impl Memory {
-    /// Lines up for names; `told`: the session whose programs were told of the change. None: it is its turn already.
-    pub fn take_names(
-        &mut self,
-        names: Vec<Name>,
-        told: Option<SessionId>,
-    ) -> (Turn, Option<oneshot::Receiver<()>>) {
-        let (turn, first) = self.names.take(names, told);
-        let waiting = (!first).then(|| {
-            let (sender, waiting) = oneshot::channel();
-            self.turns.insert(turn, sender);
-            waiting
-        });
-        (turn, waiting)
-    }
-
-    /// Gives names back, or stops waiting for them.
-    pub fn give_back_names(&mut self, turn: Turn) {
-        self.turns.remove(&turn);
-        for next in self.names.give_back(turn) {
-            if let Some(sender) = self.turns.remove(&next) {
-                // Whoever has gone gives it back by himself.
-                let _gone = sender.send(());
-            }
-        }
-    }
-
+impl SessionTables {
     /// Makes a claim. None: it has passed already.
     pub fn claim(
         &mut self,
@@ -425,67 +268,50 @@ impl Memory {
                 session.wake.notify_one();
             }
         }
-        let noting = &self.noting;
-        self.notes.extend(notes.into_iter().filter(|note| !noting.contains(note)));
-        if !self.notes.is_empty() {
-            self.notes_wanted.notify_one();
+        let noting = &self.hints.noting;
+        self.hints.notes.extend(notes.into_iter().filter(|note| !noting.contains(note)));
+        if !self.hints.notes.is_empty() {
+            self.hints.notes_wanted.notify_one();
         }
     }
 
-    /// The buckets that the log is to note; [`Memory::noted`] follows.
-    pub fn take_notes(&mut self) -> BTreeSet<(SessionId, Kind, u32)> {
-        self.noting = std::mem::take(&mut self.notes);
-        self.noting.clone()
-    }
-
-    /// Notes that the log is to forget, after a look at so many leases; [`Memory::noted`] follows. None: all have been looked at.
+    /// Notes that the log is to forget, after a look at so many leases; [`SessionTables::noted`] follows. None: all have been looked at.
     pub fn take_unused_notes(&mut self, leases: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
-        self.forgetting = self.leases.take_unused(leases)?;
-        Some(self.forgetting.clone())
+        self.hints.forgetting = self.leases.take_unused(leases)?;
+        Some(self.hints.forgetting.clone())
     }
 
     /// Of the notes that the log is to forget it keeps those of these buckets, so they stay known here: else they could never be taken
     /// back. Answers the others.
-    pub fn keep_notes(&mut self, kept: &Buckets, now: Duration) -> Vec<(SessionId, Kind, u32)> {
-        let all = std::mem::take(&mut self.forgetting);
+    pub fn keep_notes(&mut self, kept: &HintBuckets, now: Duration) -> Vec<(SessionId, Kind, u32)> {
+        let all = std::mem::take(&mut self.hints.forgetting);
         let (kept, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|(.., bucket)| kept.has(*bucket));
         for (session, kind, bucket) in kept {
             self.leases.noted(session, kind, bucket, now);
         }
-        self.forgetting = left;
+        self.hints.forgetting = left;
         // Whoever waits to make something there looks again: perhaps no command follows.
-        self.noted.send_modify(|times| *times += 1);
+        self.hints.noted.send_modify(|times| *times += 1);
         self.dispatch();
-        self.forgetting.clone()
-    }
-
-    /// Whether the log is forgetting notes of a session.
-    #[must_use]
-    pub fn forgets_notes_of(&self, session: SessionId) -> bool {
-        self.forgetting.iter().any(|(of, ..)| *of == session)
+        self.hints.forgetting.clone()
     }
 
     /// The log has noted and forgotten what was taken, or has not (`done`).
     pub fn noted(&mut self, done: bool, now: Duration) {
-        for (session, kind, bucket) in std::mem::take(&mut self.forgetting) {
+        for (session, kind, bucket) in std::mem::take(&mut self.hints.forgetting) {
             if !done {
                 self.leases.noted(session, kind, bucket, now);
             }
         }
-        for (session, kind, bucket) in std::mem::take(&mut self.noting) {
+        for (session, kind, bucket) in std::mem::take(&mut self.hints.noting) {
             if done {
                 self.leases.noted(session, kind, bucket, now);
             } else {
-                self.notes.insert((session, kind, bucket));
+                self.hints.notes.insert((session, kind, bucket));
             }
         }
-        self.noted.send_modify(|times| *times += 1);
+        self.hints.noted.send_modify(|times| *times += 1);
         self.dispatch();
-    }
-
-    /// Changes when the log has noted buckets, perhaps those that are wanted now, or has forgotten some.
-    pub fn tell_when_noted(&self) -> watch::Receiver<u64> {
-        self.noted.subscribe()
     }
 
     /// Asks whoever buffers changes of an inode what it looks like. None: nobody else does, as far as is known.
@@ -497,23 +323,10 @@ impl Memory {
     ) -> Option<oneshot::Receiver<v1::Told>> {
         let writer = self.leases.writer(ino).filter(|writer| *writer != session)?;
         let holder = self.sessions.get_mut(&writer)?;
-        let ask = self.next_ask;
-        self.next_ask += 1;
+        let ask = self.callbacks.next_number();
         holder.asks.push(v1::Ask { ask, ino: ino.get(), version });
         holder.wake.notify_one();
-        let (sender, answer) = oneshot::channel();
-        self.asked.insert(ask, (writer, sender));
-        Some(answer)
-    }
-
-    /// Somebody who was asked has answered.
-    pub fn told(&mut self, session: SessionId, told: v1::Told) {
-        if self.asked.get(&told.ask).is_some_and(|(asked, _)| *asked == session)
-            && let Some((_, sender)) = self.asked.remove(&told.ask)
-        {
-            // Whoever asked may have gone.
-            let _gone = sender.send(told);
-        }
+        Some(self.callbacks.expect(ask, writer))
     }
 
     /// Asks for leases back when there are nearly too many.
@@ -542,53 +355,32 @@ impl Memory {
     }
 }
 
-impl Session {
-    /// A session that nothing serves yet.
-    pub fn new(row: SessionRow, now: Duration) -> Self {
-        Self {
-            row,
-            seen: now,
-            generation: watch::Sender::new(0),
-            closing: false,
-            attached: false,
-            fenced: false,
-            recalls: Vec::new(),
-            asks: Vec::new(),
-            surplus: 0,
-            requests: 0,
-            max_level: None,
-            clock_offset_ms: None,
-            wake: Arc::default(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::leases::buckets::bucket_of;
+    use crate::state::lease_hints::bucket_of;
 
     #[test]
     fn who_gets_a_lease_because_another_session_comes_back_hears_of_it() {
         let now = Duration::from_secs(100);
         let [comes_back, waits, holds] = [1, 2, 3].map(SessionId);
         let sessions = [comes_back, waits, holds].map(|id| (id, SessionRow::default()));
-        let mut memory = Memory::new(sessions.to_vec(), BTreeMap::new(), now);
+        let mut tables = SessionTables::new(sessions.to_vec(), BTreeMap::new(), now);
         let (one, other) = (InodeNo(7), InodeNo(8));
         for id in [comes_back, waits, holds] {
-            memory.assert_held(id, [], &[], Some(Vec::new()), now);
+            tables.assert_held(id, [], &[], Some(Vec::new()), now);
             for kind in [Kind::Read, Kind::Write] {
-                memory.leases.noted(id, kind, bucket_of(one), now);
+                tables.leases.noted(id, kind, bucket_of(one), now);
             }
         }
-        assert!(memory.claim(holds, What::Take(Kind::Write), vec![other], now).1.is_none());
-        let (_, change) = memory.claim(comes_back, What::Change, vec![one, other], now);
-        let (_, lease) = memory.claim(waits, What::Take(Kind::Read), vec![one], now);
+        assert!(tables.claim(holds, What::Take(Kind::Write), vec![other], now).1.is_none());
+        let (_, change) = tables.claim(comes_back, What::Change, vec![one, other], now);
+        let (_, lease) = tables.claim(waits, What::Take(Kind::Read), vec![one], now);
         let (mut change, mut lease) = (change.expect("somebody writes"), lease.expect("it came later"));
         assert!(change.try_recv().is_err() && lease.try_recv().is_err());
-        assert!(memory.attach(comes_back, now).is_some());
+        assert!(tables.attach(comes_back, now).is_some());
         assert_eq!(lease.try_recv(), Ok(()));
-        assert_eq!(memory.leases.held(waits, one), Some(Kind::Read));
+        assert_eq!(tables.leases.held(waits, one), Some(Kind::Read));
     }
 
     #[test]
@@ -596,11 +388,11 @@ mod tests {
         let [elected, before, now] = [100, 110, 130].map(Duration::from_secs);
         let [gone, back] = [1, 2].map(SessionId);
         let sessions = [gone, back].map(|id| (id, SessionRow::default()));
-        let mut memory = Memory::new(sessions.to_vec(), BTreeMap::new(), elected);
+        let mut tables = SessionTables::new(sessions.to_vec(), BTreeMap::new(), elected);
         // Both were silent for too long, and it is the other one's turn first.
-        assert_eq!(memory.begin_expiring(gone, before), Some(true));
-        assert!(memory.attach(back, now).is_some() && memory.attach(gone, now).is_none());
-        assert_eq!(memory.begin_expiring(back, before), None);
-        assert_eq!(memory.begin_expiring(gone, before), Some(false), "it was refused, and is tried again");
+        assert_eq!(tables.begin_expiring(gone, before), Some(true));
+        assert!(tables.attach(back, now).is_some() && tables.attach(gone, now).is_none());
+        assert_eq!(tables.begin_expiring(back, before), None);
+        assert_eq!(tables.begin_expiring(gone, before), Some(false), "it was refused, and is tried again");
     }
 }

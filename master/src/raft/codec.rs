@@ -1,27 +1,18 @@
-//! How Raft's own data looks on disk and on the wire: entries, votes, membership, messages between masters.
+//! The Raft codec: the encoding of entries, votes and the messages between masters.
 //!
-//! Everything is protobuf (the messages below, field numbers never reused), so that fields can be added. The payload of
-//! a normal entry is an encoded `v1::Batch`; it is encoded once by the leader and carried as bytes from there on.
+//! Everything is protobuf, and field numbers are never reused, so fields can be added. The leader encodes the payload of a normal
+//! entry once; from there on it travels as bytes. `storage/raft_meta.rs` has the rows that the state store and checkpoints share.
 
-use super::types::{Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, Vote};
+use super::types::{self, Entry, Payload};
+use crate::storage::files::invalid;
+use crate::storage::raft_meta::{
+    AppliedRow, LogId, LogIdRow, MembershipRow, Vote, membership, membership_row,
+};
 use bytes::Bytes;
-use openraft::{BasicNode, CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-
-/// The version of everything in this file.
-pub const VERSION: u32 = 1;
-
-#[derive(Clone, PartialEq, Message)]
-pub struct LogIdRow {
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(uint64, tag = "2")]
-    pub node: u64,
-    #[prost(uint64, tag = "3")]
-    pub index: u64,
-}
 
 #[derive(Clone, PartialEq, Message)]
 pub struct VoteRow {
@@ -31,38 +22,6 @@ pub struct VoteRow {
     pub node: u64,
     #[prost(bool, tag = "3")]
     pub committed: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct VotersRow {
-    #[prost(uint64, repeated, tag = "1")]
-    pub ids: Vec<u64>,
-}
-
-/// One configuration of voters, or two while it changes; the nodes that are in none are learners.
-#[derive(Clone, PartialEq, Message)]
-pub struct MembershipRow {
-    #[prost(message, repeated, tag = "1")]
-    pub configs: Vec<VotersRow>,
-    #[prost(btree_map = "uint64, string", tag = "2")]
-    pub nodes: BTreeMap<u64, String>,
-}
-
-/// What the state store keeps under its one Raft key, and what a snapshot's header says: the last entry applied.
-#[derive(Clone, PartialEq, Message)]
-pub struct AppliedRow {
-    #[prost(uint32, tag = "1")]
-    pub version: u32,
-    #[prost(message, optional, tag = "2")]
-    pub last: Option<LogIdRow>,
-    #[prost(message, optional, tag = "3")]
-    pub membership_at: Option<LogIdRow>,
-    #[prost(message, optional, tag = "4")]
-    pub membership: Option<MembershipRow>,
-    #[prost(string, tag = "5")]
-    pub snapshot: String,
-    #[prost(string, tag = "6")]
-    pub cluster: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -140,7 +99,7 @@ pub struct AppendRow {
     pub mark: Option<MarkRow>,
 }
 
-/// What a master is known to have acknowledged (marks.rs). The first release neither sends nor reads it.
+/// What a master is known to have acknowledged (`voter/high_water_marks.rs`). The first release neither sends nor reads it.
 #[derive(Clone, PartialEq, Message)]
 pub struct MarkRow {
     #[prost(message, optional, tag = "1")]
@@ -191,7 +150,7 @@ pub struct VotedRow {
     /// Whoever asked is none of the masters any more.
     #[prost(bool, tag = "4")]
     pub removed: bool,
-    /// In the answer to a query (position.rs): the sender is joining, and its mark of the receiver.
+    /// In the answer to a query (`transport/log_position.rs`): the sender is joining, and its mark of the receiver.
     #[prost(bool, tag = "5")]
     pub joining: bool,
     #[prost(message, optional, tag = "6")]
@@ -262,33 +221,8 @@ const BLANK: u32 = 0;
 const BATCH: u32 = 1;
 const MEMBERSHIP: u32 = 2;
 
-/// An error about bytes that this version cannot read.
-pub fn invalid(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
-}
-
 fn required<T>(field: Option<T>, what: &str) -> io::Result<T> {
     field.ok_or_else(|| invalid(format!("a Raft message without its {what}")))
-}
-
-impl From<&LogId> for LogIdRow {
-    fn from(id: &LogId) -> Self {
-        Self { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
-    }
-}
-
-impl From<&LogIdRow> for LogId {
-    fn from(row: &LogIdRow) -> Self {
-        Self::new(CommittedLeaderId::new(row.term, row.node), row.index)
-    }
-}
-
-pub fn log_id_row(id: Option<&LogId>) -> Option<LogIdRow> {
-    id.map(Into::into)
-}
-
-pub fn log_id(row: Option<&LogIdRow>) -> Option<LogId> {
-    row.map(Into::into)
 }
 
 impl From<&Vote> for VoteRow {
@@ -312,75 +246,8 @@ pub fn vote(row: Option<&VoteRow>) -> io::Result<Vote> {
     required(row, "vote").map(Into::into)
 }
 
-fn membership_row(membership: &Membership) -> MembershipRow {
-    MembershipRow {
-        configs: membership
-            .get_joint_config()
-            .iter()
-            .map(|voters| VotersRow { ids: voters.iter().copied().collect() })
-            .collect(),
-        nodes: membership.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),
-    }
-}
-
-fn membership(row: &MembershipRow) -> Membership {
-    let configs: Vec<BTreeSet<u64>> =
-        row.configs.iter().map(|voters| voters.ids.iter().copied().collect()).collect();
-    let nodes: BTreeMap<u64, BasicNode> =
-        row.nodes.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect();
-    Membership::new(configs, nodes)
-}
-
-/// The last entry applied and the membership as of it, as bytes.
-pub fn applied_row(last: Option<&LogId>, stored: &StoredMembership) -> AppliedRow {
-    AppliedRow {
-        version: VERSION,
-        last: log_id_row(last),
-        membership_at: log_id_row(stored.log_id().as_ref()),
-        membership: Some(membership_row(stored.membership())),
-        snapshot: String::new(),
-        cluster: String::new(),
-    }
-}
-
-impl AppliedRow {
-    /// Reads the row back.
-    ///
-    /// # Errors
-    /// When it is damaged or of another version.
-    pub fn read(bytes: &[u8]) -> io::Result<Self> {
-        let row = Self::decode(bytes).map_err(invalid)?;
-        if row.version != VERSION {
-            return Err(invalid(format!("version {} where this program knows {VERSION}", row.version)));
-        }
-        Ok(row)
-    }
-
-    pub fn last(&self) -> Option<LogId> {
-        log_id(self.last.as_ref())
-    }
-
-    pub fn membership(&self) -> StoredMembership {
-        let inner = self.membership.as_ref().map(membership).unwrap_or_default();
-        StoredMembership::new(log_id(self.membership_at.as_ref()), inner)
-    }
-
-    pub fn snapshot_meta(&self) -> SnapshotMeta {
-        SnapshotMeta {
-            last_log_id: self.last(),
-            last_membership: self.membership(),
-            snapshot_id: self.snapshot.clone(),
-        }
-    }
-
-    pub fn of_snapshot(meta: &SnapshotMeta, cluster: &str) -> Self {
-        let row = applied_row(meta.last_log_id.as_ref(), &meta.last_membership);
-        Self { snapshot: meta.snapshot_id.clone(), cluster: cluster.to_owned(), ..row }
-    }
-}
-
 /// An entry's payload as kind and bytes; a batch is not copied.
-pub fn payload_parts(payload: &EntryPayload<super::types::TypeConfig>) -> (u32, Bytes) {
+pub fn payload_parts(payload: &EntryPayload<types::TypeConfig>) -> (u32, Bytes) {
     match payload {
         EntryPayload::Blank => (BLANK, Bytes::new()),
         EntryPayload::Normal(batch) => (BATCH, batch.0.clone()),
@@ -418,6 +285,8 @@ impl TryFrom<EntryRow> for Entry {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::storage::raft_meta::{Membership, StoredMembership, VERSION, applied_row};
+    use openraft::{BasicNode, CommittedLeaderId};
     use proptest::prelude::*;
 
     pub fn any_log_id() -> impl Strategy<Value = LogId> {

@@ -1,10 +1,11 @@
-//! What the fuzzer reaches of this module's decoders (tests/fuzz).
+//! Fuzzing entry points for the decoders of messages, checkpoints and the log (tests/fuzz).
 
 use super::codec::{self, Body, Envelope};
-use super::disk_log::DiskLog;
-use super::room::Room;
-use super::snapshot::SnapshotData;
+use super::log::disk::DiskLog;
 use super::types::Entry;
+use crate::storage::checkpoint::CheckpointData;
+use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::raft_meta;
 use prost::Message;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ pub fn envelope(bytes: &[u8]) {
     match envelope.body {
         Some(Body::Append(append)) => {
             let _ = codec::vote(append.vote.as_ref());
-            let _ = codec::log_id(append.previous.as_ref());
+            let _ = raft_meta::log_id(append.previous.as_ref());
             let entries: std::io::Result<Vec<Entry>> =
                 append.entries.into_iter().map(TryInto::try_into).collect();
             drop(entries);
@@ -31,7 +32,7 @@ pub fn envelope(bytes: &[u8]) {
 
 /// A snapshot file.
 pub fn snapshot(bytes: &[u8]) {
-    let _ = SnapshotData::memory(bytes.to_vec().into()).verify();
+    let _ = CheckpointData::memory(bytes.to_vec().into()).verify();
 }
 
 /// A directory whose only log file has these bytes. What is opened can be read.
@@ -43,7 +44,7 @@ pub fn log(dir: &Path, bytes: &[u8]) {
     std::fs::create_dir_all(dir).expect("a directory");
     // The name that the first file gets.
     std::fs::write(dir.join("r-00_000_000_000_000_000_000.wal"), bytes).expect("written");
-    if let Ok(log) = DiskLog::open(dir, &Arc::new(Room::unlimited())) {
+    if let Ok(log) = DiskLog::open(dir, &Arc::new(DiskReserve::unlimited())) {
         let (_, last) = log.ends().expect("open");
         let entries = log.read(0, u64::MAX, usize::MAX).expect("readable");
         assert_eq!(entries.last().map(|(id, _)| *id), last.filter(|_| !entries.is_empty()));

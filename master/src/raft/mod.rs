@@ -1,74 +1,44 @@
-//! Consensus: the replicated log, the state store that it is applied to, snapshots, and the way to the other masters.
+//! Consensus: the replicated log and its application to the state store, built on openraft.
 //!
-//! [`Node`] is all that the rest of the master sees: it proposes commands, waits until reads are safe, and watches who
-//! leads. Below it, openraft decides; `log` and `disk_log` keep what it must not forget, `store` applies entries and
-//! builds snapshots, `network` and `service` carry its messages, `recover` and `replay` bring the parts in line at a start.
-//! `backup` and `restore` are what an operator does to all of it. `joining`, `admission` and `rollback` keep a master that has lost
-//! data out of quorums.
+//! The rest of the master uses [`Node`] to propose commands, to wait until reads are linearizable, and to watch leadership.
+//! Commands are opaque here; `commands.rs` in the crate's root interprets them.
+//!
+//! `log/` persists entries and votes. `state_machine.rs` applies entries to the local replica (`replica.rs`), and
+//! `checkpointer.rs` bounds the log. `transport/` sends messages and `service/` receives them. `startup.rs` and `replay.rs`
+//! reconcile the storage at a start. `voter/` and `membership/` change the group and keep a master that has lost data out of
+//! quorums.
+//!
+//! What openraft calls a snapshot is a *checkpoint* in this crate.
 
-mod admission;
-mod auth;
-mod backlog;
-mod backup;
-mod buffered;
+mod checkpointer;
 mod codec;
-mod confirm;
-mod disk_log;
-mod dispatch;
-mod elections;
-mod export;
-#[cfg(test)]
-mod flips;
 #[cfg(fuzzing)]
 pub mod fuzz;
-mod handover;
-mod hits;
-mod identity;
-mod inventory;
-mod joining;
-mod log;
-mod marks;
-mod members;
-#[cfg(test)]
-mod members_tests;
-mod network;
+mod leadership;
+pub(crate) mod log;
+mod membership;
 mod node;
-mod parts;
-mod position;
-mod propose;
-mod recover;
-mod replay;
-mod replication;
-mod restore;
-mod rollback;
-mod room;
+mod proposer;
+mod read_barrier;
+pub(crate) mod replay;
+pub(crate) mod replica;
 mod service;
-mod sim;
-mod sim_kv;
-mod sled_kv;
-mod snapshot;
-mod store;
-mod survivor;
+pub(crate) mod startup;
+mod state_machine;
 #[cfg(test)]
 mod tests;
+mod transport;
 mod types;
-
-pub use backup::{Backup, check as check_backup};
-pub use export::Piece;
-pub use hits::CacheHits;
-pub use inventory::{Inventory, Needed};
-pub use members::ChangeError;
-pub use node::Node;
-pub use restore::{Restore, Restored};
-pub use service::RaftService;
-pub use sim::{Crashed, SimStorage};
-pub use survivor::{BEFORE as BEFORE_RECOVERY, recover as recover_alone};
+mod voter;
 
 use dfs_proto::token::ClusterKey;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
+
+pub use crate::storage::Storage;
+pub use membership::reconfigure::ChangeError;
+pub use node::Node;
 
 /// What a master needs to know to take part.
 #[derive(Clone)]
@@ -86,7 +56,7 @@ pub struct RaftConfig {
     /// The name that the cluster key gives the cluster.
     pub cluster_id: String,
     pub key: ClusterKey,
-    /// Bytes that are kept free on the disk of the data directory (room.rs); 0: none.
+    /// Bytes that are kept free on the disk of the data directory (`storage/disk_reserve.rs`); 0: none.
     pub reserve_bytes: u64,
     /// Memory for the state store's cache.
     pub state_cache_bytes: u64,
@@ -103,25 +73,6 @@ impl RaftConfig {
     /// The default times: a heartbeat each 100 ms, elections after 300 to 600 ms.
     pub const HEARTBEAT: Duration = Duration::from_millis(100);
     pub const ELECTION: (Duration, Duration) = (Duration::from_millis(300), Duration::from_millis(600));
-}
-
-/// Where a master keeps its log and state.
-#[derive(Clone)]
-pub enum Storage {
-    Disk,
-    /// In memory that outlives a restart of the simulated master.
-    Sim(Arc<SimStorage>),
-}
-
-/// Why a master could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Wrong settings, or a directory of somebody else: exit status 2.
-    #[error("{0}")]
-    Usage(String),
-    /// Exit status 1.
-    #[error("{0}")]
-    Failed(String),
 }
 
 /// This master does not lead, or stopped leading before the outcome was known.

@@ -1,31 +1,37 @@
-//! One master's part in the cluster: starts and stops everything in this folder.
+//! The Raft node: starts and stops consensus on one master, and is the interface for proposals and linearizable reads.
 
-use super::admission::Admission;
-use super::auth::{Auth, Group};
-use super::confirm::{self, Reader};
-use super::elections::Bar;
-use super::identity::KnownLevel;
+use super::checkpointer::{purge, snapshot_what_the_log_lacks, take_snapshots};
+use super::leadership::{LeadershipWatcher, PublishedLeadership};
 use super::log::LogStore;
-use super::marks::MarksFile;
-use super::network::{Network, probe};
-use super::position::Position;
-use super::propose::{Batcher, Proposal};
-use super::recover::{self, Opened};
+use super::membership::admission::Admission;
+use super::membership::bootstrap::form_cluster;
+use super::membership::rollback::{self, Detector};
+use super::proposer::{Proposal, Proposer};
+use super::read_barrier::{self, Reader};
 use super::replay::replay;
-use super::rollback::{self, Detector};
-use super::room::{self, Level};
+use super::replica::{ReplicaState, StateExport};
 use super::service::RaftService;
-use super::store::{Shared, StateExport, StateMachine};
-use super::types::Raft;
-use super::{CacheHits, Leadership, Member, NotLeader, RaftConfig, RaftStatus, StartError, Storage};
-use crate::state::{Applied, Kv};
+use super::startup::{Opened, open};
+use super::state_machine::StateMachine;
+use super::transport::auth::{Auth, Group};
+use super::transport::network::Network;
+use super::types::{Position, Raft};
+use super::voter::candidacy::Bar;
+use super::voter::high_water_marks::MarksFile;
+use super::{Leadership, Member, NotLeader, RaftConfig, RaftStatus};
+use crate::commands::{Command, Outcome};
+use crate::error::StartError;
+use crate::state::Kv;
+use crate::storage::disk_reserve::{self, SpaceLevel};
+use crate::storage::identity::KnownLevel;
+use crate::storage::raft_meta;
+use crate::storage::state_store::cache_stats::CacheHits;
 use dfs_env::Env;
+use dfs_proto::limits;
 use dfs_proto::v1::raft_server::RaftServer;
-use dfs_proto::{limits, v1};
 use futures::FutureExt;
-use openraft::error::{CheckIsLeaderError, Fatal, InitializeError, RaftError};
 use openraft::storage::RaftLogStorage;
-use openraft::{BasicNode, Config, ServerState, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
@@ -39,39 +45,31 @@ use tokio::time::{sleep, timeout};
 /// Commands that may wait to be packed; who proposes more waits.
 const PROPOSALS_MAX: usize = 16 * limits::BATCH_COMMANDS_MAX;
 /// How long stopping may take: Raft itself, then its files.
-const STOP_TIME: Duration = Duration::from_secs(5);
+pub(super) const STOP_TIME: Duration = Duration::from_secs(5);
 const CLOSE_TIME: Duration = Duration::from_secs(20);
-/// Between two attempts to confirm a new leader or to reach the other masters of a new cluster.
-const RETRY: Duration = Duration::from_millis(50);
-const PROBE_EVERY: Duration = Duration::from_millis(200);
-/// How often it is looked whether there is room for a snapshot by now.
-const ROOM_AGAIN: Duration = Duration::from_secs(10);
-const PROBE_TIME: Duration = Duration::from_secs(2);
-/// A leader that no majority has answered for so long stops saying that it leads: the others have long elected another.
-const MAJORITY_LOST: Duration = Duration::from_secs(3);
 
 /// A change that has its place in the log, and is not applied yet.
-pub struct LinedUp(oneshot::Receiver<Result<Applied, NotLeader>>);
+pub struct LinedUp(oneshot::Receiver<Result<Outcome, NotLeader>>);
 
 /// A running master, as far as consensus goes.
 pub struct Node {
-    pub(super) id: u64,
-    pub(super) address: String,
-    pub(super) raft: Raft,
+    pub(crate) id: u64,
+    pub(crate) address: String,
+    pub(crate) raft: Raft,
     auth: Auth,
     env: Env,
-    pub(super) network: Network,
+    pub(crate) network: Network,
     log: LogStore,
     marks: Arc<MarksFile>,
-    pub(super) shared: Arc<Shared>,
+    pub(crate) shared: Arc<ReplicaState>,
     proposals: mpsc::Sender<Proposal>,
     readers: mpsc::Sender<Reader>,
     leadership: watch::Receiver<Leadership>,
-    pub(super) lead: Arc<Lead>,
+    pub(crate) lead: Arc<PublishedLeadership>,
     /// One change of the group, or hand-over, at a time.
-    pub(super) changing: tokio::sync::Mutex<()>,
+    pub(crate) changing: tokio::sync::Mutex<()>,
     /// It hands over because its disk is full, or rests after it could not.
-    pub(super) giving_way: AtomicBool,
+    pub(crate) giving_way: AtomicBool,
     /// This master is the only voter: nobody else can lead, and what it acknowledged it has applied.
     alone: Arc<AtomicBool>,
     failure: watch::Receiver<Option<String>>,
@@ -104,7 +102,7 @@ impl Node {
             group,
             addresses: Arc::new(addresses),
         };
-        let shared = Shared::new(
+        let shared = ReplicaState::new(
             env.clone(),
             config.cluster_id.clone(),
             store,
@@ -138,13 +136,13 @@ impl Node {
         shared.elections.govern(&raft);
 
         let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
-        let (readers, reading) = mpsc::channel(confirm::READERS_MAX);
-        let lead = Arc::new(Lead::default());
+        let (readers, reading) = mpsc::channel(read_barrier::READERS_MAX);
+        let lead = Arc::new(PublishedLeadership::default());
         let leadership = lead.leads.subscribe();
         let (fails, failure) = watch::channel(None);
         let alone = Arc::new(AtomicBool::new(false));
         let kv: Arc<dyn Kv> = Arc::clone(&shared.store) as Arc<dyn Kv>;
-        let batcher = Batcher {
+        let batcher = Proposer {
             env: env.clone(),
             raft: raft.clone(),
             kv,
@@ -153,7 +151,7 @@ impl Node {
             shared: Arc::clone(&shared),
             alone: Arc::clone(&alone),
         };
-        let watcher = Watcher {
+        let watcher = LeadershipWatcher {
             id: config.id,
             raft: raft.clone(),
             network: network.clone(),
@@ -177,7 +175,7 @@ impl Node {
             tokio::spawn(Arc::clone(&marks).keep()),
             spawn_vital(fails.clone(), watcher.run()),
             spawn_vital(fails.clone(), batcher.run()),
-            spawn_vital(fails, confirm::run(raft.clone(), leadership.clone(), reading)),
+            spawn_vital(fails, read_barrier::run(raft.clone(), leadership.clone(), reading)),
             tokio::spawn(purge(raft.clone(), shared.purges())),
             tokio::spawn(take_snapshots(raft.clone(), Arc::clone(&shared))),
             tokio::spawn(watch_room(Arc::clone(&shared))),
@@ -221,7 +219,7 @@ impl Node {
     ///
     /// # Errors
     /// When this master does not lead, or when leadership was lost with the outcome unknown.
-    pub async fn propose(&self, command: v1::Command) -> Result<Applied, NotLeader> {
+    pub async fn propose(&self, command: Command) -> Result<Outcome, NotLeader> {
         self.applied(self.line_up(Box::new(command)).await?).await
     }
 
@@ -229,7 +227,7 @@ impl Node {
     ///
     /// # Errors
     /// When this master does not lead.
-    pub async fn line_up(&self, command: Box<v1::Command>) -> Result<LinedUp, NotLeader> {
+    pub async fn line_up(&self, command: Box<Command>) -> Result<LinedUp, NotLeader> {
         if !self.leadership.borrow().leading {
             return Err(self.not_leader(false));
         }
@@ -244,7 +242,7 @@ impl Node {
     ///
     /// # Errors
     /// When leadership was lost with the outcome unknown.
-    pub async fn applied(&self, change: LinedUp) -> Result<Applied, NotLeader> {
+    pub async fn applied(&self, change: LinedUp) -> Result<Outcome, NotLeader> {
         change.0.await.unwrap_or_else(|_| Err(self.not_leader(true)))
     }
 
@@ -288,12 +286,9 @@ impl Node {
         self.shared.export()
     }
 
-    /// The applied state as it is now, as the bytes of a snapshot file.
-    ///
-    /// # Errors
-    /// When the state store cannot be read.
-    pub fn backup(&self) -> std::io::Result<super::Backup> {
-        super::Backup::begin(&self.shared)
+    /// The local replica, from which a backup is exported.
+    pub(crate) fn replica(&self) -> &Arc<ReplicaState> {
+        &self.shared
     }
 
     /// The applied state. Only read it.
@@ -339,7 +334,7 @@ impl Node {
     #[must_use]
     pub fn status(&self) -> RaftStatus {
         let metrics = self.raft.metrics().borrow().clone();
-        let index = |id: Option<super::types::LogId>| id.map_or(0, |id| id.index);
+        let index = |id: Option<raft_meta::LogId>| id.map_or(0, |id| id.index);
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
         let members = membership.nodes().map(|(id, node)| Member {
@@ -430,43 +425,6 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
     settings.validate().map_err(|error| StartError::Usage(format!("Raft's times: {error}")))
 }
 
-async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, StartError> {
-    let others = config.join || config.peers.len() > 1;
-    match &config.storage {
-        Storage::Sim(storage) => recover::open_sim(storage, &config.cluster_id, config.id, others),
-        Storage::Disk => {
-            let (disks, dir, cluster) = (env.clone(), config.dir.clone(), config.cluster_id.clone());
-            let (id, cache, reserve) = (config.id, config.state_cache_bytes, config.reserve_bytes);
-            env.blocking(move || Ok(recover::open_disk(&disks, &dir, &cluster, id, others, cache, reserve)))
-                .await
-                .unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))
-        }
-    }
-}
-
-/// A log that lost its end while the state kept it would begin after the newest snapshot, as does one whose newest snapshot was
-/// damaged, if a leader had sent that: followers could not be brought up to date. So the state is made a snapshot before
-/// anything else.
-async fn snapshot_what_the_log_lacks(log: &LogStore, shared: &Arc<Shared>) -> std::io::Result<()> {
-    let (applied, _) = shared.applied();
-    let (purged, last) = log.ends()?;
-    let newest = shared.snapshots.list()?.first().and_then(|(meta, _)| meta.last_log_id);
-    if applied <= newest {
-        return Ok(());
-    }
-    if applied > last {
-        tracing::warn!(
-            ?applied,
-            ?last,
-            "the log ends before the state does: its last entries were lost, the state has them"
-        );
-    }
-    if applied > last || newest < purged {
-        shared.begin_snapshot().build().await?;
-    }
-    Ok(())
-}
-
 /// Begins a task without which a leader answers nobody, while the others believe that it leads: if it panics, this master stops.
 fn spawn_vital(
     fails: watch::Sender<Option<String>>,
@@ -479,248 +437,16 @@ fn spawn_vital(
     })
 }
 
-/// Has a snapshot made whenever one is due and there is room for it.
-async fn take_snapshots(raft: Raft, shared: Arc<Shared>) {
-    let (mut due, mut room) = (shared.snapshots_due(), shared.room.changes());
-    let mut metrics = raft.metrics();
-    loop {
-        let newest = metrics.borrow().snapshot;
-        if *due.borrow_and_update() <= newest.map_or(0, |id| id.index) {
-            let Ok(()) = due.changed().await else { return };
-            continue;
-        }
-        room.borrow_and_update();
-        while !shared.has_room_for_a_snapshot() {
-            tracing::warn!("no snapshot is made: there is no room on the disk");
-            if timeout(ROOM_AGAIN, room.changed()).await.is_ok_and(|changed| changed.is_err()) {
-                return;
-            }
-        }
-        if let Err(error) = raft.trigger().snapshot().await {
-            tracing::debug!(%error, "no snapshot was made");
-            return;
-        }
-        // Raft passes over a trigger while it writes a snapshot, so the next one may be too old. One that fails is not tried again until
-        // another is due.
-        tokio::select! {
-            biased;
-            _ = due.changed() => {}
-            _ = metrics.wait_for(|now| now.snapshot != newest) => {}
-        }
-    }
-}
-
 /// Looks how much room there is on the disk; without any this master does not want to lead.
-async fn watch_room(shared: Arc<Shared>) {
+async fn watch_room(shared: Arc<ReplicaState>) {
     loop {
         let looking = Arc::clone(&shared);
         match shared.env.blocking(move || Ok(looking.room.look())).await {
-            Ok(Level::None) => drop(shared.elections.bar(Bar::NoRoom)),
-            Ok(Level::Short | Level::Plenty) => drop(shared.elections.lift(Bar::NoRoom)),
+            Ok(SpaceLevel::None) => drop(shared.elections.bar(Bar::NoRoom)),
+            Ok(SpaceLevel::Short | SpaceLevel::Plenty) => drop(shared.elections.lift(Bar::NoRoom)),
             Err(error) => tracing::warn!(%error, "cannot look for room on the disk"),
         }
-        sleep(room::LOOK).await;
-    }
-}
-
-/// Purges the log up to where two snapshots make it superfluous.
-async fn purge(raft: Raft, mut upto: watch::Receiver<Option<u64>>) {
-    while upto.changed().await.is_ok() {
-        let index = *upto.borrow_and_update();
-        if let Some(index) = index
-            && let Err(error) = raft.trigger().purge_log(index).await
-        {
-            tracing::debug!(%error, "the log was not purged");
-            return;
-        }
-    }
-}
-
-/// Lets this master vote and lead from now on.
-///
-/// # Errors
-/// When that cannot be noted durably.
-pub async fn end_joining(shared: &Arc<Shared>) -> std::io::Result<()> {
-    if shared.joining.active() {
-        let joining = Arc::clone(shared);
-        shared.env.blocking(move || joining.joining.end()).await?;
-        shared.elections.lift(Bar::Joining);
-    }
-    Ok(())
-}
-
-/// Makes a cluster where there is none: a single master at once; of several, the one with the lowest number, once it has
-/// heard from all others that they have none either.
-async fn form_cluster(
-    raft: Raft,
-    network: Network,
-    shared: Arc<Shared>,
-    id: u64,
-    peers: BTreeMap<u64, String>,
-) {
-    if peers.keys().next() != Some(&id) {
-        return;
-    }
-    let mut asked_at_all = false;
-    loop {
-        match raft.is_initialized().await {
-            Ok(false) => {}
-            Ok(true) | Err(_) => return,
-        }
-        let mut all_empty = true;
-        for (other, address) in peers.iter().filter(|(other, _)| **other != id) {
-            match probe(&network.peer(*other, address), 0, PROBE_TIME).await {
-                Ok(row) if !row.initialized => {}
-                Ok(_) => {
-                    if !asked_at_all {
-                        tracing::info!(master = other, "there is a cluster already, waiting to be taken in");
-                    }
-                    asked_at_all = true;
-                    all_empty = false;
-                }
-                Err(_) => all_empty = false,
-            }
-        }
-        if all_empty {
-            if let Err(error) = end_joining(&shared).await {
-                tracing::error!(%error, "cannot form a cluster");
-                return;
-            }
-            let members: BTreeMap<u64, BasicNode> =
-                peers.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect();
-            network.begins();
-            match raft.initialize(members).await {
-                Ok(()) => tracing::info!(masters = peers.len(), "formed a new cluster"),
-                Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-                Err(error) => tracing::error!(%error, "cannot form a cluster"),
-            }
-            return;
-        }
-        sleep(PROBE_EVERY).await;
-    }
-}
-
-/// What is told of who leads.
-#[derive(Default)]
-pub(super) struct Lead {
-    leads: watch::Sender<Leadership>,
-    /// This master is handing over: it does not say any more that it leads.
-    leaving: AtomicBool,
-}
-
-impl Lead {
-    fn publish(&self, leadership: Leadership) {
-        self.leads.send_if_modified(|known| {
-            if leadership.leading && self.leaving.load(Ordering::Acquire) {
-                return false;
-            }
-            let changed = *known != leadership;
-            *known = leadership;
-            changed
-        });
-    }
-
-    /// From now on this master does not say that it leads.
-    pub(super) fn leave(&self) {
-        self.leaving.store(true, Ordering::Release);
-        let term = self.leads.borrow().term;
-        self.publish(Leadership { leading: false, term, leader: None });
-    }
-
-    /// If it leads, it says so again.
-    pub(super) fn stay(&self) {
-        self.leaving.store(false, Ordering::Release);
-    }
-}
-
-/// Watches openraft: who leads, and whether it has stopped.
-struct Watcher {
-    id: u64,
-    raft: Raft,
-    network: Network,
-    lead: Arc<Lead>,
-    fails: watch::Sender<Option<String>>,
-    alone: Arc<AtomicBool>,
-}
-
-impl Watcher {
-    async fn run(self) {
-        let mut metrics = self.raft.server_metrics();
-        loop {
-            let seen = metrics.borrow_and_update().clone();
-            let membership = seen.membership_config.membership();
-            // A learner may be a voter before this is heard of: whoever has one is not alone.
-            let mut nodes = membership.nodes().map(|(id, _)| *id);
-            self.alone.store(nodes.next() == Some(self.id) && nodes.next().is_none(), Ordering::Release);
-            let leader = seen
-                .current_leader
-                .and_then(|id| membership.get_node(&id).map(|node| self.network.address(id, &node.addr)));
-            let term = seen.vote.leader_id().term;
-            let is_leader = seen.state == ServerState::Leader && seen.current_leader == Some(self.id);
-            let leaving = self.lead.leaving.load(Ordering::Acquire);
-            let leads = is_leader && !leaving;
-            let leader = leader.filter(|_| !(is_leader && leaving));
-            let known = self.lead.leads.borrow().clone();
-            if leads && known.leading && known.term == term {
-                // The membership has changed, or it is time to look after the majority.
-                if self.majority_lost() {
-                    tracing::warn!(term, "no majority of masters answers: this master no longer leads");
-                    self.lead.publish(Leadership { leading: false, term, leader: None });
-                }
-            } else if leads {
-                self.lead.publish(Leadership { leading: false, term, leader: None });
-                match timeout(STOP_TIME, self.take_office()).await {
-                    Ok(Ok(())) => {
-                        tracing::info!(term, "this master leads");
-                        self.lead.publish(Leadership { leading: true, term, leader });
-                    }
-                    Ok(Err(RaftError::Fatal(_))) => {}
-                    Ok(Err(RaftError::APIError(_))) | Err(_) => {
-                        tokio::select! {
-                            () = sleep(RETRY) => continue,
-                            changed = metrics.changed() => if changed.is_ok() { continue },
-                        }
-                    }
-                }
-            } else {
-                if known.leading {
-                    tracing::info!(term, ?leader, "this master no longer leads");
-                }
-                self.lead.publish(Leadership { leading: false, term, leader });
-            }
-            match timeout(MAJORITY_LOST / 4, metrics.changed()).await {
-                Ok(Ok(())) | Err(_) => {}
-                Ok(Err(_)) => break,
-            }
-        }
-        self.lead.publish(Leadership::default());
-        let running = self.raft.metrics().borrow().running_state.clone();
-        let reason = match running {
-            Err(Fatal::Stopped) => return,
-            Err(error) => error.to_string().replace('\n', " "),
-            Ok(()) => "Raft has ended unexpectedly".to_owned(),
-        };
-        tracing::error!(%reason, "this master cannot go on and stops");
-        self.fails.send_replace(Some(reason));
-    }
-
-    /// Answers when a majority has confirmed this leader, and everything that it or leaders before it may have acknowledged is applied:
-    /// all of its log, as none of it can be lost any more. Confirmation alone does not say so of a leader that was started again and
-    /// still leads in its old term: how much of that term is committed it knows only when the others have answered.
-    async fn take_office(&self) -> Result<(), RaftError<u64, CheckIsLeaderError<u64, BasicNode>>> {
-        let last = self.raft.metrics().borrow().last_log_index;
-        self.raft.ensure_linearizable().await?;
-        if self.raft.wait(None).applied_index_at_least(last, "all of the log").await.is_err() {
-            // Raft has stopped: it says why.
-            self.raft.ensure_linearizable().await?;
-        }
-        Ok(())
-    }
-
-    fn majority_lost(&self) -> bool {
-        let silent = self.raft.metrics().borrow().millis_since_quorum_ack;
-        !self.alone.load(Ordering::Acquire)
-            && silent.is_some_and(|ms| Duration::from_millis(ms) > MAJORITY_LOST)
+        sleep(disk_reserve::LOOK).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! The read barrier: one round of heartbeats confirms the leader for all reads that wait.
+//! The read barrier (ReadIndex): one round of heartbeats confirms leadership for all waiting reads.
 
 use super::types::Raft;
 use super::{Leadership, NotLeader};

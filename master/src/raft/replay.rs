@@ -1,11 +1,12 @@
-//! Applies what the log has and the state store lacks, a few entries at a time.
+//! Log replay at startup: applies the entries that the state store lacks, a few at a time.
 //!
-//! After a power loss that is everything since the last snapshot. openraft would read all of it into memory at once, as soon as
-//! it hears what is committed; so it is applied before openraft starts, up to what the log itself says was committed.
+//! After a power loss these are all entries since the last checkpoint. openraft would read them into memory at once when it
+//! learns the commit index. So they are applied before openraft starts, up to the commit index that the log has recorded.
 
 use super::log::LogStore;
-use super::store::{Shared, StateMachine};
-use super::types::LogId;
+use super::replica::ReplicaState;
+use super::state_machine::StateMachine;
+use crate::storage::raft_meta::LogId;
 use openraft::RaftLogReader;
 use openraft::storage::RaftStateMachine;
 use std::io;
@@ -18,7 +19,7 @@ const MANY: u64 = 10_000;
 ///
 /// # Errors
 /// When an entry is missing or damaged, or the state store cannot be written.
-pub async fn replay(mut log: LogStore, shared: &Arc<Shared>, end: Option<LogId>) -> io::Result<()> {
+pub async fn replay(mut log: LogStore, shared: &Arc<ReplicaState>, end: Option<LogId>) -> io::Result<()> {
     let next = || shared.applied().0.map_or(0, |applied| applied.index + 1);
     let Some(end) = end.map(|end| end.index).filter(|end| *end >= next()) else { return Ok(()) };
     if end - next() >= MANY {

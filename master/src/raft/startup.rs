@@ -1,28 +1,47 @@
-//! Opens a master's storage at a start: log, snapshots and state store, brought in line with each other.
+//! Crash recovery at startup: opens the log, the checkpoints and the state store, and reconciles them.
 //!
-//! The log and the snapshots are the truth. The state store is taken as it is only if it can be believed, reaches the
-//! point where the log begins, and is not older than the newest snapshot; else it is built again.
+//! The log and the checkpoints are authoritative. The state store is reused only if it is trusted, reaches the start of the log,
+//! and is not older than the newest checkpoint. Otherwise it is rebuilt.
 //!
-//! If the log begins after everything that can be read, a master that has others is one that has lost its disk: its log is put
-//! aside, and it gets everything from them.
+//! If the log starts after everything that is readable, a master with peers is treated as having lost its disk. Its log is moved
+//! aside, and it gets everything from the others.
 
-use super::buffered::BufferedKv;
-use super::codec::invalid;
-use super::disk_log::DiskLog;
-use super::joining::Joining;
+use super::RaftConfig;
 use super::log::LogStore;
-use super::room::Room;
-use super::sim::{SimLog, SimStorage};
-use super::sled_kv::{SledKv, sync_dir};
-use super::snapshot::Snapshots;
-use super::store::{Store, applied_in};
-use super::types::Vote;
-use super::{StartError, identity};
+use super::log::disk::DiskLog;
+#[cfg(any(test, feature = "sim"))]
+use super::log::sim::SimLog;
+use super::voter::joining::Joining;
+use crate::error::StartError;
+use crate::storage::checkpoint::Checkpoints;
+use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::files::{invalid, sync_dir};
+use crate::storage::raft_meta::Vote;
+#[cfg(any(test, feature = "sim"))]
+use crate::storage::sim::SimStorage;
+use crate::storage::state_store::memtable::Memtable;
+use crate::storage::state_store::sled_kv::SledKv;
+use crate::storage::state_store::{StateStore, applied_in};
+use crate::storage::{Storage, identity, join_marker};
 use dfs_env::Env;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
+
+pub(super) async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, StartError> {
+    let others = config.join || config.peers.len() > 1;
+    match &config.storage {
+        #[cfg(any(test, feature = "sim"))]
+        Storage::Sim(storage) => open_sim(storage, &config.cluster_id, config.id, others),
+        Storage::Disk => {
+            let (disks, dir, cluster) = (env.clone(), config.dir.clone(), config.cluster_id.clone());
+            let (id, cache, reserve) = (config.id, config.state_cache_bytes, config.reserve_bytes);
+            env.blocking(move || Ok(open_disk(&disks, &dir, &cluster, id, others, cache, reserve)))
+                .await
+                .unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))
+        }
+    }
+}
 
 const LOG: &str = "log";
 /// The log that is to take the place of one that is put aside, and where that is kept.
@@ -38,12 +57,12 @@ pub const REMEDY: &str = "if a majority of the masters is intact, move the data 
 /// A master's storage, open.
 pub struct Opened {
     pub log: LogStore,
-    pub store: Arc<Store>,
-    pub snapshots: Snapshots,
+    pub store: Arc<StateStore>,
+    pub snapshots: Checkpoints,
     pub joining: Joining,
     /// Which restore or recovery began the group; 0: none.
     pub group: u64,
-    pub room: Arc<Room>,
+    pub room: Arc<DiskReserve>,
     /// Keeps other processes out; None in the simulator.
     pub lock: Option<fs::File>,
 }
@@ -73,15 +92,15 @@ pub fn open_disk(
     let identity::Claimed { lock, group } = identity::claim(dir, cluster, node, others)?;
     let failed = failed(dir);
     // Opening writes, too.
-    let room = Arc::new(Room::open(env, dir, reserve_bytes));
+    let room = Arc::new(DiskReserve::open(env, dir, reserve_bytes));
     room.wait();
     let mut joining = Joining::of_dir(dir).map_err(&failed)?;
     let mut log = open_log(dir, &room).map_err(&failed)?;
-    let snapshots = Snapshots::open(dir.join("snapshots")).map_err(&failed)?;
+    let snapshots = Checkpoints::open(dir.join("snapshots")).map_err(&failed)?;
     let (store, usable) = SledKv::open(dir, cache_bytes).map_err(&failed)?;
     // Before there is a table in front of it, which would take nothing more after such an error.
     let usable = usable.and_then(|()| applied_in(&store).map(drop).map_err(|error| error.to_string()));
-    let store = Arc::new(Store::Disk(BufferedKv::new(store, Arc::clone(&room)).map_err(&failed)?));
+    let store = Arc::new(StateStore::Disk(Memtable::new(store, Arc::clone(&room)).map_err(&failed)?));
     let damaged = snapshots.put_unreadable_aside().map_err(&failed)?;
     let hole = bring_in_line(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
     if let Some(hole) = hole.map_err(&failed)? {
@@ -103,6 +122,7 @@ pub fn open_disk(
 ///
 /// # Errors
 /// When it is another master's.
+#[cfg(any(test, feature = "sim"))]
 pub fn open_sim(
     storage: &Arc<SimStorage>,
     cluster: &str,
@@ -111,20 +131,28 @@ pub fn open_sim(
 ) -> Result<Opened, StartError> {
     storage.claim(cluster, node, others).map_err(StartError::Usage)?;
     let log = LogStore::Sim(SimLog::open(Arc::clone(storage)));
-    let snapshots = Snapshots::Sim(Arc::clone(storage));
-    let store = Arc::new(Store::Sim(Arc::clone(storage)));
+    let snapshots = Checkpoints::Sim(Arc::clone(storage));
+    let store = Arc::new(StateStore::Sim(Arc::clone(storage)));
     let hole = bring_in_line(&log, &snapshots, &store, Ok(()), false);
     hole.and_then(|hole| hole.map_or(Ok(()), |hole| Err(refusal(&hole))))
         .map_err(|error| StartError::Failed(error.to_string()))?;
     let joining = Joining::of_sim(storage);
-    Ok(Opened { log, store, snapshots, joining, group: 0, room: Arc::new(Room::unlimited()), lock: None })
+    Ok(Opened {
+        log,
+        store,
+        snapshots,
+        joining,
+        group: 0,
+        room: Arc::new(DiskReserve::unlimited()),
+        lock: None,
+    })
 }
 
 fn refusal(hole: &str) -> io::Error {
     invalid(format!("{hole}: {REMEDY}"))
 }
 
-fn open_log(dir: &Path, room: &Arc<Room>) -> io::Result<DiskLog> {
+fn open_log(dir: &Path, room: &Arc<DiskReserve>) -> io::Result<DiskLog> {
     let (log, next) = (dir.join(LOG), dir.join(NEXT_LOG));
     if next.exists() && !log.exists() {
         // A stop in `begin_anew`.
@@ -139,11 +167,11 @@ fn open_log(dir: &Path, room: &Arc<Room>) -> io::Result<DiskLog> {
 fn begin_anew(
     dir: &Path,
     log: &DiskLog,
-    snapshots: &Snapshots,
+    snapshots: &Checkpoints,
     vote: &Vote,
-    room: &Arc<Room>,
+    room: &Arc<DiskReserve>,
 ) -> io::Result<DiskLog> {
-    Joining::begin(dir)?;
+    join_marker::create(dir)?;
     for (_, data) in snapshots.list()? {
         snapshots.put_aside(&data)?;
     }
@@ -171,8 +199,8 @@ fn begin_anew(
 /// reaches the log's beginning. `damaged`: a snapshot was put aside already.
 fn bring_in_line(
     log: &LogStore,
-    snapshots: &Snapshots,
-    store: &Store,
+    snapshots: &Checkpoints,
+    store: &StateStore,
     usable: Result<(), String>,
     mut damaged: bool,
 ) -> io::Result<Option<String>> {

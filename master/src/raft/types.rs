@@ -1,7 +1,8 @@
-//! The types that openraft is told to work with.
+//! The type configuration of openraft.
 
-use super::snapshot::SnapshotData;
-use crate::state::Applied;
+use crate::commands::Outcome;
+use crate::storage::checkpoint::CheckpointData;
+use crate::storage::raft_meta::{LogId, Vote};
 use bytes::Bytes;
 use openraft::BasicNode;
 
@@ -13,7 +14,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = BasicNode,
         Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = SnapshotData,
+        SnapshotData = CheckpointData,
         Responder = openraft::impls::OneshotResponder<TypeConfig>,
         AsyncRuntime = openraft::TokioRuntime,
 );
@@ -30,15 +31,17 @@ impl std::fmt::Debug for Payload {
 
 /// What the commands of one entry answered, in their order; empty for entries without commands.
 #[derive(Debug, Default)]
-pub struct Answers(pub Vec<Applied>);
+pub struct Answers(pub Vec<Outcome>);
 
 pub type Raft = openraft::Raft<TypeConfig>;
 pub type Entry = openraft::Entry<TypeConfig>;
-pub type LogId = openraft::LogId<u64>;
-pub type Vote = openraft::Vote<u64>;
-pub type Membership = openraft::Membership<u64, BasicNode>;
-pub type StoredMembership = openraft::StoredMembership<u64, BasicNode>;
 pub type Metrics = openraft::RaftMetrics<u64, BasicNode>;
-pub type SnapshotMeta = openraft::SnapshotMeta<u64, BasicNode>;
 pub type StorageError = openraft::StorageError<u64>;
 pub type StorageIOError = openraft::StorageIOError<u64>;
+
+/// A master's vote and the last entry of its log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Position {
+    pub vote: Vote,
+    pub last: Option<LogId>,
+}

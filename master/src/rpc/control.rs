@@ -1,16 +1,20 @@
-//! The Control service: chunk daemons introduce themselves, report what they have, and take orders.
+//! The Control service: chunk daemons register, send heartbeats and chunk reports, and receive orders.
 //!
-//! As with sessions, one future per stream reads, works and writes: it *is* the stream of answers, polled by the
-//! connection. What arrives is bounded by the message size, what waits to be sent by the order queue.
+//! As for sessions, one future per stream reads, works and writes. It *is* the response stream, and the connection polls it. The
+//! message size bounds the input, and the order queue bounds the output.
 
-use super::admission::{self, Admission};
-use super::jobs::Job;
-use super::nodes::Attached;
-use super::repairing;
-use super::sealing::{Report, judge};
-use super::term::Term;
-use super::{Gone, HELLO_WAIT, Shared, store_failed};
+use super::HELLO_WAIT;
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::nodes::admission::{self, Admission};
+use crate::chunks::nodes::{self, Attached};
+use crate::chunks::queue::Job;
+use crate::chunks::reconcile::{Report, judge};
+use crate::chunks::repair;
+use crate::leader::context::MasterContext;
+use crate::leader::supervisor::Supervisor;
+use crate::leader::{NotLeading, store_failed};
 use crate::state;
+use crate::subsystems::Subsystems;
 use dfs_env::Seldom;
 use dfs_proto::limits::HEARTBEAT_MS;
 use dfs_proto::v1::chunk_state::Phase;
@@ -31,12 +35,12 @@ const PROBATION_WAIT: Duration = Duration::from_secs(60);
 
 /// Answers `Control`.
 pub struct ControlService {
-    shared: Arc<Shared>,
+    supervisor: Arc<Supervisor<Subsystems>>,
 }
 
 impl ControlService {
-    pub fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+    pub fn new(supervisor: Arc<Supervisor<Subsystems>>) -> Self {
+        Self { supervisor }
     }
 }
 
@@ -47,10 +51,10 @@ impl v1::control_server::Control for ControlService {
     type AttachStream = Frames;
 
     async fn attach(&self, request: Request<Streaming<NodeFrame>>) -> Result<Response<Frames>, Status> {
-        let start = Stage::Hello(Arc::clone(&self.shared), Box::new(request.into_inner()));
+        let start = Stage::Hello(Arc::clone(&self.supervisor), Box::new(request.into_inner()));
         let frames = futures::stream::unfold(start, |stage| async move {
             match stage {
-                Stage::Hello(shared, inbound) => hello(shared, *inbound).await,
+                Stage::Hello(supervisor, inbound) => hello(supervisor, *inbound).await,
                 Stage::Probation(probation) => probation.finish().await,
                 Stage::Attached(mut link) => {
                     let frame = link.next_frame().await?;
@@ -65,7 +69,7 @@ impl v1::control_server::Control for ControlService {
 }
 
 enum Stage {
-    Hello(Arc<Shared>, Box<Streaming<NodeFrame>>),
+    Hello(Arc<Supervisor<Subsystems>>, Box<Streaming<NodeFrame>>),
     Probation(Box<Probation>),
     Attached(Box<NodeLink>),
     Over,
@@ -75,13 +79,13 @@ type Step = (Result<OrderFrame, Status>, Stage);
 
 /// Why a daemon is not served.
 enum Refusal {
-    Gone(Gone),
+    NotLeading(NotLeading),
     Failed(FsError),
 }
 
-impl From<Gone> for Refusal {
-    fn from(gone: Gone) -> Self {
-        Self::Gone(gone)
+impl From<NotLeading> for Refusal {
+    fn from(gone: NotLeading) -> Self {
+        Self::NotLeading(gone)
     }
 }
 
@@ -91,15 +95,15 @@ impl From<FsError> for Refusal {
     }
 }
 
-fn refusal(shared: &Shared, refusal: Refusal) -> OrderFrame {
+fn refusal(master: &MasterContext, refusal: Refusal) -> OrderFrame {
     let (failure, leader) = match refusal {
-        Refusal::Gone(gone) => (gone.failure(), gone.leader),
+        Refusal::NotLeading(gone) => (gone.failure(), gone.leader),
         Refusal::Failed(error) => (error.into(), String::new()),
     };
-    OrderFrame { refusal: Some(failure), leader, masters: shared.node.voters(), ..OrderFrame::default() }
+    OrderFrame { refusal: Some(failure), leader, masters: master.node.voters(), ..OrderFrame::default() }
 }
 
-async fn hello(shared: Arc<Shared>, mut inbound: Streaming<NodeFrame>) -> Option<Step> {
+async fn hello(supervisor: Arc<Supervisor<Subsystems>>, mut inbound: Streaming<NodeFrame>) -> Option<Step> {
     let hello = match tokio::time::timeout(HELLO_WAIT, inbound.message()).await {
         Ok(Ok(Some(NodeFrame { hello: Some(hello), .. }))) => hello,
         Ok(Ok(Some(_))) => {
@@ -109,55 +113,56 @@ async fn hello(shared: Arc<Shared>, mut inbound: Streaming<NodeFrame>) -> Option
         Err(_) => return Some((Err(Status::deadline_exceeded("no hello")), Stage::Over)),
     };
     let node = hello.node;
-    Some(admit(&shared, hello, inbound).await.unwrap_or_else(|why| refuse(&shared, node, why)))
+    Some(admit(&supervisor, hello, inbound).await.unwrap_or_else(|why| refuse(&supervisor.master, node, why)))
 }
 
-fn refuse(shared: &Shared, node: u64, why: Refusal) -> Step {
+fn refuse(master: &MasterContext, node: u64, why: Refusal) -> Step {
     if let Refusal::Failed(error) = &why {
         static REFUSED: Seldom = Seldom::new();
         if let Some(unsaid) = REFUSED.now() {
             tracing::warn!(node = format_args!("{node:016x}"), %error, unsaid, "a chunk daemon was refused");
         }
     }
-    (Ok(refusal(shared, why)), Stage::Over)
+    (Ok(refusal(master, why)), Stage::Over)
 }
 
 /// Checks who a daemon is, and makes it known to the cluster if it is new or has moved.
 async fn admit(
-    shared: &Arc<Shared>,
+    supervisor: &Supervisor<Subsystems>,
     hello: NodeHello,
     inbound: Streaming<NodeFrame>,
 ) -> Result<Step, Refusal> {
-    let version = check(shared, &hello)?;
-    let term = shared.term().await?;
+    let master = &supervisor.master;
+    let version = check(master, &hello)?;
+    let manager = Arc::clone(&supervisor.term().await?.chunks);
     let id = NodeId(hello.node);
-    term.nodes.admit(id, hello.instance)?;
-    let known =
-        state::node(&*term.kv(), id).map_err(|error| store_failed("reading a chunk daemon's row", &error))?;
-    let admission = admission::check(&term, &hello, known.is_some())
-        .inspect_err(|error| term.refusals.add(&hello, error, term.now()))?;
+    manager.nodes.admit(id, hello.instance)?;
+    let known = state::node(&*manager.kv(), id)
+        .map_err(|error| store_failed("reading a chunk daemon's row", &error))?;
+    let admission = admission::check(&manager, &hello, known.is_some())
+        .inspect_err(|error| manager.refusals.add(&hello, error, manager.now()))?;
     let mut frame = OrderFrame {
-        welcome: Some(NodeWelcome { term: term.number, heartbeat_ms: HEARTBEAT_MS }),
-        level: shared.level()?.get(),
+        welcome: Some(NodeWelcome { term: manager.leader.number, heartbeat_ms: HEARTBEAT_MS }),
+        level: master.level()?.get(),
         version,
-        history: term.history.clone(),
+        history: manager.leader.history.clone(),
         ..OrderFrame::default()
     };
     if admission == Admission::AfterReport {
-        return Ok((Ok(frame), Stage::Probation(Box::new(Probation { term, hello, inbound }))));
+        return Ok((Ok(frame), Stage::Probation(Box::new(Probation { manager, hello, inbound }))));
     }
-    let row = register(&term, &hello, known).await?;
+    let row = register(&manager, &hello, known).await?;
     // Another process may have come in between.
-    term.nodes.admit(id, hello.instance)?;
-    tracing::info!(node = repairing::hex(id), address = row.address, "a chunk daemon attached");
-    term.refusals.clear(&row.address, term.now());
+    manager.nodes.admit(id, hello.instance)?;
+    tracing::info!(node = nodes::hex(id), address = row.address, "a chunk daemon attached");
+    manager.refusals.clear(&row.address, manager.now());
     let max_level = FeatureLevel::of(hello.max_level);
-    let Attached { generation, orders } = term.nodes.attach(row, hello.instance, max_level);
-    let ended = term.ended();
-    term.repairs.returned(id);
-    frame.masters = shared.node.voters();
+    let Attached { generation, orders } = manager.nodes.attach(row, hello.instance, max_level);
+    let ended = manager.leader.ended();
+    manager.repairs.returned(id);
+    frame.masters = master.node.voters();
     let link = NodeLink {
-        term,
+        manager,
         node: id,
         max_level,
         generation,
@@ -170,12 +175,18 @@ async fn admit(
 }
 
 /// Writes the daemon's row, unless `known` is up to date.
-async fn register(term: &Term, hello: &NodeHello, known: Option<NodeRow>) -> Result<NodeRow, Refusal> {
+async fn register(
+    manager: &ChunkManager,
+    hello: &NodeHello,
+    known: Option<NodeRow>,
+) -> Result<NodeRow, Refusal> {
     let NodeHello { node, address, host, rack, .. } = hello.clone();
     let draining = known.as_ref().is_some_and(|known| known.draining);
     let row = NodeRow { node, address: address.clone(), host: host.clone(), rack: rack.clone(), draining };
     if known.as_ref() != Some(&row) {
-        term.shared
+        manager
+            .leader
+            .master
             .system(system::Op::RegisterNode(v1::RegisterNode { node, address, host, rack }))
             .await??;
     }
@@ -184,7 +195,7 @@ async fn register(term: &Term, hello: &NodeHello, known: Option<NodeRow>) -> Res
 
 /// The stream of a daemon that is admitted [`Admission::AfterReport`]. It gets no orders and no chunks.
 struct Probation {
-    term: Arc<Term>,
+    manager: Arc<ChunkManager>,
     hello: NodeHello,
     inbound: Streaming<NodeFrame>,
 }
@@ -193,18 +204,18 @@ impl Probation {
     /// Refuses the daemon, or registers it and ends the stream: it reconnects as a registered one.
     async fn finish(mut self) -> Option<Step> {
         let judged = tokio::time::timeout(PROBATION_WAIT, self.judge()).await.ok()?;
-        judged.err().map(|why| refuse(&self.term.shared, self.hello.node, why))
+        judged.err().map(|why| refuse(&self.manager.leader.master, self.hello.node, why))
     }
 
     async fn judge(&mut self) -> Result<(), Refusal> {
-        let (term, hello) = (&self.term, &self.hello);
+        let (manager, hello) = (&self.manager, &self.hello);
         while let Ok(Some(frame)) = self.inbound.message().await {
             let Some(report) = frame.report else { continue };
-            admission::check_report(&term.shared.cluster()?, hello.node, &report)
-                .inspect_err(|error| term.refusals.add(hello, error, term.now()))?;
+            admission::check_report(&manager.leader.master.cluster()?, hello.node, &report)
+                .inspect_err(|error| manager.refusals.add(hello, error, manager.now()))?;
             if report.last {
-                let row = register(term, hello, None).await?;
-                term.nodes.add(row);
+                let row = register(manager, hello, None).await?;
+                manager.nodes.add(row);
                 break;
             }
         }
@@ -213,21 +224,21 @@ impl Probation {
 }
 
 /// Authenticates a daemon; the negotiated protocol version.
-fn check(shared: &Shared, hello: &NodeHello) -> Result<u32, FsError> {
+fn check(master: &MasterContext, hello: &NodeHello) -> Result<u32, FsError> {
     let (offered, ours) = (Versions::offered(hello.version, hello.max_version), Versions::SUPPORTED);
     let Some(version) = ours.negotiate(offered) else {
         let text = format!("the daemon speaks protocol version {offered}, this master version {ours}");
         return Err(FsError::new(ErrorCode::ErrorVersion, text));
     };
-    if hello.cluster_id != shared.cluster_id {
+    if hello.cluster_id != master.cluster_id {
         return Err(FsError::new(
             ErrorCode::ErrorWrongCluster,
-            format!("the daemon belongs to cluster {}, this is {}", hello.cluster_id, shared.cluster_id),
+            format!("the daemon belongs to cluster {}, this is {}", hello.cluster_id, master.cluster_id),
         ));
     }
     let mut message = hello.node.to_le_bytes().to_vec();
     message.extend(hello.instance.to_le_bytes());
-    if !shared.key.verify("node hello", &message, &hello.proof) {
+    if !master.key.verify("node hello", &message, &hello.proof) {
         return Err(FsError::new(ErrorCode::ErrorBadToken, "the daemon does not have this cluster's key"));
     }
     if hello.node == 0 || hello.address.is_empty() {
@@ -238,7 +249,7 @@ fn check(shared: &Shared, hello: &NodeHello) -> Result<u32, FsError> {
 
 /// One daemon's stream.
 struct NodeLink {
-    term: Arc<Term>,
+    manager: Arc<ChunkManager>,
     node: NodeId,
     max_level: FeatureLevel,
     generation: u64,
@@ -251,7 +262,7 @@ struct NodeLink {
 
 impl Drop for NodeLink {
     fn drop(&mut self) {
-        self.term.nodes.detach(self.node, self.generation);
+        self.manager.nodes.detach(self.node, self.generation);
     }
 }
 
@@ -262,8 +273,8 @@ impl NodeLink {
             let frame = tokio::select! {
                 biased;
                 _ = self.ended.wait_for(|ended| *ended) => {
-                    let shared = &self.term.shared;
-                    return Some(Ok(refusal(shared, Refusal::Gone(shared.leader()))));
+                    let master = &self.manager.leader.master;
+                    return Some(Ok(refusal(master, Refusal::NotLeading(master.leader()))));
                 }
                 order = self.orders.recv() => {
                     // Without a sender left a newer stream of this daemon has taken over.
@@ -275,21 +286,27 @@ impl NodeLink {
                 Ok(Some(frame)) => match self.accept(frame).await {
                     Ok(Some(heartbeat)) => {
                         // A daemon that attached while the level was being raised is refused when it reconnects.
-                        let level =
-                            self.term.shared.level().ok().filter(|level| *level <= self.max_level)?.get();
-                        let masters = self.term.shared.node.voters();
+                        let level = self
+                            .manager
+                            .leader
+                            .master
+                            .level()
+                            .ok()
+                            .filter(|level| *level <= self.max_level)?
+                            .get();
+                        let masters = self.manager.leader.master.node.voters();
                         return Some(Ok(OrderFrame { heartbeat, masters, level, ..OrderFrame::default() }));
                     }
                     Ok(None) => {}
                     Err(Over) => return None,
                 },
                 Ok(None) => {
-                    tracing::info!(node = repairing::hex(self.node), "a chunk daemon detached");
+                    tracing::info!(node = nodes::hex(self.node), "a chunk daemon detached");
                     return None;
                 }
                 Err(status) => {
                     tracing::info!(
-                        node = repairing::hex(self.node),
+                        node = nodes::hex(self.node),
                         error = status.message(),
                         "a chunk daemon is gone"
                     );
@@ -302,17 +319,17 @@ impl NodeLink {
     /// Takes in one frame; the number of the heartbeat to answer.
     async fn accept(&mut self, frame: NodeFrame) -> Result<Option<u64>, Over> {
         let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);
-        if !self.term.nodes.seen(self.node, self.generation, frame.heartbeat) {
+        if !self.manager.nodes.seen(self.node, self.generation, frame.heartbeat) {
             return Err(Over);
         }
         if let Some(done) = frame.done {
-            self.term.nodes.done(self.node, self.generation, done);
+            self.manager.nodes.done(self.node, self.generation, done);
         }
         if let Some(report) = frame.report {
             self.report(report).await?;
         }
         // It says everything only when it comes back.
-        if self.reported.is_none() && self.term.jobs.wants_report(self.node) {
+        if self.reported.is_none() && self.manager.jobs.wants_report(self.node) {
             return Err(Over);
         }
         Ok(seq)
@@ -322,14 +339,11 @@ impl NodeLink {
     /// again, so it is to come back.
     async fn report(&mut self, report: v1::ChunkReport) -> Result<(), Over> {
         // The state must not be older than the report: a chunk allocated by an earlier leader would look unknown.
-        if self.term.shared.confirm().await.is_err() {
-            tracing::warn!(
-                node = repairing::hex(self.node),
-                "what a chunk daemon reports cannot be judged now"
-            );
+        if self.manager.leader.master.confirm().await.is_err() {
+            tracing::warn!(node = nodes::hex(self.node), "what a chunk daemon reports cannot be judged now");
             return Err(Over);
         }
-        let kv = self.term.kv();
+        let kv = self.manager.kv();
         let cluster = match state::cluster_row(&*kv) {
             Ok(row) => row.unwrap_or_default(),
             Err(error) => {
@@ -353,34 +367,34 @@ impl NodeLink {
             };
             match judge(self.node, replica, chunk.as_ref(), &cluster) {
                 // A write may have been lost when its disk hung: an order tells whether all of it is durable.
-                Report::Fine if self.term.repairs.is_away(id, self.node) => {
-                    self.term.jobs.add(Job::Mend { node: self.node, chunk: id }, false);
+                Report::Fine if self.manager.repairs.is_away(id, self.node) => {
+                    self.manager.jobs.add(Job::Mend { node: self.node, chunk: id }, false);
                 }
-                Report::Fine => self.term.repairs.is_there(id, self.node),
-                Report::Job(job) => self.term.jobs.add(job, false),
+                Report::Fine => self.manager.repairs.is_there(id, self.node),
+                Report::Job(job) => self.manager.jobs.add(job, false),
                 Report::Stray => {
-                    self.term.strays.add(id, self.node);
-                    self.term.jobs.seal(id, false);
+                    self.manager.strays.add(id, self.node);
+                    self.manager.jobs.seal(id, false);
                 }
                 Report::Unknown => unknown += 1,
                 Report::Damaged => {
                     if replica.away {
-                        self.term.repairs.hangs(id, self.node);
-                    } else if self.term.repairs.flawed(id, self.node, false) {
-                        tracing::error!(chunk = %id, node = repairing::hex(self.node), "a replica is damaged");
+                        self.manager.repairs.hangs(id, self.node);
+                    } else if self.manager.repairs.flawed(id, self.node, false) {
+                        tracing::error!(chunk = %id, node = nodes::hex(self.node), "a replica is damaged");
                     }
                     if chunk.is_some_and(|chunk| chunk.phase() != Phase::Sealed) {
-                        self.term.jobs.seal(id, false);
+                        self.manager.jobs.seal(id, false);
                     }
-                    repairing::consider(&self.term, id);
+                    repair::consider(&self.manager, id);
                 }
             }
         }
-        self.term.nodes.unknown(self.node, unknown);
+        self.manager.nodes.unknown(self.node, unknown);
         self.find_missing(&report);
         if report.last {
-            self.term.nodes.reported(self.node);
-            self.term.jobs.unpark();
+            self.manager.nodes.reported(self.node);
+            self.manager.jobs.unpark();
         }
         Ok(())
     }
@@ -391,7 +405,7 @@ impl NodeLink {
         let Some(mut after) = self.reported else { return };
         let upto = if report.last { u64::MAX } else { report.chunks.last().map_or(0, |last| last.chunk) };
         let there: BTreeSet<u64> = report.chunks.iter().map(|found| found.chunk).collect();
-        let kv = self.term.kv();
+        let kv = self.manager.kv();
         while after.get() < upto {
             let listed = match state::chunks_on(&*kv, self.node, after, MISSING_PAGE) {
                 Ok(listed) => listed,
@@ -402,10 +416,10 @@ impl NodeLink {
             };
             for chunk in listed.iter().filter(|chunk| chunk.get() <= upto && !there.contains(&chunk.get())) {
                 // What is known to be missing must not take the room of what is not.
-                if self.term.repairs.flaws(*chunk).get(&self.node).is_some_and(|flaw| flaw.missing) {
+                if self.manager.repairs.flaws(*chunk).get(&self.node).is_some_and(|flaw| flaw.missing) {
                     continue;
                 }
-                self.term.jobs.add(Job::Mend { node: self.node, chunk: *chunk }, false);
+                self.manager.jobs.add(Job::Mend { node: self.node, chunk: *chunk }, false);
             }
             after = match listed.last() {
                 Some(last) if listed.len() == MISSING_PAGE && last.get() < upto => *last,

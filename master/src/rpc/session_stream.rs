@@ -1,26 +1,29 @@
-//! One client's stream: requests come in, run side by side, answers go out.
+//! The session stream: reads one client's requests, runs them concurrently, and batches the responses.
 //!
-//! Reading, working and writing are one future, polled by the HTTP/2 connection as the stream of answers: a create goes
-//! from its frame to Raft and back to a frame without a task or a channel in between. Mutations reach Raft in the order
-//! in which they arrived, because futures are first polled in the order they were added; everything may overtake
-//! everything else afterwards. Whatever is answered at one moment goes out in one frame.
+//! Reading, working and writing are one future, which the HTTP/2 connection polls as the response stream. A create goes from its
+//! frame to Raft and back without a task or a channel in between. Mutations reach Raft in order of arrival, because futures are
+//! first polled in the order in which they were added. After that any request may overtake any other. Responses that are ready
+//! together share a frame.
 //!
-//! Bounds: a client that has twice [`SESSION_WINDOW`] requests unanswered is refused; a frame may have
-//! [`FRAME_REQUESTS_MAX`]. It is read all the time: leases come back and keep-alives with whatever waits. What waits to be
-//! sent is answers to those requests, and HTTP/2 stops polling us while the client does not read.
+//! Bounds: a client with twice [`SESSION_WINDOW`] unanswered requests is refused, and a frame holds at most
+//! [`FRAME_REQUESTS_MAX`]. The stream is always read, so lease returns and keep-alives arrive while requests wait. The output
+//! holds only responses to those requests, and HTTP/2 stops polling while the client does not read.
 
-use super::change::Names;
 use super::session::gone;
-use super::term::{Answers, Term};
-use super::{Gone, RAFT_WAIT};
-use super::{clocks, locking, questions, requests};
-use crate::leases::locks::Lock;
-use crate::leases::table::{self, Kind};
-use crate::state::level;
+use crate::leader::context::RAFT_WAIT;
+use crate::leader::{NotLeading, clock_skew};
+use crate::namespace::leases::table::{self, Kind};
+use crate::namespace::link::{self, Rights, SessionLink};
+use crate::namespace::locks::requests;
+use crate::namespace::locks::table::Lock;
+use crate::namespace::mutations::change::Names;
+use crate::namespace::reply::{self, Answered, Done, Running};
+use crate::namespace::state::Answers;
+use crate::namespace::{mutations, queries};
+use crate::state::feature_level;
+use dfs_proto::InodeNo;
 use dfs_proto::limits::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, SESSION_WINDOW};
-use dfs_proto::v1::{ClientFrame, LeaseKind, MasterFrame, Recall, Reply, Timestamp, hold, request};
-use dfs_proto::{InodeNo, SessionId};
-use futures::future::BoxFuture;
+use dfs_proto::v1::{ClientFrame, LeaseKind, MasterFrame, Recall, Timestamp, hold, request};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use prost::Message;
@@ -30,60 +33,9 @@ use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
 use tonic::{Status, Streaming};
 
-/// Which stream of which session a request belongs to. The session is detached with the last of them.
-pub struct Link {
-    pub term: Arc<Term>,
-    pub session: SessionId,
-    pub generation: u64,
-    replaced: watch::Receiver<u64>,
-    /// Held by the change whose turn it is to be lined up, of those that are carried out in their order.
-    pub lane: Arc<tokio::sync::Mutex<()>>,
-    pub quorum_retries: super::write_quorum::Retries,
-}
-
-impl Link {
-    pub fn new(term: Arc<Term>, session: SessionId, generation: u64, replaced: watch::Receiver<u64>) -> Self {
-        Self { term, session, generation, replaced, lane: Arc::default(), quorum_retries: Default::default() }
-    }
-}
-
-impl Drop for Link {
-    fn drop(&mut self) {
-        self.term.memory().detach(self.session, self.generation);
-    }
-}
-
-/// Whom a client's requests are from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rights {
-    /// Whom it says.
-    AsSaid,
-    /// Its root is nobody (`root_squash`).
-    RootIsNobody,
-}
-
-/// An answer, and the inodes of which the session was given leases with it.
-pub struct Answered {
-    pub reply: Reply,
-    pub leases: Vec<InodeNo>,
-}
-
-/// What a running request ended with.
-#[allow(clippy::large_enum_variant, reason = "nearly all of them are single replies")]
-pub enum Done {
-    Reply(Answered),
-    /// Answers, and what is to run until it has further ones.
-    Replies(Vec<Answered>, Vec<Running>),
-    /// A keep-alive to send back.
-    Alive(u64),
-}
-
-/// A request that runs.
-pub type Running = BoxFuture<'static, Result<Done, Gone>>;
-
 /// One client's stream.
 pub struct Connection {
-    link: Arc<Link>,
+    link: Arc<SessionLink>,
     rights: Rights,
     inbound: Streaming<ClientFrame>,
     running: FuturesUnordered<Running>,
@@ -103,13 +55,13 @@ pub struct Connection {
 impl Connection {
     /// Serves an attached session; `first` is what its first frame held beside the hello. None: that was nonsense.
     pub fn new(
-        link: Link,
+        link: SessionLink,
         rights: Rights,
         inbound: Streaming<ClientFrame>,
         first: ClientFrame,
     ) -> Option<Self> {
-        let (ended, replaced) = (link.term.ended(), link.replaced.clone());
-        let wake = link.term.memory().sessions.get(&link.session)?.wake.clone();
+        let (ended, replaced) = (link.namespace.leader.ended(), link.replaced.clone());
+        let wake = link.namespace.tables().sessions.get(&link.session)?.wake.clone();
         let mut connection = Self {
             link: Arc::new(link),
             rights,
@@ -146,7 +98,7 @@ impl Connection {
             tokio::select! {
                 biased;
                 () = async { drop(self.ended.wait_for(|ended| *ended).await) } => {
-                    return Some(Ok(gone(self.link.term.shared.leader())));
+                    return Some(Ok(gone(self.link.namespace.leader.master.leader())));
                 }
                 () = async { drop(self.replaced.wait_for(|now| *now != generation).await) } => return None,
                 Some(result) = self.running.next(), if !self.running.is_empty() => {
@@ -175,8 +127,8 @@ impl Connection {
 
     /// Starts what a frame asks for.
     fn accept(&mut self, frame: ClientFrame) -> Result<(), Status> {
-        let term = &self.link.term;
-        term.memory().heard(self.link.session, frame.requests.len(), term.now());
+        let namespace = &self.link.namespace;
+        namespace.tables().heard(self.link.session, frame.requests.len(), namespace.now());
         if frame.hello.is_some() || frame.requests.len() > FRAME_REQUESTS_MAX {
             return Err(Status::invalid_argument("a second hello, or too many requests in one frame"));
         }
@@ -186,19 +138,19 @@ impl Connection {
         self.lowest_unanswered = self.lowest_unanswered.max(frame.lowest_unanswered);
         if frame.goodbye.is_some() {
             self.leaving = true;
-            term.memory().cancel_waits(self.link.session);
+            namespace.tables().locks.cancel_waits(self.link.session);
         }
         if !frame.locks.is_empty() || !frame.returned.is_empty() {
-            let (mut memory, now) = (term.memory(), term.now());
-            if !memory.serves(self.link.session, self.link.generation) {
+            let (mut tables, now) = (namespace.tables(), namespace.now());
+            if !tables.serves(self.link.session, self.link.generation) {
                 // What is held is told anew on the stream that has replaced this one.
                 return Ok(());
             }
             // Before the leases are given back that let the client decide about them.
             for file in &frame.locks {
-                let held = |lock| locking::held(self.link.session, lock);
+                let held = |lock| requests::held(self.link.session, lock);
                 let locks: Vec<Lock> = file.locks.iter().filter_map(held).collect();
-                memory.assert_locks(InodeNo(file.ino), self.link.session, &locks);
+                tables.locks.assert_locks(InodeNo(file.ino), self.link.session, &locks);
             }
             for returned in &frame.returned {
                 let keep = match returned.keep() {
@@ -208,18 +160,18 @@ impl Connection {
                 };
                 let ino = InodeNo(returned.ino);
                 if returned.flushing {
-                    memory.leases.flushing(self.link.session, ino, returned.grant, now);
+                    tables.leases.flushing(self.link.session, ino, returned.grant, now);
                 } else {
-                    memory.leases.returned(self.link.session, ino, returned.grant, keep, now);
+                    tables.leases.returned(self.link.session, ino, returned.grant, keep, now);
                 }
             }
-            memory.dispatch();
+            tables.dispatch();
         }
         for told in frame.told {
-            term.memory().told(self.link.session, told);
+            namespace.tables().callbacks.told(self.link.session, told);
         }
-        if let Some(offset) = clocks::offset_ms(frame.now_ms, &*term.shared.env.clock)
-            && let Some(session) = term.memory().sessions.get_mut(&self.link.session)
+        if let Some(offset) = clock_skew::offset_ms(frame.now_ms, &*namespace.leader.master.env.clock)
+            && let Some(session) = namespace.tables().sessions.get_mut(&self.link.session)
         {
             session.clock_offset_ms = Some(offset);
         }
@@ -230,11 +182,11 @@ impl Connection {
         let mut reads = Vec::new();
         for request in frame.requests {
             let link = Arc::clone(&self.link);
-            let (seq, cred) = (request.seq, requests::cred(request.cred, self.rights));
+            let (seq, cred) = (request.seq, link::cred(request.cred, self.rights));
             match request.op {
                 Some(request::Op::Mutation(mutation)) => {
                     let wish = if request.wants_names { Names::Wanted } else { Names::Known };
-                    let asked = requests::Asked {
+                    let asked = mutations::Asked {
                         seq,
                         lowest_unanswered: self.lowest_unanswered,
                         cred,
@@ -243,35 +195,35 @@ impl Connection {
                         wish,
                     };
                     // All of a frame get into the log together; else a part would get an entry and a sync of its own.
-                    self.running.push(unconstrained(requests::mutate(link, asked, mutation)).boxed());
+                    self.running.push(unconstrained(mutations::mutate(link, asked, mutation)).boxed());
                 }
                 Some(request::Op::Hold(hold)) => match hold.op {
                     Some(hold::Op::Lock(lock)) => {
-                        self.running.push(locking::lock(link, seq, lock).boxed());
+                        self.running.push(requests::lock(link, seq, lock).boxed());
                     }
                     Some(hold::Op::GetLock(lock)) => {
-                        self.running.push(locking::get_lock(link, seq, lock).boxed());
+                        self.running.push(requests::get_lock(link, seq, lock).boxed());
                     }
                     Some(hold::Op::TakeLease(take)) => {
-                        self.running.push(questions::take_lease(link, seq, take).boxed());
+                        self.running.push(queries::take_lease(link, seq, take).boxed());
                     }
-                    Some(op) => reads.push(questions::Read { seq, cred, op: questions::ReadOp::Hold(op) }),
-                    None => self.replies.push_back(requests::not_understood(seq)),
+                    Some(op) => reads.push(queries::Read { seq, cred, op: queries::ReadOp::Hold(op) }),
+                    None => self.replies.push_back(reply::not_understood(seq)),
                 },
                 Some(request::Op::Query(query)) => {
-                    let op = questions::ReadOp::Query(query);
-                    reads.push(questions::Read { seq, cred, op });
+                    let op = queries::ReadOp::Query(query);
+                    reads.push(queries::Read { seq, cred, op });
                 }
-                None => self.replies.push_back(requests::not_understood(seq)),
+                None => self.replies.push_back(reply::not_understood(seq)),
             }
         }
         if !reads.is_empty() {
-            self.running.push(questions::read(Arc::clone(&self.link), reads).boxed());
+            self.running.push(queries::read(Arc::clone(&self.link), reads).boxed());
         }
         Ok(())
     }
 
-    fn finish(&mut self, result: Result<Done, Gone>) -> Result<(), Gone> {
+    fn finish(&mut self, result: Result<Done, NotLeading>) -> Result<(), NotLeading> {
         match result? {
             Done::Reply(reply) => self.replies.push_back(reply),
             Done::Replies(replies, waiting) => {
@@ -286,20 +238,21 @@ impl Connection {
     /// The answers that wait, as many as fit into a frame, and after them what the client is asked for.
     fn take_frame(&mut self) -> Option<MasterFrame> {
         let session = self.link.session;
-        let masters = if self.keep_alive == 0 { Vec::new() } else { self.link.term.shared.node.voters() };
-        let mut memory = self.link.term.memory();
-        if !memory.serves(session, self.link.generation) {
+        let masters =
+            if self.keep_alive == 0 { Vec::new() } else { self.link.namespace.leader.master.node.voters() };
+        let mut tables = self.link.namespace.tables();
+        if !tables.serves(session, self.link.generation) {
             // What there is to tell is for the stream that has replaced this one.
             return None;
         }
-        let (recalls, asks) = (memory.take_recalls(session), memory.take_asks(session));
-        let surplus = memory.take_surplus(session) as u64;
+        let (recalls, asks) = (tables.take_recalls(session), tables.take_asks(session));
+        let surplus = tables.take_surplus(session) as u64;
         let news = !recalls.is_empty() || !asks.is_empty() || surplus > 0;
         if self.replies.is_empty() && self.keep_alive == 0 && !news {
             return None;
         }
         let mut frame = MasterFrame {
-            now: Some(Timestamp::from_system(self.link.term.shared.env.clock.system())),
+            now: Some(Timestamp::from_system(self.link.namespace.leader.master.env.clock.system())),
             masters,
             keep_alive: std::mem::take(&mut self.keep_alive),
             asks,
@@ -312,7 +265,7 @@ impl Connection {
             && let Some(Answered { mut reply, leases }) = self.replies.pop_front()
         {
             if !leases.is_empty() {
-                let (number, grants) = memory.leases.sent(session, &leases);
+                let (number, grants) = tables.leases.sent(session, &leases);
                 reply.grant = number;
                 for (ino, kind) in grants {
                     match kind {
@@ -325,24 +278,24 @@ impl Connection {
             frame.replies.push(reply);
         }
         // Leases that somebody wanted before this frame told of them.
-        memory.dispatch();
-        let late = memory.take_recalls(session);
+        tables.dispatch();
+        let late = tables.take_recalls(session);
         frame.recalls = recalls.into_iter().chain(late).map(recall_of).collect();
-        drop(memory);
+        drop(tables);
         self.unanswered = self.unanswered.saturating_sub(frame.replies.len());
         Some(frame)
     }
 
     /// The client said goodbye and has all its answers: the session is closed, then the stream.
     async fn leave(&mut self) -> Option<Result<MasterFrame, Status>> {
-        let close = self.link.term.close_session(self.link.session, Answers::Forget);
+        let close = self.link.namespace.close_session(self.link.session, Answers::Forget);
         match tokio::time::timeout(RAFT_WAIT, close).await {
             Ok(Ok(())) => {
                 tracing::info!(session = %self.link.session, "closed");
                 None
             }
             Ok(Err(why)) => Some(Ok(gone(why))),
-            Err(_) => Some(Ok(gone(self.link.term.shared.leader()))),
+            Err(_) => Some(Ok(gone(self.link.namespace.leader.master.leader()))),
         }
     }
 }
@@ -357,12 +310,12 @@ fn recall_of(recall: table::Recall) -> Recall {
 }
 
 /// A keep-alive counts only if a quorum confirmed this leader after it arrived.
-async fn alive(link: Arc<Link>, number: u64) -> Result<Done, Gone> {
-    link.term.shared.confirm().await?;
-    let supported = link.term.memory().sessions.get(&link.session).and_then(|session| session.max_level);
-    if let (Some(supported), Ok(cluster)) = (supported, link.term.shared.cluster()) {
+async fn alive(link: Arc<SessionLink>, number: u64) -> Result<Done, NotLeading> {
+    link.namespace.leader.master.confirm().await?;
+    let supported = link.namespace.tables().sessions.get(&link.session).and_then(|session| session.max_level);
+    if let (Some(supported), Ok(cluster)) = (supported, link.namespace.leader.master.cluster()) {
         // A feature that the client lacks has come into use. The client reconnects, and its hello is refused with the reason.
-        level::check_client(&cluster, supported).map_err(|_| Gone::default())?;
+        feature_level::check_client(&cluster, supported).map_err(|_| NotLeading::default())?;
     }
     Ok(Done::Alive(number))
 }

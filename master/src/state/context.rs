@@ -1,22 +1,5 @@
-//! What each command does to the state, one family of operations a file.
-
-pub mod attr;
-pub mod chunk;
-pub mod create;
-pub mod data;
-pub mod defragment;
-pub mod mend;
-pub mod node;
-pub mod orphan;
-pub mod policy;
-pub mod prepared;
-pub mod relocate;
-pub mod remove;
-pub mod rename;
-pub mod session;
-pub mod slices;
-pub mod wish;
-pub mod xattr;
+//! The apply context: the transaction, the cluster row and the caller that every operation receives, with common directory
+//! lookups.
 
 use super::keys;
 use super::kv::Tx;
@@ -26,14 +9,14 @@ use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp};
 use dfs_proto::{FeatureLevel, InodeNo, SessionId, cookie};
 use std::io;
 
-/// The state as a command finds it and leaves it.
-pub struct State<'k> {
+/// The state while a batch is applied.
+pub struct ApplyContext<'k> {
     pub tx: Tx<'k>,
     pub cluster: v1::ClusterRow,
     /// The time of the command under way; it never runs backwards.
     pub now: Timestamp,
     pub hash_key: [u8; 16],
-    /// Chunks follow what files want of replicas: see `wish.rs`.
+    /// Chunks follow what files want of replicas: see `ops/data/replication_factor.rs`.
     pub keeps_wishes: bool,
     /// What takes long is done in part, and the rest by later commands.
     pub takes_steps: bool,
@@ -81,7 +64,7 @@ impl Caller<'_> {
     }
 }
 
-impl State<'_> {
+impl ApplyContext<'_> {
     /// The cluster's feature level. An existing command may write a new row or field only from the level that introduced it.
     pub const fn level(&self) -> FeatureLevel {
         FeatureLevel::of(self.cluster.format)

@@ -1,16 +1,18 @@
-//! What a change will touch, before it is proposed: others' leases on that are recalled first. And what of an answer somebody
-//! may have changed already who is yet to say so.
+//! Operation footprints: the inodes and names that a mutation will touch, whose leases are recalled before it is proposed; and
+//! the parts of a response that a lease holder's buffered writes may have outdated.
 
-use super::acl;
-use super::keys;
+use super::context::find_dentry;
 use super::kv::{Kv, Tx};
-use super::ops::{find_dentry, mend};
+use super::permissions::acl;
 use super::rows::corrupt;
+use super::{keys, repair};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::attr::CAPABILITY;
 use dfs_proto::operation::{Effect, Name};
-use dfs_proto::v1::{self, Answer, Cred, answer::Body, mutation::Op, query};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::mutation::Op;
+use dfs_proto::v1::{self, Answer, Cred, query};
 use std::io;
 
 /// The names that a change makes, removes or replaces.
@@ -88,7 +90,7 @@ pub fn touched(kv: &dyn Kv, op: &Op) -> io::Result<Vec<InodeNo>> {
 pub fn mended_inodes(kv: &dyn Kv, faults: &[v1::Fault]) -> io::Result<Vec<InodeNo>> {
     let tx = Tx::new(kv);
     let cluster = tx.row::<v1::ClusterRow>(&keys::cluster())?.unwrap_or_default();
-    mend::touched(&tx, cluster.hash_key.as_ref().try_into().ok(), faults)
+    repair::touched(&tx, cluster.hash_key.as_ref().try_into().ok(), faults)
 }
 
 #[cfg(test)]

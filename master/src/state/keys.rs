@@ -1,4 +1,4 @@
-//! The whole keyspace of the state store, on one screen.
+//! The keyspace of the state store.
 //!
 //! A key is one tag byte and then the parts below; numbers are big endian, so keys sort as their parts do. Values are the
 //! `*Row` messages of `proto/meta.proto` unless said otherwise. The layout as a whole has the version [`FORMAT`], kept in
@@ -24,7 +24,7 @@
 //! 0f   node, chunk                             nothing: the node holds a replica of the chunk
 //! 10   session, lease kind, bucket             nothing: the session may hold such leases on inodes of the bucket
 //! 11   chunk                                   nothing: the number is reserved for a chunk that is being made by compaction
-//! 12   ino                                     8 bytes, the inode's version when its wish for replicas was set: its chunks are to get it
+//! 12   ino                                     8 bytes, the inode's version when its replication factor was set: the change is pending
 //! 16   session                                 EndedRow: it ended without a goodbye, its answers are kept
 //! 17   seconds since 1970, session             nothing: the session ended then
 //! 18   chunk, ino                              nothing: a commit of bytes of the chunk is prepared in the inode's row

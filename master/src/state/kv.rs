@@ -1,4 +1,4 @@
-//! The store under the state machine: a narrow trait, its twin in memory, and a transaction over either.
+//! The key-value interface under the state machine: a narrow trait, an in-memory implementation, and a transaction over either.
 
 use smallvec::SmallVec;
 use std::collections::BTreeMap;

@@ -1,9 +1,8 @@
-//! Where a session may hold leases, coarsely: what the log knows of leases.
+//! Lease hints: a coarse record in the log of where a session may hold leases.
 //!
-//! Leases themselves are in the leader's memory alone. Before a session gets its first lease on an inode of a bucket, a
-//! command notes the bucket; so a new leader knows which inodes a session may hold leases on that has not said yet which
-//! ones they are, and lets everything else pass at once. Where a session holds none any more, the note is taken back
-//! (`unused.rs`).
+//! Leases themselves are only in the leader's memory. Before a session gets its first lease in a bucket of inodes, a command
+//! records the bucket. A new leader thus knows which inodes a session may hold before the session reclaims, and serves all other
+//! inodes at once. A hint that covers no lease is removed (`namespace/leases/table/unused_hints.rs`).
 
 use dfs_proto::InodeNo;
 use std::ops::Range;
@@ -33,9 +32,9 @@ pub fn neighbours_of(bucket: u32) -> Range<u32> {
 
 /// A set of buckets, a bit each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Buckets(Vec<u8>);
+pub struct HintBuckets(Vec<u8>);
 
-impl Buckets {
+impl HintBuckets {
     #[must_use]
     pub fn has(&self, bucket: u32) -> bool {
         self.0.get(bucket as usize / 8).is_some_and(|byte| byte & (1 << (bucket % 8)) != 0)
@@ -97,7 +96,7 @@ mod tests {
             added in prop::collection::btree_set(0..BUCKETS + 10, 0..50),
             removed in prop::collection::btree_set(0..BUCKETS + 10, 0..50),
         ) {
-            let mut buckets = Buckets::default();
+            let mut buckets = HintBuckets::default();
             added.iter().for_each(|bucket| buckets.add(*bucket));
             // Some that are there, and some that are not.
             let removed: BTreeSet<u32> = added.iter().copied().step_by(3).chain(removed).collect();

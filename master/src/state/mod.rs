@@ -1,44 +1,49 @@
-//! The state machine: what a Raft entry does to the store, and what the store answers. No clock, no randomness, no I/O.
+//! The replicated state machine: what a Raft entry does to the store, and what a query returns. It uses no clock, randomness or
+//! I/O.
 //!
-//! [`apply`] reads a [`Kv`] and answers with the writes that the caller applies as one batch; [`query`] only reads. Time,
-//! numbers of daemons and random keys arrive inside the commands, so every replica computes the same bytes (I7).
+//! [`apply`] reads a [`Kv`] and returns the writes, which the caller applies as one batch. [`query()`] only reads. Time, daemon
+//! ids and random keys arrive inside the commands, so every replica computes the same bytes (I7).
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod access;
-mod acl;
+mod check;
+mod context;
 mod dedup;
-mod ended;
-mod invariants;
+pub mod feature_level;
+mod footprint;
 pub mod keys;
 pub mod kv;
-pub mod level;
+pub mod lease_hints;
 mod ops;
+mod permissions;
 mod query;
 pub mod read;
+mod repair;
 pub mod restored;
 pub mod retention;
 mod rows;
 #[cfg(test)]
 mod tests;
-mod touched;
+pub mod write_quorum;
 
+use context::{ApplyContext, Caller};
 use dfs_proto::v1::{self, ErrorCode, Timestamp, answer, command, mutation, system, system_answer};
 use dfs_proto::{FsError, SessionId};
-pub use invariants::{Check, Findings, check_invariants};
-pub use kv::{Kv, MemKv, WriteSet, write_set};
-pub use ops::wish::of as wish;
-use ops::{
-    Caller, State, attr, chunk, create, data, defragment, mend, node, orphan, relocate, remove, rename,
-    session, wish, xattr,
-};
-pub use query::{access_of_holder, check_open, layout, layouts_beside, names_shown, query};
-pub use read::*;
+use ops::chunks::{compact, defragment, lifecycle, nodes};
+use ops::data::{self, replication_factor};
+use ops::namespace::{attr, create, orphan, remove, rename, xattr};
+use ops::session;
 use rows::{OpResult, answered, corrupt, refused};
 use std::io;
-pub use touched::{changes_with_bytes, mended_inodes, names_of, shown_as_committed, touched};
 
-/// The newest version of the log's batches (see [`level::batch_version`]), the first one in which chunks follow what files want of replicas, and the first one in which
+pub use check::{Check, Findings, check_invariants};
+pub use footprint::{changes_with_bytes, mended_inodes, names_of, shown_as_committed, touched};
+pub use kv::{Kv, MemKv, WriteSet, write_set};
+pub use ops::data::replication_factor::of as wish;
+pub use query::{access_of_holder, check_open, layout, layouts_beside, names_shown, query};
+pub use read::*;
+
+/// The newest version of the log's batches (see [`feature_level::batch_version`]), the first one in which chunks follow what files want of replicas, and the first one in which
 /// what takes long is done in steps. Entries of earlier versions do what they did when they were written: another master may have
 /// applied them then.
 pub const BATCH_VERSION: u32 = 9;
@@ -65,7 +70,7 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
         let text = format!("a batch of version {}, this master knows 1 to {BATCH_VERSION}", batch.version);
         return Err(io::Error::new(io::ErrorKind::Unsupported, text));
     }
-    let mut state: Option<State<'_>> = None;
+    let mut state: Option<ApplyContext<'_>> = None;
     let mut results = Vec::with_capacity(batch.commands.len());
     for command in &batch.commands {
         if state.is_none() {
@@ -82,7 +87,7 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
 }
 
 /// The state as the batch finds it. Of a store without a cluster the first Init makes one; other commands find None.
-fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<Option<State<'k>>> {
+fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<Option<ApplyContext<'k>>> {
     let (keeps_wishes, takes_steps) = (version >= WISHES_SINCE, version >= STEPS_SINCE);
     let tx = kv::Tx::new(kv);
     let key = keys::cluster();
@@ -95,11 +100,11 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
         }
         (None, None) => return Ok(None),
     };
-    cluster.format = level::of_row(&cluster)?.max(level::of_batch(version)).get();
+    cluster.format = feature_level::of_row(&cluster)?.max(feature_level::of_batch(version)).get();
     let hash_key =
         cluster.hash_key.as_ref().try_into().map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
     let now = cluster.now.unwrap_or_default();
-    let mut state = State { tx, cluster, now, hash_key, keeps_wishes, takes_steps };
+    let mut state = ApplyContext { tx, cluster, now, hash_key, keeps_wishes, takes_steps };
     if let Some(init) = init_of(command).filter(|_| fresh) {
         session::init(&mut state, init);
         state.tx.keep();
@@ -135,9 +140,9 @@ pub fn fail(command: &v1::Command, error: FsError) -> Applied {
 }
 
 /// Applies one command. Whatever it refuses it leaves without a trace, but for the answer that dedup records.
-fn apply_one(state: &mut State<'_>, command: &v1::Command) -> io::Result<Applied> {
+fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<Applied> {
     advance_time(state, command.now);
-    if let Err(error) = level::check(state.level(), command) {
+    if let Err(error) = feature_level::check(state.level(), command) {
         return Ok(fail(command, error));
     }
     match &command.body {
@@ -181,7 +186,7 @@ fn past(time: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
     time.filter(|time| time.nanos < 1_000_000_000 && time.key() <= now.key())
 }
 
-fn advance_time(state: &mut State<'_>, now: Option<Timestamp>) {
+fn advance_time(state: &mut ApplyContext<'_>, now: Option<Timestamp>) {
     if let Some(now) = now
         && now.key() > state.now.key()
     {
@@ -192,8 +197,8 @@ fn advance_time(state: &mut State<'_>, now: Option<Timestamp>) {
 
 /// Runs an operation; when it is refused, takes back all that it wrote.
 fn attempt<T>(
-    state: &mut State<'_>,
-    operation: impl FnOnce(&mut State<'_>) -> OpResult<T>,
+    state: &mut ApplyContext<'_>,
+    operation: impl FnOnce(&mut ApplyContext<'_>) -> OpResult<T>,
 ) -> io::Result<Result<T, FsError>> {
     let cluster = state.cluster.clone();
     let result = answered(operation(state))?;
@@ -206,7 +211,7 @@ fn attempt<T>(
     Ok(result)
 }
 
-fn apply_mutation(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Mutation) -> OpResult<answer::Body> {
+fn apply_mutation(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Mutation) -> OpResult<answer::Body> {
     match op.op.as_ref() {
         Some(mutation::Op::Create(op)) => create::create(s, by, op),
         Some(mutation::Op::Unlink(op)) => remove::unlink(s, by, op),
@@ -218,45 +223,45 @@ fn apply_mutation(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Mutation) -> OpRe
         Some(mutation::Op::Commit(op)) => data::commit(s, by, op),
         Some(mutation::Op::Fallocate(op)) => data::fallocate(s, by, op),
         Some(mutation::Op::CopyRange(op)) => data::copy_range(s, by, op),
-        Some(mutation::Op::AllocChunks(op)) => chunk::alloc(s, by, op),
+        Some(mutation::Op::AllocChunks(op)) => lifecycle::alloc(s, by, op),
         Some(mutation::Op::Touch(op)) => orphan::touch(s, op),
         Some(mutation::Op::ReserveInos(op)) => session::reserve_inos(s, by, op),
         None => refused(ErrorCode::ErrorNotSupported, "a change this master does not know"),
     }
 }
 
-fn apply_system(s: &mut State<'_>, op: &v1::System) -> OpResult<system_answer::Body> {
+fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_answer::Body> {
     match op.op.as_ref() {
         // `begin` has done their work: the first Init made the state, and the batch's version raised the level.
         Some(system::Op::Init(_) | system::Op::RaiseLevel(_)) => Ok(system_answer::Body::Empty(v1::Empty {})),
         Some(system::Op::OpenSession(op)) => Ok(session::open(s, op)),
         Some(system::Op::CloseSession(op)) => session::close(s, op),
-        Some(system::Op::RegisterNode(op)) => node::register(s, op),
-        Some(system::Op::FenceChunk(op)) => chunk::fence(s, op),
-        Some(system::Op::SealedChunk(op)) => chunk::sealed(s, op),
+        Some(system::Op::RegisterNode(op)) => nodes::register(s, op),
+        Some(system::Op::FenceChunk(op)) => lifecycle::fence(s, op),
+        Some(system::Op::SealedChunk(op)) => lifecycle::sealed(s, op),
         Some(system::Op::Reap(op)) => orphan::reap(s, op),
-        Some(system::Op::AddReplica(op)) => chunk::add_replica(s, op),
-        Some(system::Op::DropChunks(op)) => chunk::drop_chunks(s, op),
+        Some(system::Op::AddReplica(op)) => lifecycle::add_replica(s, op),
+        Some(system::Op::DropChunks(op)) => lifecycle::drop_chunks(s, op),
         Some(system::Op::NoteLeases(op)) => session::note_leases(s, op),
-        Some(system::Op::DropReplica(op)) => chunk::drop_replica(s, op),
-        Some(system::Op::DrainNode(op)) => node::drain(s, op),
-        Some(system::Op::RemoveNode(op)) => node::remove(s, op),
+        Some(system::Op::DropReplica(op)) => lifecycle::drop_replica(s, op),
+        Some(system::Op::DrainNode(op)) => nodes::drain(s, op),
+        Some(system::Op::RemoveNode(op)) => nodes::remove(s, op),
         Some(system::Op::ForgetNewer(_)) => {
             s.cluster.newer.clear();
             Ok(system_answer::Body::Empty(v1::Empty {}))
         }
-        Some(system::Op::Mend(op)) => mend::mend(s, op),
-        Some(system::Op::ReserveChunk(_)) => Ok(relocate::reserve(s)),
-        Some(system::Op::ReleaseChunks(op)) => relocate::release(s, op),
-        Some(system::Op::SetWishes(op)) => wish::set(s, op),
-        Some(system::Op::Reviewed(op)) => wish::reviewed(s, op),
-        Some(system::Op::Relocate(op)) => relocate::relocate(s, op),
+        Some(system::Op::Mend(op)) => repair::mend(s, op),
+        Some(system::Op::ReserveChunk(_)) => Ok(compact::reserve(s)),
+        Some(system::Op::ReleaseChunks(op)) => compact::release(s, op),
+        Some(system::Op::SetWishes(op)) => replication_factor::set(s, op),
+        Some(system::Op::Reviewed(op)) => replication_factor::reviewed(s, op),
+        Some(system::Op::Relocate(op)) => compact::relocate(s, op),
         Some(system::Op::Defragment(op)) => defragment::defragment(s, op),
         Some(system::Op::BeginHold(op)) => retention::begin(s, op),
         Some(system::Op::BoundHold(op)) => retention::bound(s, op),
         Some(system::Op::ReleaseHold(op)) => retention::release(s, op),
         Some(system::Op::RequireClients(op)) => {
-            level::require_clients(&mut s.cluster, op);
+            feature_level::require_clients(&mut s.cluster, op);
             Ok(system_answer::Body::Empty(v1::Empty {}))
         }
         None => refused(ErrorCode::ErrorNotSupported, "a command this master does not know"),

@@ -1,17 +1,21 @@
-//! Questions about the state: they change nothing and are answered from what is applied.
+//! Queries: read-only client requests, answered from the applied state.
 
-use super::access::{self, EXEC, READ};
+use super::context::{directory, find_dentry};
 use super::keys;
 use super::kv::{Kv, Tx, at_one_moment};
-use super::ops::{directory, find_dentry, slices, xattr};
+use super::ops::data::slices;
+use super::ops::namespace::xattr;
+use super::permissions::{self, EXEC, READ};
 use super::rows::{Inode, OpResult, answered, corrupt, decode, number, refused};
 use bytes::Bytes;
 use dfs_proto::attr::FLAG_APPEND;
 use dfs_proto::limits::{
     DIR_PAGE_MAX, FILE_SIZE_MAX, GET_CHUNKS_MAX, INODES_BESIDE, LAYOUT_SLICES_MAX, NAME_MAX, PATH_MAX,
 };
+use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{self, Attr, ChunkAccess, ChunkState, Cred, ErrorCode, Kind, answer::Body, query::Op};
+use dfs_proto::v1::query::Op;
+use dfs_proto::v1::{self, Attr, ChunkAccess, ChunkState, Cred, ErrorCode, Kind};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult, InodeNo, NodeId, cookie};
 use std::collections::BTreeSet;
 use std::io;
@@ -67,7 +71,7 @@ fn answer(kv: &dyn Kv, cred: &Cred, query: &v1::Query) -> OpResult<Body> {
         Some(Op::GetChunks(op)) => get_chunks(tx, op),
         Some(Op::Access(op)) => {
             let inode = tx.inode(InodeNo(op.ino))?;
-            access::require(tx, cred, &inode, op.mask & 7)?;
+            permissions::require(tx, cred, &inode, op.mask & 7)?;
             Ok(entry(&inode))
         }
         Some(Op::ResolvePath(op)) => reader.resolve(cred, &op.path).map(|inode| entry(&inode)),
@@ -101,7 +105,7 @@ impl<'k> Reader<'k> {
 
     /// From a directory to what a name in it means.
     fn step(&self, cred: &Cred, dir: Inode, name: &[u8]) -> OpResult<Inode> {
-        access::require(&self.tx, cred, &dir, EXEC)?;
+        permissions::require(&self.tx, cred, &dir, EXEC)?;
         if name.len() > NAME_MAX {
             return Err(ErrorCode::ErrorNameTooLong.into());
         }
@@ -143,12 +147,12 @@ impl<'k> Reader<'k> {
 
     fn read_dir(&self, cred: &Cred, op: &v1::ReadDir) -> OpResult<Body> {
         let dir = directory(&self.tx, InodeNo(op.ino))?;
-        access::require(&self.tx, cred, &dir, READ)?;
+        permissions::require(&self.tx, cred, &dir, READ)?;
         let wanted = if op.max_entries == 0 { DIR_PAGE_MAX } else { op.max_entries.min(DIR_PAGE_MAX) };
         let (entries, end) = page(&self.tx, dir.ino(), op.cookie, wanted as usize)?;
         let mut page = v1::DirPage { entries, end };
         // What the entries are is for those who may search the directory.
-        if op.plus && access::permits(&self.tx, cred, &dir, EXEC)? {
+        if op.plus && permissions::permits(&self.tx, cred, &dir, EXEC)? {
             for entry in &mut page.entries {
                 entry.attr = Some(self.named(InodeNo(entry.ino))?.attr);
             }
@@ -331,7 +335,7 @@ fn find_beside(
         if attr.kind() != Kind::File || attr.size == 0 || attr.nlink == 0 || inode.ino() == ino {
             continue;
         }
-        if !access::permits(tx, cred, &inode, READ)? || !wanted(inode.ino()) {
+        if !permissions::permits(tx, cred, &inode, READ)? || !wanted(inode.ino()) {
             continue;
         }
         // What is wrong with one of them is found when it is opened.
@@ -390,12 +394,12 @@ pub fn access_of_holder(
         let tx = Tx::new(kv);
         let Some(inode) = tx.find_inode(ino)? else { return Ok((false, false)) };
         let may = |cred: Option<&Cred>, mask| match cred {
-            Some(cred) if access::owns(cred, &inode.attr) => Ok(true),
-            Some(cred) => access::permits(&tx, cred, &inode, mask),
+            Some(cred) if permissions::owns(cred, &inode.attr) => Ok(true),
+            Some(cred) => permissions::permits(&tx, cred, &inode, mask),
             None => Ok(false),
         };
         let executes = may(reader, EXEC)?;
-        Ok((executes || may(reader, READ)?, may(writer, access::WRITE)?))
+        Ok((executes || may(reader, READ)?, may(writer, permissions::WRITE)?))
     })
 }
 
@@ -416,9 +420,11 @@ fn may_open(tx: &Tx<'_>, cred: &Cred, open: &v1::Open) -> OpResult<Attr> {
     }
     // To be executed a file need not be readable.
     let read = open.read && !open.exec;
-    for (asked, mask) in [(read, access::READ), (open.write, access::WRITE), (open.exec, access::EXEC)] {
+    for (asked, mask) in
+        [(read, permissions::READ), (open.write, permissions::WRITE), (open.exec, permissions::EXEC)]
+    {
         if asked {
-            access::require_or_own(tx, cred, &inode, mask)?;
+            permissions::require_or_own(tx, cred, &inode, mask)?;
         }
     }
     if open.write && !open.append && inode.has_flag(FLAG_APPEND) {

@@ -1,14 +1,15 @@
-//! Direct looks at the state, for the server: the cluster's settings, sessions, nodes, chunks and orphans. Long tables are
-//! read in pages: pass the last number of a page to get the next one, 0 to begin.
+//! Table reads for the leader: the cluster's settings, sessions, daemons, chunks and orphans. Long tables are paged: pass 0 for
+//! the first page, and the last number of a page for the next.
 
-use super::ended::tells;
+use super::dedup;
+use super::dedup::ended_sessions::tells;
 use super::keys::{self, tag};
 use super::kv::{Kv, Tx};
-use super::ops::prepared;
+use super::lease_hints::HintBuckets;
+use super::ops::data::prepared;
+use super::ops::data::slices::next_after;
 use super::ops::session::buckets_of;
-use super::ops::slices::next_after;
 use super::rows::{corrupt, decode, number};
-use crate::leases::buckets::Buckets;
 use dfs_proto::v1::{self, Kind, LeaseKind, Timestamp};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo, NodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +64,7 @@ pub fn is_answered(kv: &dyn Kv, sessions: impl IntoIterator<Item = SessionId>, s
 
 /// Whether a change of a session was made, as far as its answer is remembered.
 pub fn is_made(kv: &dyn Kv, session: SessionId, seq: u64) -> io::Result<bool> {
-    Ok(super::dedup::is_done(Tx::new(kv).row(&keys::answer(session, seq))?.as_ref()))
+    Ok(dedup::is_done(Tx::new(kv).row(&keys::answer(session, seq))?.as_ref()))
 }
 
 /// Whether a session may make an inode of this number with the request `seq`, or has made it with that before.
@@ -119,9 +120,9 @@ pub fn leased(kv: &dyn Kv) -> io::Result<Vec<(SessionId, LeaseKind, u32)>> {
 }
 
 /// Where a session has numbers left for what it makes: there the log keeps its notes of leases.
-pub fn reserved_buckets(kv: &dyn Kv, session: SessionId) -> io::Result<Buckets> {
+pub fn reserved_buckets(kv: &dyn Kv, session: SessionId) -> io::Result<HintBuckets> {
     let row = Tx::new(kv).find_session(session)?;
-    Ok(row.map_or_else(Buckets::default, |row| buckets_of(&row.inos)))
+    Ok(row.map_or_else(HintBuckets::default, |row| buckets_of(&row.inos)))
 }
 
 /// One chunk daemon.

@@ -1,20 +1,21 @@
-//! What a restored state must differ in from the one that was backed up.
+//! The restore transformation: how a restored state differs from its backup.
 //!
-//! The cluster went on after the backup, and is now put back to it. Chunk daemons, clients and kernels remember what they saw
-//! meanwhile. So every number that may have been given meanwhile is skipped: it is never given a second meaning.
+//! The cluster ran on after the backup, and chunk daemons, clients and kernels remember that lost history. So every number that
+//! it may have assigned is skipped and never gets a second meaning.
 //!
-//! * Inode, chunk and session numbers, and the versions of inodes, go on above all that the lost history can have reached. It
-//!   began below the [`Base`] of its own beginning, which is counted in seconds, and gave less than `PER_SECOND` of each
-//!   in a second; so does the next history after the next restore.
-//! * Sessions are gone, with their answers and leases: a client of the lost history must not go on as if nothing was.
-//! * Chunks that were open are fenced at an epoch above any that the lost history gave them. Sealing finds out what became of
-//!   them ([`crate::seal`]).
-//! * Chunks with numbers that the lost history gave are not deleted as dropped ones are, unless that is asked for. Nor are those that it may
-//!   have gone on filling ([`may_have_more`]).
+//! * Inode, chunk and session numbers, and inode versions, continue above all that the lost history can have reached. That
+//!   history began below the [`Base`] of its own start, which counts seconds, and assigned fewer than `PER_SECOND` of each per
+//!   second. The same holds for the history after each restore.
+//! * Sessions end, with their results and leases: a client of the lost history must not carry on unaware.
+//! * Open chunks are fenced at an epoch above any of the lost history. Sealing determines their length ([`crate::chunks::seal`]).
+//! * Chunks that the lost history allocated are not deleted like dropped ones, unless the operator asks for it. Nor are chunks
+//!   that it may have appended to ([`may_have_more`]).
 
+use super::feature_level;
 use super::keys::tag;
 use super::rows::{corrupt, decode};
-use dfs_proto::v1::{ChunkRange, ChunkState, ClusterRow, InodeRow, chunk_state::Phase};
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{ChunkRange, ChunkState, ClusterRow, InodeRow};
 use prost::Message;
 use std::io;
 
@@ -103,7 +104,7 @@ impl Restoring {
 
     fn cluster(&self, key: &[u8], value: &[u8]) -> io::Result<Vec<u8>> {
         let mut row: ClusterRow = decode(key, value)?;
-        super::level::of_row(&row)?;
+        feature_level::of_row(&row)?;
         let first_unknown = row.next_chunk;
         row.next_ino = self.base.lift(row.next_ino);
         row.next_chunk = self.base.lift(row.next_chunk);

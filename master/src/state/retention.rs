@@ -8,15 +8,16 @@
 //!                 the backup is exported   chunks made from here on are not covered
 //! ```
 //!
-//! The state machine has no clock: the leader releases a hold when it expires (`server/retention.rs`).
+//! The state machine has no clock: the leader releases a hold when it expires (`backup/retention.rs`).
 
+use super::context::ApplyContext;
 use super::keys::{self, tag};
 use super::kv::{Kv, Tx};
-use super::ops::State;
 use super::rows::{OpResult, decode, refused};
 use dfs_proto::ChunkId;
 use dfs_proto::limits::BACKUP_HOLDS_MAX;
-use dfs_proto::v1::{self, BackupHold, ErrorCode, Timestamp, system_answer::Body};
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, BackupHold, ErrorCode, Timestamp};
 use std::io;
 
 /// The bound of a hold whose backup may still be being exported.
@@ -62,7 +63,7 @@ pub(super) fn covers(tx: &Tx<'_>, chunk: ChunkId) -> io::Result<bool> {
     Ok(existed && tx.find_chunk(chunk)?.is_some_and(|chunk| chunk.committed > 0))
 }
 
-pub(super) fn begin(s: &mut State<'_>, op: &v1::BeginHold) -> OpResult<Body> {
+pub(super) fn begin(s: &mut ApplyContext<'_>, op: &v1::BeginHold) -> OpResult<Body> {
     let holds = all(&s.tx)?;
     // At the limit the two oldest holds become one that covers both: no backup fails, and none loses its chunks early.
     if let [first, second, ..] = holds[..]
@@ -86,21 +87,21 @@ pub(super) fn begin(s: &mut State<'_>, op: &v1::BeginHold) -> OpResult<Body> {
     Ok(Body::Hold(hold))
 }
 
-fn find(s: &State<'_>, id: u64) -> OpResult<BackupHold> {
+fn find(s: &ApplyContext<'_>, id: u64) -> OpResult<BackupHold> {
     match all(&s.tx)?.into_iter().find(|hold| hold.id == id) {
         Some(hold) => Ok(hold),
         None => refused(ErrorCode::ErrorNotFound, format!("backup {id} holds nothing")),
     }
 }
 
-pub(super) fn bound(s: &mut State<'_>, op: &v1::BoundHold) -> OpResult<Body> {
+pub(super) fn bound(s: &mut ApplyContext<'_>, op: &v1::BoundHold) -> OpResult<Body> {
     let mut hold = find(s, op.id)?;
     hold.chunk_bound = hold.chunk_bound.min(s.cluster.next_chunk);
     s.tx.put_row(key_of(&hold), &hold);
     Ok(Body::Hold(hold))
 }
 
-pub(super) fn release(s: &mut State<'_>, op: &v1::ReleaseHold) -> OpResult<Body> {
+pub(super) fn release(s: &mut ApplyContext<'_>, op: &v1::ReleaseHold) -> OpResult<Body> {
     let hold = find(s, op.id)?;
     s.tx.delete(key_of(&hold));
     Ok(Body::Hold(hold))

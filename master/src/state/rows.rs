@@ -1,4 +1,4 @@
-//! Rows as the operations see them: typed access to a transaction, the inode as a struct, and how an operation fails.
+//! Typed rows: typed access to a transaction, the inode as a struct, and the error type of operations.
 
 use super::keys;
 use super::kv::Tx;
@@ -175,7 +175,7 @@ pub struct Inode {
     pub target: Bytes,
     /// The sum of the slices' lengths.
     pub mapped: ByteLen,
-    /// A commit that is noted and not made: see `ops/prepared.rs`.
+    /// A commit that is noted and not made: see `ops/data/prepared.rs`.
     pub prepared: Option<v1::Commit>,
 }
 

@@ -1,4 +1,4 @@
-//! Snapshot files: the state as of one log entry.
+//! Checkpoint files (Raft snapshots): the state as of one log entry.
 //!
 //! ```text
 //! header   "dfsSNAP1"  u32 length  AppliedRow (protobuf, length bytes)  u32 CRC-32C of all before
@@ -7,26 +7,28 @@
 //! end      u32 0  u64 number of rows  u32 CRC-32C of the twelve bytes before
 //! ```
 //!
-//! Numbers are little endian. A file is written under a temporary name, fsynced, read back from the medium and checked,
-//! and only then renamed into place and the directory fsynced. The two newest are kept; the log is purged up to the
-//! older of them at most, so that one unreadable file loses nothing. A master that was just sent a snapshot has no log before it:
-//! until it makes its next one, that file and its state store must not both be lost. If they are, it gets everything from the
-//! others again.
+//! Numbers are little endian. A file is written under a temporary name, fsynced, read back from the medium and verified. Only
+//! then is it renamed into place and the directory fsynced.
+//!
+//! The two newest checkpoints are kept. The log is purged at most up to the older one, so one unreadable file loses nothing. A
+//! master that has just received a checkpoint has no log before it. Until its next checkpoint it must not lose both that file and
+//! its state store; if it does, it gets everything from the other masters again.
 
-use super::codec::{AppliedRow, invalid};
-use super::export::Rows;
+use super::files::{drop_from_page_cache, invalid, sync_dir};
+use super::raft_meta::{self, AppliedRow, SnapshotMeta};
+#[cfg(any(test, feature = "sim"))]
 use super::sim::SimStorage;
-use super::sled_kv::sync_dir;
-use super::types::SnapshotMeta;
+use super::state_store::export::Rows;
 use bytes::Bytes;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::checksum::{crc32c, crc32c_append};
 use prost::Message;
 use std::fs;
 use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
+#[cfg(any(test, feature = "sim"))]
+use std::sync::PoisonError;
 
 const MAGIC: &[u8; 8] = b"dfsSNAP1";
 /// About how long a block is, and how long one may be at most (a row is never split).
@@ -34,9 +36,9 @@ pub const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_MAX: u32 = 64 << 20;
 const EXTENSION: &str = "snapshot";
 
-/// A snapshot's bytes: a file that stays readable when its name is gone, or memory.
+/// A checkpoint's bytes: in memory, or a file that stays readable after it is unlinked.
 #[derive(Clone, Debug)]
-pub struct SnapshotData(Source);
+pub struct CheckpointData(Source);
 
 #[derive(Clone, Debug)]
 enum Source {
@@ -44,7 +46,7 @@ enum Source {
     Memory(Bytes),
 }
 
-impl SnapshotData {
+impl CheckpointData {
     /// No bytes at all.
     pub fn empty() -> Self {
         Self(Source::Memory(Bytes::new()))
@@ -107,8 +109,8 @@ impl SnapshotData {
     ///
     /// # Errors
     /// When the header is damaged.
-    pub fn open(&self) -> io::Result<SnapshotReader> {
-        SnapshotReader::new(self.clone())
+    pub fn open(&self) -> io::Result<CheckpointReader> {
+        CheckpointReader::new(self.clone())
     }
 
     /// Reads everything and checks every checksum.
@@ -123,13 +125,13 @@ impl SnapshotData {
 }
 
 /// Reads a snapshot block by block, checking each.
-pub struct SnapshotReader {
+pub struct CheckpointReader {
     from: io::BufReader<Cursor>,
     pub header: AppliedRow,
     rows: u64,
 }
 
-struct Cursor(SnapshotData, u64);
+struct Cursor(CheckpointData, u64);
 
 impl Read for Cursor {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -146,8 +148,8 @@ fn number(from: &mut impl Read) -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-impl SnapshotReader {
-    fn new(data: SnapshotData) -> io::Result<Self> {
+impl CheckpointReader {
+    fn new(data: CheckpointData) -> io::Result<Self> {
         let mut from = io::BufReader::with_capacity(BLOCK_BYTES, Cursor(data, 0));
         let mut magic = [0; 8];
         from.read_exact(&mut magic)?;
@@ -204,13 +206,13 @@ impl SnapshotReader {
 
 /// The rows of a snapshot one by one.
 pub struct RowIter {
-    reader: SnapshotReader,
+    reader: CheckpointReader,
     block: std::vec::IntoIter<(Vec<u8>, Vec<u8>)>,
     ended: bool,
 }
 
-impl From<SnapshotReader> for RowIter {
-    fn from(reader: SnapshotReader) -> Self {
+impl From<CheckpointReader> for RowIter {
+    fn from(reader: CheckpointReader) -> Self {
         Self { reader, block: Rows::new().into_iter(), ended: false }
     }
 }
@@ -277,12 +279,12 @@ impl Drop for Draft {
 }
 
 /// Writes a snapshot's header, blocks and end.
-pub struct SnapshotWriter {
+pub struct CheckpointWriter {
     pub draft: Draft,
     rows: u64,
 }
 
-impl SnapshotWriter {
+impl CheckpointWriter {
     /// Begins with the header.
     ///
     /// # Errors
@@ -336,25 +338,26 @@ impl SnapshotWriter {
     }
 }
 
-/// Where a master keeps its snapshots.
+/// The checkpoints that a master keeps.
 #[derive(Clone)]
-pub enum Snapshots {
+pub enum Checkpoints {
     Disk(PathBuf),
+    #[cfg(any(test, feature = "sim"))]
     Sim(Arc<SimStorage>),
 }
 
 /// A snapshot that is in place.
-pub type Kept = (SnapshotMeta, SnapshotData);
+pub type Kept = (SnapshotMeta, CheckpointData);
 
 /// The name of the snapshot of one log entry.
-pub fn snapshot_id(last: Option<&super::types::LogId>) -> String {
+pub fn snapshot_id(last: Option<&raft_meta::LogId>) -> String {
     last.map_or_else(
         || format!("{:020}-0-0", 0),
         |id| format!("{:020}-{}-{}", id.index, id.leader_id.term, id.leader_id.node_id),
     )
 }
 
-impl Snapshots {
+impl Checkpoints {
     /// Snapshots in a directory, made when missing; what was left unfinished is removed.
     ///
     /// # Errors
@@ -391,17 +394,18 @@ impl Snapshots {
     /// When the directory cannot be read.
     pub fn list(&self) -> io::Result<Vec<Kept>> {
         match self {
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(storage) => {
                 let kept = storage.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
                 Ok(kept
                     .iter()
-                    .map(|(row, bytes)| (row.snapshot_meta(), SnapshotData(Source::Memory(bytes.clone()))))
+                    .map(|(row, bytes)| (row.snapshot_meta(), CheckpointData(Source::Memory(bytes.clone()))))
                     .collect())
             }
             Self::Disk(dir) => {
                 let mut found = Vec::new();
                 for path in Self::files(dir)? {
-                    let data = match SnapshotData::file(&path) {
+                    let data = match CheckpointData::file(&path) {
                         Ok(data) => data,
                         // Newer ones have just taken its place.
                         Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -423,10 +427,11 @@ impl Snapshots {
     /// # Errors
     /// When a file cannot be opened or renamed.
     pub fn put_unreadable_aside(&self) -> io::Result<bool> {
+        #[cfg_attr(not(any(test, feature = "sim")), allow(irrefutable_let_patterns))]
         let Self::Disk(dir) = self else { return Ok(false) };
         let mut any = false;
         for path in Self::files(dir)? {
-            let data = SnapshotData::file(&path)?;
+            let data = CheckpointData::file(&path)?;
             if let Err(error) = data.open() {
                 tracing::warn!(file = %path.display(), %error, "cannot use a snapshot, putting it aside");
                 self.put_aside(&data)?;
@@ -440,12 +445,13 @@ impl Snapshots {
     ///
     /// # Errors
     /// When it cannot be renamed.
-    pub fn put_aside(&self, data: &SnapshotData) -> io::Result<()> {
+    pub fn put_aside(&self, data: &CheckpointData) -> io::Result<()> {
         match (self, &data.0) {
             (Self::Disk(dir), Source::File(_, path)) => {
                 fs::rename(path, path.with_extension("damaged"))?;
                 sync_dir(dir)
             }
+            #[cfg(any(test, feature = "sim"))]
             (Self::Sim(storage), Source::Memory(bytes)) => {
                 let mut kept = storage.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
                 kept.retain(|(_, other)| other.as_ptr() != bytes.as_ptr());
@@ -461,6 +467,7 @@ impl Snapshots {
     /// When the file cannot be made.
     pub fn draft(&self, name: &str) -> io::Result<Draft> {
         match self {
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(_) => Ok(Draft::Memory(Vec::new())),
             Self::Disk(dir) => {
                 let path = dir.join(format!("{name}.tmp"));
@@ -482,7 +489,7 @@ impl Snapshots {
                 file.sync_all()?;
                 drop_from_page_cache(file);
                 let file = Arc::new(file.try_clone()?);
-                let row = checked(&SnapshotData(Source::File(Arc::clone(&file), path.clone())), cluster)?;
+                let row = checked(&CheckpointData(Source::File(Arc::clone(&file), path.clone())), cluster)?;
                 let place = dir.join(format!("{}.{EXTENSION}", row.snapshot));
                 fs::rename(&*path, &place)?;
                 sync_dir(dir)?;
@@ -493,11 +500,12 @@ impl Snapshots {
                         _ => {}
                     }
                 }
-                (row, SnapshotData(Source::File(file, place)))
+                (row, CheckpointData(Source::File(file, place)))
             }
+            #[cfg(any(test, feature = "sim"))]
             (Self::Sim(storage), Draft::Memory(bytes)) => {
                 let bytes = Bytes::from(std::mem::take(bytes));
-                let data = SnapshotData(Source::Memory(bytes.clone()));
+                let data = CheckpointData(Source::Memory(bytes.clone()));
                 let row = checked(&data, cluster)?;
                 let mut kept = storage.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
                 kept.retain(|(other, _)| other.snapshot != row.snapshot);
@@ -515,11 +523,12 @@ impl Snapshots {
     }
 
     /// Whether the data is one of these snapshots already.
-    pub fn holds(&self, data: &SnapshotData) -> bool {
+    pub fn holds(&self, data: &CheckpointData) -> bool {
         match (self, &data.0) {
             (Self::Disk(dir), Source::File(_, path)) => {
                 path.parent() == Some(dir) && path.extension().is_some_and(|extension| extension == EXTENSION)
             }
+            #[cfg(any(test, feature = "sim"))]
             (Self::Sim(storage), Source::Memory(bytes)) => {
                 let kept = storage.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
                 kept.iter().any(|(_, other)| other.as_ptr() == bytes.as_ptr() && !bytes.is_empty())
@@ -529,7 +538,7 @@ impl Snapshots {
     }
 }
 
-fn checked(data: &SnapshotData, cluster: &str) -> io::Result<AppliedRow> {
+fn checked(data: &CheckpointData, cluster: &str) -> io::Result<AppliedRow> {
     let row = data.verify()?;
     if row.cluster != cluster {
         return Err(invalid(format!("a snapshot of cluster {}, this is cluster {cluster}", row.cluster)));
@@ -541,19 +550,10 @@ fn checked(data: &SnapshotData, cluster: &str) -> io::Result<AppliedRow> {
     Ok(row)
 }
 
-/// Lets reading back see the medium, not what was just written to memory.
-pub fn drop_from_page_cache(file: &fs::File) {
-    // SAFETY: the descriptor is open for as long as `file` lives; the call changes no memory of ours.
-    let result = unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-    if result != 0 {
-        tracing::debug!(result, "posix_fadvise");
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::{LogId, StoredMembership};
+    use crate::storage::raft_meta::{LogId, StoredMembership};
     use openraft::CommittedLeaderId;
     use proptest::prelude::*;
 
@@ -566,9 +566,9 @@ mod tests {
         }
     }
 
-    fn write(snapshots: &Snapshots, index: u64, blocks: &[Rows]) -> (Kept, Option<u64>) {
+    fn write(snapshots: &Checkpoints, index: u64, blocks: &[Rows]) -> (Kept, Option<u64>) {
         let header = AppliedRow::of_snapshot(&meta(index), "c");
-        let mut writer = SnapshotWriter::new(snapshots.draft("d").unwrap(), &header).unwrap();
+        let mut writer = CheckpointWriter::new(snapshots.draft("d").unwrap(), &header).unwrap();
         for block in blocks {
             writer.block(block).unwrap();
         }
@@ -578,7 +578,9 @@ mod tests {
     #[test]
     fn the_two_newest_are_kept_and_the_older_one_bounds_the_purge() {
         let dir = tempfile::tempdir().unwrap();
-        for snapshots in [Snapshots::open(dir.path().join("s")).unwrap(), Snapshots::Sim(SimStorage::new())] {
+        for snapshots in
+            [Checkpoints::open(dir.path().join("s")).unwrap(), Checkpoints::Sim(SimStorage::new())]
+        {
             let rows = vec![vec![(vec![1], vec![2])]];
             assert_eq!(write(&snapshots, 5, &rows).1, None);
             assert_eq!(write(&snapshots, 9, &rows).1, Some(5));
@@ -593,9 +595,9 @@ mod tests {
 
     #[test]
     fn another_clusters_snapshot_is_refused() {
-        let snapshots = Snapshots::Sim(SimStorage::new());
+        let snapshots = Checkpoints::Sim(SimStorage::new());
         let header = AppliedRow::of_snapshot(&meta(1), "other");
-        let draft = SnapshotWriter::new(snapshots.draft("d").unwrap(), &header).unwrap().finish().unwrap();
+        let draft = CheckpointWriter::new(snapshots.draft("d").unwrap(), &header).unwrap().finish().unwrap();
         assert!(snapshots.keep(draft, "c").unwrap_err().to_string().contains("cluster other"));
     }
 
@@ -606,14 +608,14 @@ mod tests {
             blocks in prop::collection::vec(prop::collection::vec((any::<Vec<u8>>(), any::<Vec<u8>>()), 0..4), 0..4),
             flip: prop::sample::Index, bit in 0_u8..8,
         ) {
-            let snapshots = Snapshots::Sim(SimStorage::new());
+            let snapshots = Checkpoints::Sim(SimStorage::new());
             let ((_, data), _) = write(&snapshots, 3, &blocks);
             let rows: Vec<_> = RowIter::from(data.open().unwrap()).collect::<Result<_, _>>().unwrap();
             prop_assert_eq!(rows, blocks.concat());
             let mut bytes = data.read_at(0, usize::MAX >> 1).unwrap().to_vec();
             let at = flip.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            prop_assert!(SnapshotData(Source::Memory(bytes.into())).verify().is_err());
+            prop_assert!(CheckpointData(Source::Memory(bytes.into())).verify().is_err());
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Room on the disk of the data directory, so that a full one stops changes and nothing else.
+//! The disk reserve: keeps free space in the data directory, so that a full disk stops mutations and nothing else.
 //!
-//! A write to the Raft log that fails for want of space is as bad as one that fails otherwise: the master has to stop. So it
-//! never comes to that. A part of the reserve is held by a file (`BALLAST`), so that it is there even if somebody else
-//! fills the disk in one go; the rest is looked at before each entry.
+//! A log write that fails for lack of space stops the master like any other failed write, so it must not happen. The file
+//! `BALLAST` holds part of the reserve, even if another process fills the disk at once. The rest is checked before each entry.
 //!
 //! ```text
 //!            free ≥ reserve/2, ballast held        less                      little, ballast given up
@@ -12,23 +11,21 @@
 //!                                              elections and such go on
 //! ```
 //!
-//! It is PLENTY again once the ballast is back and what was free before is free besides. The less there is, the less may be on its
-//! way to the state store.
+//! The level returns to PLENTY once the ballast is back and the earlier free space is available besides. As free space shrinks,
+//! so does the limit on data in flight to the state store. If the state store had no space for some rows, the level stays SHORT
+//! until it has taken them.
 //!
-//! Rows that the state store had no room for are not forgotten when there is a little again: there is SHORT until it has taken them.
-//!
-//! Between a look and the write somebody may fill the disk. So the log and the state store have blocks of their own beyond the ends of
-//! their files for what is written next ([`Room::hold`]).
+//! The disk may fill between a check and the write. So the log and the state store preallocate blocks beyond the ends of their
+//! files ([`DiskReserve::hold`]).
 
 use dfs_env::Env;
-use std::fs;
-use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use std::{fs, io};
 use tokio::sync::watch;
 
 const FILE: &str = "BALLAST";
@@ -38,9 +35,9 @@ pub const LOOK: Duration = Duration::from_millis(200);
 /// What a file gets beyond what it asks for: it need not ask each time.
 const HOLD_MORE: u64 = 1 << 20;
 
-/// How much room there is.
+/// How much free space the data directory has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum SpaceLevel {
     None,
     Short,
     Plenty,
@@ -49,7 +46,7 @@ pub enum Level {
 /// What is to be done about the ballast, and what there is room for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
-    Stay(Level),
+    Stay(SpaceLevel),
     /// Give the ballast up, then look again.
     Release,
     /// Take the ballast again: then there is plenty.
@@ -60,18 +57,18 @@ enum Verdict {
 fn judge(reserve: u64, free: u64, held: bool) -> Verdict {
     let half = reserve / 2;
     match held {
-        true if free >= half => Verdict::Stay(Level::Plenty),
-        true if free >= half / 2 => Verdict::Stay(Level::Short),
+        true if free >= half => Verdict::Stay(SpaceLevel::Plenty),
+        true if free >= half / 2 => Verdict::Stay(SpaceLevel::Short),
         true => Verdict::Release,
         // A little more than is needed: not to and fro for a few bytes.
         false if free >= half * 2 + half / 4 => Verdict::Take,
-        false if free >= half / 8 => Verdict::Stay(Level::Short),
-        false => Verdict::Stay(Level::None),
+        false if free >= half / 8 => Verdict::Stay(SpaceLevel::Short),
+        false => Verdict::Stay(SpaceLevel::None),
     }
 }
 
-/// The room of one data directory.
-pub struct Room {
+/// The free-space reserve of one data directory.
+pub struct DiskReserve {
     place: Option<Place>,
     /// Bytes that were free at the last look besides those that are kept back.
     pub spare: AtomicU64,
@@ -79,7 +76,7 @@ pub struct Room {
     /// The state store waits for room.
     owed: AtomicBool,
     /// Told of every change.
-    changes: watch::Sender<Level>,
+    changes: watch::Sender<SpaceLevel>,
 }
 
 type Free = dyn Fn() -> io::Result<u64> + Send + Sync;
@@ -93,15 +90,15 @@ struct Place {
     held: Mutex<bool>,
 }
 
-impl Room {
+impl DiskReserve {
     /// Room without an end: simulated storage, or no reserve.
     pub fn unlimited() -> Self {
         Self {
             place: None,
             spare: AtomicU64::new(u64::MAX),
-            level: AtomicU8::new(Level::Plenty as u8),
+            level: AtomicU8::new(SpaceLevel::Plenty as u8),
             owed: AtomicBool::new(false),
-            changes: watch::Sender::new(Level::Plenty),
+            changes: watch::Sender::new(SpaceLevel::Plenty),
         }
     }
 
@@ -130,7 +127,7 @@ impl Room {
     /// Waits until there is room to start at all. Blocks; whoever wants to end the process does so.
     pub fn wait(&self) {
         let mut told = false;
-        while self.look() == Level::None {
+        while self.look() == SpaceLevel::None {
             if !told {
                 tracing::error!("the disk of the data directory is full: waiting for room");
                 told = true;
@@ -140,26 +137,26 @@ impl Room {
     }
 
     /// How much room there was at the last look.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> SpaceLevel {
         match self.level.load(Ordering::Acquire) {
-            0 => Level::None,
-            1 => Level::Short,
-            _ => Level::Plenty,
+            0 => SpaceLevel::None,
+            1 => SpaceLevel::Short,
+            _ => SpaceLevel::Plenty,
         }
     }
 
     /// Told of every change.
-    pub fn changes(&self) -> watch::Receiver<Level> {
+    pub fn changes(&self) -> watch::Receiver<SpaceLevel> {
         self.changes.subscribe()
     }
 
     /// Looks how much room there is now. Takes a few microseconds, more when the ballast comes or goes.
-    pub fn look(&self) -> Level {
-        let Some(place) = &self.place else { return Level::Plenty };
+    pub fn look(&self) -> SpaceLevel {
+        let Some(place) = &self.place else { return SpaceLevel::Plenty };
         let level = match place.look() {
             Ok((level, free)) => {
-                let level = if self.is_owed() { level.min(Level::Short) } else { level };
-                let spare = if level == Level::Plenty { free - place.reserve / 2 } else { 0 };
+                let level = if self.is_owed() { level.min(SpaceLevel::Short) } else { level };
+                let spare = if level == SpaceLevel::Plenty { free - place.reserve / 2 } else { 0 };
                 self.spare.store(spare, Ordering::Relaxed);
                 level
             }
@@ -171,9 +168,11 @@ impl Room {
         let before = self.level.swap(level as u8, Ordering::AcqRel);
         if before != level as u8 {
             match level {
-                Level::Plenty => tracing::info!("there is room on the disk again: changes are taken"),
-                Level::Short => tracing::error!("the disk of the data directory is full: changes get ENOSPC"),
-                Level::None => {
+                SpaceLevel::Plenty => tracing::info!("there is room on the disk again: changes are taken"),
+                SpaceLevel::Short => {
+                    tracing::error!("the disk of the data directory is full: changes get ENOSPC");
+                }
+                SpaceLevel::None => {
                     tracing::error!("there is no room at all on the disk: nothing is appended or voted");
                 }
             }
@@ -197,7 +196,7 @@ impl Room {
     ///
     /// # Errors
     /// `StorageFull` when there is no room.
-    pub fn hold(&self, file: &fs::File, bytes: u64, remains: Level) -> io::Result<()> {
+    pub fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
         let Some(place) = &self.place else { return Ok(()) };
         if missing(&file.metadata()?, bytes) == 0 {
             return Ok(());
@@ -213,13 +212,14 @@ impl Room {
     /// Whether so many bytes may be written besides what is kept back.
     pub fn has(&self, bytes: u64) -> bool {
         let Some(place) = &self.place else { return true };
-        self.look() == Level::Plenty && (place.free)().is_ok_and(|free| free >= bytes + place.reserve / 2)
+        self.look() == SpaceLevel::Plenty
+            && (place.free)().is_ok_and(|free| free >= bytes + place.reserve / 2)
     }
 }
 
 impl Place {
     /// How much room there is, and the bytes that are free.
-    fn look(&self) -> io::Result<(Level, u64)> {
+    fn look(&self) -> io::Result<(SpaceLevel, u64)> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             let free = (self.free)()?;
@@ -237,24 +237,24 @@ impl Place {
                     Err(error) => {
                         tracing::debug!(%error, "the ballast does not come into place");
                         drop(fs::remove_file(self.dir.join(FILE)));
-                        return Ok((Level::Short, free));
+                        return Ok((SpaceLevel::Short, free));
                     }
                 },
             }
         }
     }
 
-    /// [`Room::hold`] with what is free now.
-    fn hold(&self, file: &fs::File, bytes: u64, remains: Level) -> io::Result<()> {
+    /// [`DiskReserve::hold`] with what is free now.
+    fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
         let there = file.metadata()?;
         let lacks = missing(&there, bytes);
         if lacks == 0 {
             return Ok(());
         }
         let kept = match remains {
-            Level::None => 0,
-            Level::Short => self.reserve / 8,
-            Level::Plenty => self.reserve / 2,
+            SpaceLevel::None => 0,
+            SpaceLevel::Short => self.reserve / 8,
+            SpaceLevel::Plenty => self.reserve / 2,
         };
         // Some file systems would give the file what there is, and then refuse.
         if (self.free)()? < lacks + kept {
@@ -316,14 +316,14 @@ mod tests {
     fn changes_stop_before_raft_does_and_come_back_only_with_the_ballast() {
         use Verdict::{Release, Stay, Take};
         for (free, held, verdict) in [
-            (32, true, Stay(Level::Plenty)),
-            (31, true, Stay(Level::Short)),
-            (16, true, Stay(Level::Short)),
+            (32, true, Stay(SpaceLevel::Plenty)),
+            (31, true, Stay(SpaceLevel::Short)),
+            (16, true, Stay(SpaceLevel::Short)),
             (15, true, Release),
-            (47, false, Stay(Level::Short)),
-            (4, false, Stay(Level::Short)),
-            (3, false, Stay(Level::None)),
-            (71, false, Stay(Level::Short)),
+            (47, false, Stay(SpaceLevel::Short)),
+            (4, false, Stay(SpaceLevel::Short)),
+            (3, false, Stay(SpaceLevel::None)),
+            (71, false, Stay(SpaceLevel::Short)),
             (72, false, Take),
         ] {
             assert_eq!(judge(64, free, held), verdict, "{free} {held}");
@@ -335,21 +335,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = fs::File::create(dir.path().join("file")).unwrap();
         let blocks = || file.metadata().unwrap().blocks() * 512;
-        Room::unlimited().hold(&file, 1 << 20, Level::None).unwrap();
+        DiskReserve::unlimited().hold(&file, 1 << 20, SpaceLevel::None).unwrap();
         assert_eq!(blocks(), 0, "nobody asked for a reserve");
-        let room = Room::open(&Env::real(), dir.path(), 4 << 20);
-        room.hold(&file, 1 << 20, Level::None).unwrap();
+        let room = DiskReserve::open(&Env::real(), dir.path(), 4 << 20);
+        room.hold(&file, 1 << 20, SpaceLevel::None).unwrap();
         assert!(blocks() >= 1 << 20);
         assert_eq!(file.metadata().unwrap().len(), 0);
         let before = blocks();
-        room.hold(&file, (1 << 20) + (64 << 10), Level::None).unwrap();
+        room.hold(&file, (1 << 20) + (64 << 10), SpaceLevel::None).unwrap();
         assert_eq!(blocks(), before, "a little more is there already");
         // With a hole in it.
         file.set_len(3 << 20).unwrap();
-        room.hold(&file, 4 << 20, Level::Short).unwrap();
+        room.hold(&file, 4 << 20, SpaceLevel::Short).unwrap();
         assert!(blocks() >= 4 << 20);
         let before = blocks();
-        let refused = room.hold(&file, 1 << 50, Level::None).unwrap_err();
+        let refused = room.hold(&file, 1 << 50, SpaceLevel::None).unwrap_err();
         assert!(is_full(&refused), "{refused}");
         assert_eq!(blocks(), before, "and takes nothing from others");
     }

@@ -1,18 +1,18 @@
-//! Whose data directory it is: a lock against a second process, and the file `IDENTITY` against a mix-up.
+//! The identity of a data directory: a lock keeps out a second process, and the file `IDENTITY` names the cluster and master that
+//! own it.
 //!
 //! The format of `IDENTITY` is the feature level of the directory's contents. An older program therefore refuses the directory before it
 //! opens the log, a checkpoint or the state store.
 
-use super::StartError;
-use super::joining::Joining;
-use super::sled_kv::replace_file;
+use super::files::replace_file;
+use super::join_marker;
+use crate::error::StartError;
 use dfs_proto::FeatureLevel;
 use serde::{Deserialize, Serialize};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::{fs, io};
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -90,7 +90,7 @@ pub fn claim(dir: &Path, cluster: &str, node: u64, others: bool) -> Result<Claim
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             refuse_foreign(dir)?;
             if others {
-                Joining::begin(dir)
+                join_marker::create(dir)
                     .map_err(|error| failed(dir, "cannot write to the data directory", &error))?;
             }
             replace_file(&path, text(cluster, node, 0, FeatureLevel::V1)?.as_bytes())
@@ -193,7 +193,7 @@ fn check(text: &str, cluster: &str, node: u64) -> Result<u64, String> {
 /// # Errors
 /// `Usage` when there is, `Failed` when it cannot be read.
 pub fn refuse_foreign(dir: &Path) -> Result<(), StartError> {
-    if dir.join(super::survivor::RECOVERY).exists() {
+    if dir.join(RECOVERY).exists() {
         let why = "a recovery in it did not come to its end: repeat it";
         return Err(StartError::Usage(format!("data directory {}: {why}", dir.display())));
     }
@@ -211,14 +211,18 @@ pub fn refuse_foreign(dir: &Path) -> Result<(), StartError> {
 pub fn foreign(dir: &Path) -> io::Result<Option<String>> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let of_a_recovery = name == super::survivor::RECOVERY || name == super::survivor::BEFORE;
+        let of_a_recovery = name == RECOVERY || name == BEFORE;
         let harmless = name == "LOCK" || name == "lost+found" || name == "IDENTITY.tmp" || of_a_recovery;
-        if !harmless && !Joining::is_note(&name) {
+        if !harmless && !join_marker::is_marker(&name) {
             return Ok(Some(name.to_string_lossy().into_owned()));
         }
     }
     Ok(None)
 }
+
+/// What is to be restored, and where what was there before is kept.
+pub const RECOVERY: &str = "RECOVERY";
+pub const BEFORE: &str = "before-recovery";
 
 #[cfg(test)]
 mod tests {

@@ -3,8 +3,8 @@
 
 use crate::chunks::{Replica, Replicas};
 use crate::workload::Violation;
-use dfs_master::raft::SimStorage;
 use dfs_master::state;
+use dfs_master::storage::SimStorage;
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! directory's version by one; each was acknowledged once, and nobody but its client changes it.
 
 use crate::workload::Violation;
-use dfs_master::raft::SimStorage;
+use dfs_master::storage::SimStorage;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Cred, GetAttr, Query, answer, query};
 use std::collections::BTreeMap;

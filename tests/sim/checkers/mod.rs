@@ -9,8 +9,8 @@ pub mod whole;
 
 use crate::disk::SimDisk;
 use crate::workload::Violation;
-use dfs_master::raft::SimStorage;
 use dfs_master::state::chunk_state;
+use dfs_master::storage::SimStorage;
 use dfs_proto::{ChunkId, InodeNo};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,8 +4,8 @@
 use crate::chunks::{self, Replica};
 use crate::disk::SimDisk;
 use crate::workload::Violation;
-use dfs_master::raft::SimStorage;
 use dfs_master::state;
+use dfs_master::storage::SimStorage;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ pub fn check(master: &SimStorage, disks: &[(String, SimDisk)]) -> Result<(), Vio
         if chunk.live > 0 && chunk.phase() != Phase::Sealed {
             return Err(format!("chunk {id} is not sealed: {chunk:?}"));
         }
-        if dfs_master::compact::is_half_dead(&chunk) {
+        if dfs_master::chunks::compact::plan::is_half_dead(&chunk) {
             return Err(format!("chunk {id} is half dead and was not compacted: {chunk:?}"));
         }
         if chunk.live > 0 && chunk.nodes.len() != chunk.wanted_replicas as usize {

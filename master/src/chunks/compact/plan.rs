@@ -1,12 +1,12 @@
-//! Which sealed chunks are compacted, when, where to, and of what the new chunk is made.
+//! Compaction policy: which sealed chunks are compacted, when, onto which daemons, and from which pieces.
 //!
-//! A chunk of which less than half is live goes: its live extents are copied into a new chunk, with those of others like it, as long
-//! as they fit. Chunks that are still losing bytes wait for a while: what is removed in the meantime need not be copied.
+//! A chunk is *sparse* when less than half of it is live. Its live extents are copied into a new chunk, together with those of as
+//! many other sparse chunks as fit. A chunk that is still losing bytes waits for a while, because data deleted meanwhile need not
+//! be copied.
 //!
-//! This file decides; `server/compacting.rs` reserves, orders and proposes.
+//! `run.rs` carries out the decisions.
 
-use crate::placement::{Candidate, Health, Placement};
-use crate::repair::Holder;
+use crate::chunks::placement::{Candidate, Health, Holder, Placement};
 use dfs_proto::limits::{COMPACT_PATIENCE, COMPACT_RESTS_DOUBLED, GATHER_PIECES_MAX, GATHER_SOURCES_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, ExtentRow, GatherPiece, Move};
@@ -226,7 +226,7 @@ impl Recipe {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::{Domain, Spread};
+    use crate::chunks::placement::{Domain, Spread};
 
     fn chunk(id: u64, live: u64, committed: u64) -> ChunkState {
         let phase = Phase::Sealed.into();

@@ -1,11 +1,14 @@
-//! Carries out [`crate::compact`]'s decisions: a new chunk is made of what is live of half-dead ones, and files are told.
+//! The compaction job: rewrites the live extents of sparse chunks into a new chunk and points the files at it.
 //!
-//! No byte of an old chunk is given up here: it is dropped like any other that nothing uses, after the grace (`space.rs`).
+//! It deletes nothing. The garbage collector drops the old chunks after the grace period, like any unused chunk.
 
-use super::Gone;
-use super::gathering::{self, Unmade, What};
-use super::term::Term;
-use crate::compact::{self, Recipe, Waiting};
+use super::plan::{self, Recipe, Waiting};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::replicas;
+use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::leader::context::MasterContext;
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::{COMPACTIONS_AT_ONCE, GATHER_SOURCES_MAX, MOVES_PER_COMMAND};
 use dfs_proto::v1::{self, ChunkState, Move, system};
@@ -28,15 +31,15 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// How many times an extent's users are moved in part. Only one of millions of clones needs many.
 const PASSES: usize = 4096;
 
-/// What is being compacted, in the leader's memory. After a failover the census finds it again.
+/// The compaction queue, behind one leaf lock. After a failover the chunk scanner refills it.
 #[derive(Default)]
 pub struct Compactions {
-    inner: Mutex<Inner>,
+    inner: Mutex<CompactionQueue>,
     wake: Notify,
 }
 
 #[derive(Default)]
-struct Inner {
+struct CompactionQueue {
     waiting: Waiting,
     /// Chunks that are being compacted.
     busy: BTreeSet<ChunkId>,
@@ -76,7 +79,7 @@ pub struct Progress {
 }
 
 impl Compactions {
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, CompactionQueue> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -165,39 +168,44 @@ fn live_bytes(chunks: &[ChunkState]) -> u64 {
     chunks.iter().map(|chunk| chunk.live).sum()
 }
 
-/// Compacts until the term ends.
-pub async fn run(term: Arc<Term>) {
-    let compactions = &term.compactions;
-    let mut running = FuturesUnordered::new();
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        if compactions.inner().closed {
-            return;
-        }
-        while running.len() < COMPACTIONS_AT_ONCE
-            && let Some(sources) = next(&term)
-        {
-            running.push(compact(&term, sources));
-        }
-        tokio::select! {
-            Some(result) = running.next(), if !running.is_empty() => {
-                if result.is_err() {
-                    return;
-                }
+/// The job that compacts sparse chunks.
+pub struct Compactor(pub Arc<ChunkManager>);
+
+impl BackgroundJob for Compactor {
+    async fn run(self) {
+        let Self(manager) = self;
+        let compactions = &manager.compactions;
+        let mut running = FuturesUnordered::new();
+        let mut tick = tokio::time::interval(TICK);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            if compactions.inner().closed {
+                return;
             }
-            () = compactions.wake.notified() => {}
-            _ = tick.tick() => {}
+            while running.len() < COMPACTIONS_AT_ONCE
+                && let Some(sources) = next(&manager)
+            {
+                running.push(compact(&manager, sources));
+            }
+            tokio::select! {
+                Some(result) = running.next(), if !running.is_empty() => {
+                    if result.is_err() {
+                        return;
+                    }
+                }
+                () = compactions.wake.notified() => {}
+                _ = tick.tick() => {}
+            }
         }
     }
 }
 
 /// Chunks to be made one of next.
-fn next(term: &Term) -> Option<Vec<ChunkState>> {
-    let (compactions, now) = (&term.compactions, term.now());
+fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
+    let (compactions, now) = (&manager.compactions, manager.now());
     let mut chunks = Vec::new();
-    for id in compactions.ripe(now, term.shared.settings.compact_after) {
-        match super::sealing::read(term, id).filter(compact::is_half_dead) {
+    for id in compactions.ripe(now, manager.leader.master.settings.compact_after) {
+        match replicas::read(manager, id).filter(plan::is_half_dead) {
             Some(chunk) => chunks.push(chunk),
             None => compactions.inner().waiting.forget(id),
         }
@@ -205,7 +213,7 @@ fn next(term: &Term) -> Option<Vec<ChunkState>> {
             break;
         }
     }
-    let candidates = term.nodes.candidates();
+    let candidates = manager.nodes.candidates();
     let mut inner = compactions.inner();
     let is_blamed = |chunk: &ChunkState| inner.waiting.is_blamed(ChunkId(chunk.chunk));
     if chunks.first().is_some_and(is_blamed) {
@@ -216,28 +224,28 @@ fn next(term: &Term) -> Option<Vec<ChunkState>> {
     }
     // What was chosen before may not have taken its room yet: daemons would run out of it in the middle of all of them.
     let copied = ByteLen(inner.copied);
-    let sources = compact::together(chunks, ByteLen(term.chunk_size), &candidates, copied);
+    let sources = plan::together(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
     inner.busy.extend(sources.iter().map(|chunk| ChunkId(chunk.chunk)));
     inner.copied += live_bytes(&sources);
     (!sources.is_empty()).then_some(sources)
 }
 
-async fn compact(term: &Term, sources: Vec<ChunkState>) -> Result<(), Gone> {
-    let end = match recipe(term, &sources).await {
-        Ok(recipe) => make(term, &sources, &recipe).await?,
+async fn compact(manager: &ChunkManager, sources: Vec<ChunkState>) -> Result<(), NotLeading> {
+    let end = match recipe(manager, &sources).await {
+        Ok(recipe) => make(manager, &sources, &recipe).await?,
         Err(error) => {
-            super::store_failed("reading a chunk's extents", &error);
+            store_failed("reading a chunk's extents", &error);
             End::Failed { blamed: false }
         }
     };
-    term.compactions.ended(&sources, end, term.now());
+    manager.compactions.ended(&sources, end, manager.now());
     Ok(())
 }
 
 /// What of the sources is live now. What does not fit stays: such a chunk is found again.
-async fn recipe(term: &Term, sources: &[ChunkState]) -> std::io::Result<Recipe> {
-    let (mut recipe, kv) = (Recipe::default(), term.kv());
-    let limit = ByteLen(sources.first().map_or(0, |first| first.live).max(term.chunk_size));
+async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Result<Recipe> {
+    let (mut recipe, kv) = (Recipe::default(), manager.kv());
+    let limit = ByteLen(sources.first().map_or(0, |first| first.live).max(manager.leader.chunk_size));
     for (source, chunk) in (0..).zip(sources) {
         let (id, mut from) = (ChunkId(chunk.chunk), ByteOffset(0));
         loop {
@@ -256,29 +264,34 @@ async fn recipe(term: &Term, sources: &[ChunkState]) -> std::io::Result<Recipe> 
 }
 
 /// Has the new chunk made and moves the extents. If it could not be made, nothing is left of it.
-async fn make(term: &Term, sources: &[ChunkState], recipe: &Recipe) -> Result<End, Gone> {
+async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -> Result<End, NotLeading> {
     let wanted = sources.iter().map(|chunk| chunk.wanted_replicas.max(1)).max().unwrap_or(1);
-    let what = What { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
-    let made = match gathering::make(term, &what).await? {
+    let what = Rewrite { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
+    let made = match rewrite::make(manager, &what).await? {
         Ok(made) => made,
-        Err(Unmade::NoPlace) => return Ok(End::NoPlace),
-        Err(Unmade::Failed) => return Ok(End::Failed { blamed: false }),
-        Err(Unmade::Lacking) => return Ok(End::Failed { blamed: true }),
+        Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
+        Err(RewriteError::Failed) => return Ok(End::Failed { blamed: false }),
+        Err(RewriteError::Lacking) => return Ok(End::Failed { blamed: true }),
     };
     let (id, first) = (made.id, recipe.moves.len().min(MOVES_PER_COMMAND));
-    if !relocate(term, id, Some(made.new.clone()), &recipe.moves[..first]).await? {
+    if !relocate(manager, id, Some(made.new.clone()), &recipe.moves[..first]).await? {
         return made.give_up().await.map(|()| End::Failed { blamed: false });
     }
     tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "half-dead chunks were made one");
-    move_rest(term, id, &recipe.moves).await?;
+    move_rest(manager, id, &recipe.moves).await?;
     made.settle();
     Ok(End::Made)
 }
 
 /// One step; whether it was taken.
-async fn relocate(term: &Term, to: ChunkId, new: Option<v1::NewChunk>, moves: &[Move]) -> Result<bool, Gone> {
+async fn relocate(
+    manager: &ChunkManager,
+    to: ChunkId,
+    new: Option<v1::NewChunk>,
+    moves: &[Move],
+) -> Result<bool, NotLeading> {
     let op = v1::Relocate { to: to.get(), new, moves: moves.to_vec() };
-    let answer: FsResult<_> = term.shared.system(system::Op::Relocate(op)).await?;
+    let answer: FsResult<_> = manager.leader.master.system(system::Op::Relocate(op)).await?;
     if let Err(error) = &answer {
         tracing::warn!(chunk = %to, %error, "extents were not moved");
     }
@@ -286,9 +299,9 @@ async fn relocate(term: &Term, to: ChunkId, new: Option<v1::NewChunk>, moves: &[
 }
 
 /// Names extents until all are where they should be, or gone.
-async fn move_rest(term: &Term, to: ChunkId, moves: &[Move]) -> Result<(), Gone> {
+async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Result<(), NotLeading> {
     for _ in 0..PASSES {
-        let kv = term.kv();
+        let kv = manager.kv();
         let there = |extent: &&Move| match state::has_extent(
             &*kv,
             ChunkId(extent.chunk),
@@ -296,7 +309,7 @@ async fn move_rest(term: &Term, to: ChunkId, moves: &[Move]) -> Result<(), Gone>
         ) {
             Ok(there) => there,
             Err(error) => {
-                super::store_failed("reading an extent", &error);
+                store_failed("reading an extent", &error);
                 false
             }
         };
@@ -310,7 +323,7 @@ async fn move_rest(term: &Term, to: ChunkId, moves: &[Move]) -> Result<(), Gone>
         }
         for step in left.chunks(MOVES_PER_COMMAND) {
             tokio::time::sleep(PAUSE).await;
-            if !relocate(term, to, None, step).await? {
+            if !relocate(manager, to, None, step).await? {
                 return Ok(());
             }
         }
@@ -319,19 +332,19 @@ async fn move_rest(term: &Term, to: ChunkId, moves: &[Move]) -> Result<(), Gone>
 }
 
 /// A new leader: what another one had begun is over. Before any daemon reports, so that what was made of it is nobody's then.
-pub async fn release_all(shared: &super::Shared) -> Result<FsResult<()>, Gone> {
-    let kv = shared.node.kv();
+pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLeading> {
+    let kv = master.node.kv();
     let (mut reserved, cluster) =
         match state::reserved(&*kv).and_then(|all| Ok((all, state::cluster_row(&*kv)?))) {
             Ok((reserved, cluster)) => (reserved, cluster.unwrap_or_default()),
-            Err(error) => return Ok(Err(super::store_failed("reading the reserved chunks", &error))),
+            Err(error) => return Ok(Err(store_failed("reading the reserved chunks", &error))),
         };
     // Of a restored state: the history that was lost may have made chunks of them, which a newer backup knows. They are left alone
     // as those are that were made later.
     reserved.retain(|chunk| !cluster.newer.iter().any(|range| chunk.get() < range.from));
     for chunks in reserved.chunks(dfs_proto::limits::REAP_ROWS_MAX) {
         let release = v1::ReleaseChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };
-        if let Err(error) = shared.system(system::Op::ReleaseChunks(release)).await? {
+        if let Err(error) = master.system(system::Op::ReleaseChunks(release)).await? {
             return Ok(Err(error));
         }
     }

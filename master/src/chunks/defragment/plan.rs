@@ -1,9 +1,9 @@
-//! Which files are defragmented, when, and of what the new chunks are made.
+//! Defragmentation policy: which files are defragmented, when, and from which pieces.
 //!
-//! Small writes here and there leave a file in many pieces. Whoever reads one is told where they are, and so the leader sees it. Once the
-//! file has been left alone for a while, its pieces are copied into a new chunk, one behind the other, and become one.
+//! Small random writes leave a file in many slices. The leader notices this when a client reads the file's layout. Once the file
+//! has been idle for a while, its slices are copied into a new chunk in file order and merged.
 //!
-//! This file decides; `server/defragmenting.rs` orders and proposes.
+//! `run.rs` carries out the decisions.
 
 use dfs_proto::limits::{
     COMPACT_RESTS_DOUBLED, DEFRAGMENT_BELOW, DEFRAGMENT_MEAN, DEFRAGMENT_PATIENCE, DEFRAGMENT_PIECES,

@@ -1,11 +1,12 @@
-//! Carries out [`crate::defragment`]'s decisions: new chunks are made of the pieces of fragmented files, and the files are told.
+//! The defragmentation job: rewrites the slices of fragmented files into new chunks and points the files at them.
 //!
-//! Only bytes of sealed chunks can be copied. What was written a moment ago waits until its chunk is full, or its writer gone.
+//! Only sealed chunks can be copied. Recently written data waits until its chunk is full or its writer has gone.
 
-use super::Gone;
-use super::gathering::{self, Unmade, What};
-use super::term::Term;
-use crate::defragment::{self, Plan};
+use super::plan::{self, Plan};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::MOVES_PER_COMMAND;
 use dfs_proto::v1::chunk_state::Phase;
@@ -27,13 +28,13 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// Why a file was not looked at to its end.
 enum Stop {
-    Gone,
+    NotLeading,
     Store(io::Error),
 }
 
-impl From<Gone> for Stop {
-    fn from(_: Gone) -> Self {
-        Self::Gone
+impl From<NotLeading> for Stop {
+    fn from(_: NotLeading) -> Self {
+        Self::NotLeading
     }
 }
 
@@ -74,13 +75,13 @@ impl Pass {
     }
 
     /// Carries out what is planned.
-    async fn flush(&mut self, term: &Term) -> Result<(), Stop> {
+    async fn flush(&mut self, manager: &ChunkManager) -> Result<(), Stop> {
         let plan = std::mem::take(&mut self.plan);
         let files: BTreeSet<InodeNo> = plan.runs.iter().map(|run| InodeNo(run.ino)).collect();
         if files.is_empty() {
             return Ok(());
         }
-        let end = carry_out(term, &plan, self.replicas).await;
+        let end = carry_out(manager, &plan, self.replicas).await;
         match end {
             Ok(End::Whole) => {}
             // Until it changes: else all that comes before that byte would be copied again and again.
@@ -95,11 +96,11 @@ impl Pass {
     }
 
     /// All have been looked at whose turn it was.
-    fn end(&mut self, term: &Term) {
-        let now = term.now();
+    fn end(&mut self, manager: &ChunkManager) {
+        let now = manager.now();
         // Also when nothing is waited for: what fails would be copied again each second.
-        let rest = term.compactions.patience(now, term.shared.settings.compact_after).max(TICK);
-        let mut fragmented = term.fragmented();
+        let rest = manager.compactions.patience(now, manager.leader.master.settings.compact_after).max(TICK);
+        let mut fragmented = manager.fragmented();
         for (ino, (version, end)) in std::mem::take(&mut self.files) {
             match end {
                 End::Whole => fragmented.done(ino, version),
@@ -109,85 +110,90 @@ impl Pass {
     }
 }
 
-/// Defragments until the term ends.
-pub async fn run(term: Arc<Term>) {
-    let mut pass = Pass::default();
-    loop {
-        tokio::time::sleep(TICK).await;
-        let mut last = InodeNo(0);
+/// The job that defragments files.
+pub struct Defragmenter(pub Arc<ChunkManager>);
+
+impl BackgroundJob for Defragmenter {
+    async fn run(self) {
+        let Self(manager) = self;
+        let mut pass = Pass::default();
         loop {
-            let next = term.fragmented().next(last);
-            let Some(ino) = next else { break };
-            last = ino;
-            match turn(&term, ino, &mut pass).await {
+            tokio::time::sleep(TICK).await;
+            let mut last = InodeNo(0);
+            loop {
+                let next = manager.fragmented().next(last);
+                let Some(ino) = next else { break };
+                last = ino;
+                match turn(&manager, ino, &mut pass).await {
+                    Ok(()) => {}
+                    Err(Stop::NotLeading) => return,
+                    Err(Stop::Store(error)) => {
+                        store_failed("reading a file's slices", &error);
+                        pass.files.remove(&ino);
+                        manager.fragmented().rest(ino, manager.now(), REST);
+                    }
+                }
+                // Very many may wait.
+                tokio::task::yield_now().await;
+            }
+            match pass.flush(&manager).await {
                 Ok(()) => {}
-                Err(Stop::Gone) => return,
+                Err(Stop::NotLeading) => return,
                 Err(Stop::Store(error)) => {
-                    super::store_failed("reading a file's slices", &error);
-                    pass.files.remove(&ino);
-                    term.fragmented().rest(ino, term.now(), REST);
+                    store_failed("reading the chunks of fragmented files", &error);
                 }
             }
-            // Very many may wait.
-            tokio::task::yield_now().await;
+            pass.end(&manager);
         }
-        match pass.flush(&term).await {
-            Ok(()) => {}
-            Err(Stop::Gone) => return,
-            Err(Stop::Store(error)) => {
-                super::store_failed("reading the chunks of fragmented files", &error);
-            }
-        }
-        pass.end(&term);
     }
 }
 
 /// Looks at a file, if its turn has come.
-async fn turn(term: &Term, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
-    let (now, usual) = (term.now(), term.shared.settings.compact_after);
-    if term.fragmented().rests(ino, now) {
+async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
+    let (now, usual) = (manager.now(), manager.leader.master.settings.compact_after);
+    if manager.fragmented().rests(ino, now) {
         return Ok(());
     }
-    let Some(attr) = state::attr(&*term.kv(), ino)?.filter(|attr| attr.nlink > 0) else {
-        term.fragmented().forget(ino);
+    let Some(attr) = state::attr(&*manager.kv(), ino)?.filter(|attr| attr.nlink > 0) else {
+        manager.fragmented().forget(ino);
         pass.alone.remove(&ino);
         return Ok(());
     };
-    let after = term.compactions.patience(now, usual);
-    if !term.fragmented().is_ripe(ino, attr.version, now, after) {
+    let after = manager.compactions.patience(now, usual);
+    if !manager.fragmented().is_ripe(ino, attr.version, now, after) {
         return Ok(());
     }
-    let Some(cluster) = state::cluster_row(&*term.kv())? else { return Ok(()) };
+    let Some(cluster) = state::cluster_row(&*manager.kv())? else { return Ok(()) };
     let (replicas, alone) = (state::wish(&cluster, &attr), pass.alone.remove(&ino));
     if alone || replicas != pass.replicas {
-        pass.flush(term).await?;
+        pass.flush(manager).await?;
         pass.replicas = replicas;
     }
     pass.files.insert(ino, (attr.version, End::Whole));
-    defragment(term, ino, pass).await?;
+    defragment(manager, ino, pass).await?;
     if alone {
-        pass.flush(term).await?;
+        pass.flush(manager).await?;
     }
     Ok(())
 }
 
 /// Plans what is worth it in a file.
-async fn defragment(term: &Term, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
-    let (limit, mut from) = (ByteLen(term.chunk_size), ByteOffset(0));
+async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
+    let (limit, mut from) = (ByteLen(manager.leader.chunk_size), ByteOffset(0));
     loop {
-        let page = state::slices(&*term.kv(), ino, from, PAGE)?;
+        let page = state::slices(&*manager.kv(), ino, from, PAGE)?;
         if page.is_empty() {
             return Ok(());
         }
         let mut movable =
-            Movable { term, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
-        let (runs, next) = defragment::runs(ino, &page, |slice| movable.has(slice))?;
+            Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
+        let (runs, next) = plan::runs(ino, &page, |slice| movable.has(slice))?;
         if movable.waits {
             pass.leave(ino);
         }
         for run in runs {
             if !pass.plan.add(&run, limit) {
-                pass.flush(term).await?;
+                pass.flush(manager).await?;
                 pass.plan.add(&run, limit);
             }
         }
@@ -198,7 +204,7 @@ async fn defragment(term: &Term, ino: InodeNo, pass: &mut Pass) -> Result<(), St
 
 /// Which slices of a file can be copied, and are not shared: a copy would take the space that was saved.
 struct Movable<'t> {
-    term: &'t Term,
+    manager: &'t ChunkManager,
     ino: InodeNo,
     /// Whether chunks are sealed, and extents the file's alone, as far as it was looked.
     chunks: BTreeMap<u64, bool>,
@@ -209,7 +215,7 @@ struct Movable<'t> {
 
 impl Movable<'_> {
     fn has(&mut self, slice: &v1::SliceRow) -> io::Result<bool> {
-        let kv = self.term.kv();
+        let kv = self.manager.kv();
         let sealed = match self.chunks.get(&slice.chunk) {
             Some(sealed) => *sealed,
             None => {
@@ -232,18 +238,18 @@ impl Movable<'_> {
 }
 
 /// Has a chunk made, and the files told of it.
-async fn carry_out(term: &Term, plan: &Plan, replicas: u32) -> Result<End, Stop> {
-    let (kv, mut sources) = (term.kv(), Vec::with_capacity(plan.sources.len()));
+async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result<End, Stop> {
+    let (kv, mut sources) = (manager.kv(), Vec::with_capacity(plan.sources.len()));
     for id in &plan.sources {
         // It was compacted since: its bytes are elsewhere.
         let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Left) };
         sources.push(chunk);
     }
-    let what = What { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
-    let made = match gathering::make(term, &what).await? {
+    let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
+    let made = match rewrite::make(manager, &what).await? {
         Ok(made) => made,
-        Err(Unmade::Lacking) => return Ok(End::Lacking),
-        Err(Unmade::NoPlace | Unmade::Failed) => return Ok(End::Left),
+        Err(RewriteError::Lacking) => return Ok(End::Lacking),
+        Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Left),
     };
     let (mut new, mut live) = (Some(made.new.clone()), 0);
     for runs in steps(&plan.runs) {
@@ -252,7 +258,7 @@ async fn carry_out(term: &Term, plan: &Plan, replicas: u32) -> Result<End, Stop>
         }
         let is_first = new.is_some();
         let op = v1::Defragment { to: made.id.get(), new: new.take(), runs: runs.to_vec() };
-        match term.shared.system(system::Op::Defragment(op)).await? {
+        match manager.leader.master.system(system::Op::Defragment(op)).await? {
             Ok(system_answer::Body::Fenced(chunk)) => live = chunk.live,
             other => {
                 tracing::warn!(chunk = %made.id, ?other, "files were not defragmented");
@@ -267,7 +273,7 @@ async fn carry_out(term: &Term, plan: &Plan, replicas: u32) -> Result<End, Stop>
     let (pieces, id) = (plan.pieces.len(), made.id);
     tracing::info!(chunk = %id, pieces, length = plan.length, live, "files were defragmented");
     made.settle();
-    term.compactions.defragmented(pieces);
+    manager.compactions.defragmented(pieces);
     Ok(if live == plan.length { End::Whole } else { End::Left })
 }
 

@@ -9,9 +9,9 @@
 //! | has none, is not registered, and holds chunks from another master | only by a restored cluster, whose backup may predate it |
 //! | is new, at the address of a registered one | unless that one holds the last replica of a chunk |
 
-use super::nodes::Nodes;
-use super::store_failed;
-use super::term::Term;
+use super::Nodes;
+use crate::chunks::manager::ChunkManager;
+use crate::leader::store_failed;
 use crate::state::{self, Kv, restored};
 use dfs_proto::v1::{self, ErrorCode, NodeHello, NodeStatus};
 use dfs_proto::{ChunkId, FeatureLevel, FsError, FsResult, NodeId, history};
@@ -35,13 +35,13 @@ pub enum Admission {
 }
 
 /// Judges an authenticated hello.
-pub fn check(term: &Term, hello: &NodeHello, registered: bool) -> FsResult<Admission> {
-    if !hello.history.is_empty() && hello.history != term.history {
-        let text = history::mismatch("chunk daemon", &hello.history, &term.history);
+pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsResult<Admission> {
+    if !hello.history.is_empty() && hello.history != manager.leader.history {
+        let text = history::mismatch("chunk daemon", &hello.history, &manager.leader.history);
         let text = format!("{text}; to reuse the daemon in this cluster instead, {}", erase(hello.node));
         return Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
     }
-    let cluster = term.shared.cluster()?;
+    let cluster = manager.leader.master.cluster()?;
     let (supported, level) = (FeatureLevel::of(hello.max_level), FeatureLevel::of(cluster.format));
     if supported < level {
         let doubt = if registered {
@@ -61,7 +61,7 @@ pub fn check(term: &Term, hello: &NodeHello, registered: bool) -> FsResult<Admis
     if hello.has_served {
         return if restored { Ok(Admission::Granted) } else { Err(unknown_chunks(hello.node)) };
     }
-    check_replacement(term, hello)?;
+    check_replacement(manager, hello)?;
     Ok(if hello.max_level == 0 && !restored { Admission::AfterReport } else { Admission::Granted })
 }
 
@@ -87,14 +87,14 @@ fn unknown_chunks(node: u64) -> FsError {
 
 /// A new daemon at the address of a registered one has a new disk, or a disk that is not mounted. In the second case what it stores is
 /// hidden when the disk is mounted. It is let in by itself only if the cluster does not depend on the old disk.
-fn check_replacement(term: &Term, hello: &NodeHello) -> FsResult<()> {
-    let kv = term.kv();
+fn check_replacement(manager: &ChunkManager, hello: &NodeHello) -> FsResult<()> {
+    let kv = manager.kv();
     let failed = |error| store_failed("reading a chunk daemon's replicas", &error);
     for old in state::nodes(&*kv).map_err(failed)? {
         if old.address != hello.address || old.draining {
             continue;
         }
-        if let Some(chunk) = last_replica(&*kv, &term.nodes, NodeId(old.node)).map_err(failed)? {
+        if let Some(chunk) = last_replica(&*kv, &manager.nodes, NodeId(old.node)).map_err(failed)? {
             let text = format!(
                 "the chunk daemon has an empty data directory, and daemon {old:016x} at the same address has the only available replica \
                  of chunk {chunk}: mount its disk and restart it, or run `dfs node drain {old:016x}` if that disk is lost",

@@ -1,34 +1,40 @@
-//! Logs one line for each change of a chunk daemon's state. A daemon becomes suspect or dead through silence, without any event, so the
-//! states are polled.
+//! The daemon health log: one line for each change of a chunk daemon's state. A daemon becomes suspect or dead through silence,
+//! without any event, so the job polls.
 
-use super::term::Term;
-use crate::placement::Health;
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::placement::Health;
+use crate::leader::supervisor::BackgroundJob;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(500);
 
-/// Runs until the term ends.
-pub async fn run(term: Arc<Term>) {
-    // After an election every daemon is suspect until it attaches. That is no change.
-    let mut logged: BTreeMap<u64, String> = BTreeMap::new();
-    loop {
-        let mut current = BTreeMap::new();
-        for (status, ..) in term.nodes.status() {
-            let (state, address) = (status.state.as_str(), status.address.as_str());
-            let was = logged.get(&status.node).map_or(Health::Suspect.name(), String::as_str);
-            if state != was {
-                let (node, silent_ms) = (format!("{:016x}", status.node), status.last_seen_ms);
-                if state == Health::Dead.name() {
-                    tracing::warn!(node, address, silent_ms, "a chunk daemon is dead");
-                } else {
-                    tracing::info!(node, address, silent_ms, "a chunk daemon is {state}");
+/// The job that logs changes of the daemons' health.
+pub struct HealthLog(pub Arc<ChunkManager>);
+
+impl BackgroundJob for HealthLog {
+    async fn run(self) {
+        let Self(manager) = self;
+        // After an election every daemon is suspect until it attaches. That is no change.
+        let mut logged: BTreeMap<u64, String> = BTreeMap::new();
+        loop {
+            let mut current = BTreeMap::new();
+            for (status, ..) in manager.nodes.status() {
+                let (state, address) = (status.state.as_str(), status.address.as_str());
+                let was = logged.get(&status.node).map_or(Health::Suspect.name(), String::as_str);
+                if state != was {
+                    let (node, silent_ms) = (format!("{:016x}", status.node), status.last_seen_ms);
+                    if state == Health::Dead.name() {
+                        tracing::warn!(node, address, silent_ms, "a chunk daemon is dead");
+                    } else {
+                        tracing::info!(node, address, silent_ms, "a chunk daemon is {state}");
+                    }
                 }
+                current.insert(status.node, status.state);
             }
-            current.insert(status.node, status.state);
+            logged = current;
+            tokio::time::sleep(POLL).await;
         }
-        logged = current;
-        tokio::time::sleep(POLL).await;
     }
 }

@@ -1,7 +1,10 @@
-//! The chunk daemons as the leader sees them: who is up, how full they are, and the way to give them orders.
+//! The chunk daemon registry: each daemon's health and free space as the leader sees them, and the channel for orders to it.
 
-use crate::placement::{self, Candidate, Domain, Health};
-use crate::repair::Holder;
+pub(crate) mod admission;
+pub(crate) mod health_log;
+
+use super::placement::{self, Candidate, Domain, Health, Holder};
+use crate::leader::clock_skew;
 use dfs_env::Clock;
 use dfs_proto::limits::{HEARTBEAT_MS, NODE_DEAD_MS, NODE_SUSPECT_MS, OPERATION_MS};
 use dfs_proto::v1::{self, ErrorCode, Heartbeat, NodeRow, NodeStatus, Order, OrderDone, order};
@@ -93,7 +96,7 @@ pub struct Space {
     pub chunks: u64,
 }
 
-/// All daemons.
+/// The registry of chunk daemons, behind one leaf lock.
 pub struct Nodes {
     clock: Arc<dyn Clock>,
     dead_after: Duration,
@@ -187,7 +190,7 @@ impl Nodes {
         node.seen = now;
         if let Some(heartbeat) = heartbeat {
             let first = node.heartbeat.is_none();
-            node.clock_offset_ms = super::clocks::offset_ms(heartbeat.now_ms, &*self.clock);
+            node.clock_offset_ms = clock_skew::offset_ms(heartbeat.now_ms, &*self.clock);
             node.heartbeat = Some(heartbeat);
             drop(table);
             if first {
@@ -541,6 +544,11 @@ fn free_for(beat: &Heartbeat, least: ByteLen) -> ByteLen {
 /// A duration in whole milliseconds.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A daemon as `dfs node ls` shows it.
+pub fn hex(node: NodeId) -> tracing::field::DisplayValue<String> {
+    tracing::field::display(format!("{:016x}", node.get()))
 }
 
 #[cfg(test)]

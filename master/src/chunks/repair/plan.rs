@@ -1,4 +1,4 @@
-//! What a sealed chunk needs next, so that it has as many good replicas as it should, no more, and on the right daemons.
+//! Repair policy: the next step that brings a sealed chunk to exactly its replication factor, on the right daemons.
 //!
 //! ```text
 //!   too few good replicas ──▶ Copy to a daemon (anew where a damaged one is) ──▶ looked at again
@@ -7,30 +7,17 @@
 //!   enough, one on a much fuller daemon than another that has none ──▶ Copy to that, then Drop
 //! ```
 //!
-//! A replica is *good* when its daemon is not dead and not drained, and nothing is known against it. It is *solid* when its
-//! daemon is up besides, and has reported what it has since it is back: only those are relied on when another one is dropped. A suspect daemon's replicas are not made
-//! again (it usually comes back), and none is dropped because of them.
+//! A replica is *good* if its daemon is neither dead nor draining and it is not known to be corrupt or missing. It is *solid* if
+//! its daemon is also up and has sent a chunk report since it attached. A drop relies only on solid replicas. A suspect daemon
+//! usually returns, so its replicas are not re-replicated, and no replica is dropped on their account.
 //!
-//! This file decides; `server/repairing.rs` orders, proposes and waits.
+//! `run.rs` carries out the decisions.
 
-use crate::placement::{Candidate, Domain, Health, NoPlace, Placement};
+use crate::chunks::placement::{Candidate, Domain, Health, Holder, NoPlace, Placement};
 use dfs_proto::limits::{RECORD_MAX, REPLICAS_MAX};
 use dfs_proto::v1::ChunkState;
 use dfs_proto::{ByteLen, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// A daemon that is listed as holding a replica.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Holder {
-    pub node: NodeId,
-    pub domain: Domain,
-    pub health: Health,
-    pub draining: bool,
-    /// Since it is there it has told everything it has.
-    pub reported: bool,
-    /// How full it is, in thousandths.
-    pub fill: u64,
-}
 
 /// By how many thousandths one daemon must be fuller than another before replicas are moved. Less would move replicas to and
 /// fro as files come and go.
@@ -341,7 +328,7 @@ fn dispensable(replicas: &Replicas<'_>, holders: &[Holder]) -> Option<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::Spread;
+    use crate::chunks::placement::Spread;
     use proptest::prelude::*;
 
     const GIB: u64 = 1 << 30;

@@ -1,16 +1,16 @@
-//! Files of which the number of replicas was set: what their chunks are to be told.
+//! Replication change policy: which chunks of a file with a pending replication change need a new factor.
 //!
 //! ```text
-//!   noted files ──▶ their chunks ──▶ too few replicas are wanted of one ──▶ Tell it
-//!                                ──▶ too many, by what all who use it want ──▶ Tell it, if it is sealed; else Seal, and the file waits
-//!                   nothing to be told ──▶ the file is done
+//!   pending files ──▶ their chunks ──▶ factor too low ──▶ raise it
+//!                                  ──▶ too high for all its files ──▶ lower it if sealed; else seal it, and the file waits
+//!                     nothing to change ──▶ the file is done
 //! ```
 //!
-//! A file of which a chunk was told something is looked at again: it is done once nothing was found. Meanwhile nothing is lowered
-//! below what a file wants that uses it (`state/ops/wish.rs` tells why), so that what was seen at the file's first chunk is still
-//! true at its last one.
+//! After a change to one of its chunks a file is reviewed again. It is done when a review finds nothing. Meanwhile no chunk is
+//! lowered below the factor of a file that uses it (see `state/ops/data/replication_factor.rs`), so what held at the file's first
+//! chunk still holds at its last.
 //!
-//! This file decides; `server/wishing.rs` proposes. It reads in pages and keeps no more than the bounds say, whatever the files.
+//! The review reads in pages and uses bounded memory for files of any size. `run.rs` proposes the changes.
 
 use crate::state::{self, FurtherUser, Kv};
 use dfs_proto::limits::{REVIEW_CHUNKS, WISHES_PER_COMMAND};
@@ -55,7 +55,7 @@ enum Left {
 }
 
 /// A look at files, one after the other.
-pub struct Review<'f> {
+pub struct ReplicationReview<'f> {
     files: &'f [Noted],
     /// How far it is in the first of them.
     from: ByteOffset,
@@ -71,7 +71,7 @@ pub struct Review<'f> {
     waiting: BTreeSet<ChunkId>,
 }
 
-impl<'f> Review<'f> {
+impl<'f> ReplicationReview<'f> {
     /// Looks at these files.
     #[must_use]
     pub fn of(files: &'f [Noted]) -> Self {

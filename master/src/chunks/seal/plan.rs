@@ -1,4 +1,4 @@
-//! Sealing one chunk: from here on its bytes never change (DESIGN section 5, invariants I2 and I4).
+//! The seal protocol for one chunk, as a pure state machine (invariants I2 and I4).
 //!
 //! ```text
 //!  Open ──Fence by Raft──▶ Fenced ──fence orders──▶ Asking ──all answered, or time up──┐
@@ -8,37 +8,38 @@
 //!                                                                   else Sealed by Raft ──▶ cut orders ──▶ Done
 //! ```
 //!
-//! 1. Raft raises the epoch: commits of the old one are refused from then on, so the committed length is final.
-//! 2. Daemons persist the new epoch, refuse appends below it and answer how long their replica is.
-//! 3. Raft notes the committed length as the chunk's length, and as replicas those that hold at least that much. When
-//!    none does, the chunk waits for a daemon to come back: it is never shortened. If no file uses a byte of it any more it waits for
-//!    nobody: it is sealed as it stands in the state, to be dropped as any other.
-//! 4. Only then daemons cut what lies beyond. A crash anywhere before leaves a fenced chunk, resumed at 2.
+//! 1. Raft raises the epoch. Commits of the old epoch are refused from then on, so the committed length is final.
+//! 2. The daemons persist the new epoch, refuse appends below it, and report the length of their replicas.
+//! 3. Raft records the committed length as the chunk's length, and the daemons that hold at least that much as its replicas. If
+//!    none does, the chunk waits for a daemon to return: it is never shortened. A chunk that no file uses does not wait. It is
+//!    sealed as the state has it, and dropped like any other.
+//! 4. Only then do the daemons truncate the excess. A crash before that leaves a fenced chunk, which resumes at step 2.
 //!
-//! A chunk of which nothing is committed or prepared goes from 1 to 3: no daemon is waited for. What they were sent is cut all the same.
+//! A chunk with nothing committed or prepared goes from step 1 to step 3 without waiting for a daemon. Its replicas are still
+//! truncated.
 //!
-//! Commits may be prepared of bytes beyond the committed length (`state/ops/prepared.rs`). Whoever was told that his are durable had them on
-//! every replica, so they are on each that answers, but for one that is damaged. They are kept if most of those that answer have them: the
-//! others cannot count then, and other files need them.
+//! Prepared commits may cover bytes beyond the committed length (`state/ops/data/prepared.rs`). A client that reported such bytes
+//! as durable had them on every replica, so every undamaged replica that responds has them. They are kept if most of the
+//! responding replicas have them: the others then cannot count, and other files need the replicas.
 //!
-//! If just half of them do, the others may be damaged, or may never have got them. They are to get them before anything is
-//! decided: to rely on the longer half alone would put at risk what is committed. So a replica that was made for that is sealed
-//! before Raft says so.
+//! If exactly half have them, the others are damaged or never received them. These are filled before anything is decided, because
+//! relying on the longer half alone would put committed data at risk. So a replica made by such a fill is sealed before Raft says
+//! so.
 //!
-//! If their disks have no room for them, another daemon gets all of the chunk, and counts in their place. While none
-//! has room either, the chunk waits: what was synced is not dropped for that, and no replica is given up before there
-//! is another one.
+//! If their disks lack the space, another daemon gets the whole chunk and replaces them. While no daemon has space, the chunk
+//! waits: synced data is not dropped for lack of space, and no replica is given up before its replacement exists.
 //!
-//! Any other one that is sealed before is of a later time than the state: the state was restored from a backup. What
-//! is sealed never changes, so the chunk's length is the one it was sealed at; it holds all that the backup knows and more. If none is sealed
-//! yet, it is as long as most replicas are: a newer backup, which may be restored after this one, may know more of it.
+//! Any other replica that is already sealed is newer than the state, which was restored from a backup. Sealed bytes never change,
+//! so the chunk takes that replica's length, which covers all that the backup knows. If no replica is sealed yet, the chunk takes
+//! the length of most replicas, because a newer backup may be restored later and refer to more of it.
 //!
-//! This file decides; `server/sealing.rs` proposes, sends and waits.
+//! `run.rs` carries out the actions.
 
 use crate::state::restored;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::REPLICAS_MAX;
-use dfs_proto::v1::{ChunkState, chunk_state::Phase};
+use dfs_proto::v1::ChunkState;
+use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ByteLen, Epoch, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,21 +1,9 @@
-//! What sessions hold in the leader's memory: leases, open files and byte-range locks.
+//! Leases: the right of a session to cache an inode, or to buffer writes to it.
 //!
-//! Nothing here is in the Raft log. A client asserts what it holds again when it attaches to a new leader; until every
-//! session that existed at the election has done so or has expired, nothing is granted or freed that an assertion yet
-//! to come could contradict (`server/term.rs`, the *reclaim gate*).
-//!
-//! Each table is a pure core: methods take events and return what follows from them. `server/` owns one of each per
-//! term, behind a mutex that is never held across an await.
-//!
-//! * `table.rs`: who holds which read or write lease on which inode, and how changes get past them;
-//! * `buckets.rs`: where a session may hold leases, coarsely, which is in the log;
-//! * `notes.rs`: how a lease waits until the log has that; `unused.rs`: what of it the log need not keep;
-//! * `names.rs`: names that changes under way are about;
-//! * `opens.rs`: who has which inode open; a lease given back on an open inode leaves its open behind;
-//! * `locks.rs`: byte-range locks.
+//! `table/` decides grants and recalls. `hint_queue.rs` and `hint_writer.rs` keep the lease hints in the log up to date.
+//! `callbacks.rs` tracks getattr callbacks to holders of write leases.
 
-pub mod buckets;
-pub mod locks;
-pub mod names;
-pub mod opens;
+pub(crate) mod callbacks;
+pub(crate) mod hint_queue;
+pub(crate) mod hint_writer;
 pub mod table;

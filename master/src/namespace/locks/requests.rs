@@ -1,12 +1,14 @@
-//! Locks: taken, waited for, asked about and given back.
+//! Lock requests: acquire, wait for, test and release a byte-range lock.
 
-use super::connection::{Done, Link};
-use super::memory::{Memory, Verdict};
-use super::questions::empty;
-use super::requests::reply;
-use super::{Gone, answer, change, failed};
-use crate::leases::locks::{self, Lock, Outcome, Owner, Range, WaiterId};
-use dfs_proto::v1::{self, ErrorCode, answer::Body};
+use super::Verdict;
+use super::table::{self, Lock, Outcome, Owner, Range, WaiterId};
+use crate::leader::NotLeading;
+use crate::namespace::claim;
+use crate::namespace::link::SessionLink;
+use crate::namespace::reply::{Done, answer, empty, failed, reply};
+use crate::namespace::tables::SessionTables;
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, InodeNo, SessionId};
 use std::sync::Arc;
 
@@ -24,16 +26,16 @@ fn range_of(start: u64, end: u64) -> Result<Range, FsError> {
 }
 
 /// None: it is to be given up.
-fn kind_of(kind: v1::lock::Type) -> Option<locks::Kind> {
+fn kind_of(kind: v1::lock::Type) -> Option<table::Kind> {
     match kind {
-        v1::lock::Type::Read => Some(locks::Kind::Read),
-        v1::lock::Type::Write => Some(locks::Kind::Write),
+        v1::lock::Type::Read => Some(table::Kind::Read),
+        v1::lock::Type::Write => Some(table::Kind::Write),
         v1::lock::Type::Unlock => None,
     }
 }
 
 /// Takes a lock, waits for it, or gives it back.
-pub async fn lock(link: Arc<Link>, seq: u64, lock: v1::Lock) -> Result<Done, Gone> {
+pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Done, NotLeading> {
     let done = |answer| Ok(Done::Reply(reply(seq, answer)));
     let ino = InodeNo(lock.ino);
     let range = match range_of(lock.start, lock.end) {
@@ -42,25 +44,25 @@ pub async fn lock(link: Arc<Link>, seq: u64, lock: v1::Lock) -> Result<Done, Gon
     };
     let owner = Owner { session: link.session, key: lock.owner };
     let Some(kind) = kind_of(lock.r#type()) else {
-        let mut memory = link.term.memory();
-        let granted = memory.locks.unlock(ino, owner, range);
-        memory.wake(granted);
+        let mut tables = link.namespace.tables();
+        let granted = tables.locks.table.unlock(ino, owner, range);
+        tables.locks.wake(granted);
         return done(empty());
     };
     let wanted = Lock { owner, range, kind, pid: lock.pid };
     let _expected = Expected::begin(&link, seq);
     // A lock that its holder is yet to assert must not be given to somebody else.
-    link.term.reclaimed().await?;
-    link.term.shared.confirm().await?;
-    let taken = informed(&link, ino, |memory| {
-        if !memory.serves(link.session, link.generation) {
-            return Err(Gone::default());
+    link.namespace.reclaimed().await?;
+    link.namespace.leader.master.confirm().await?;
+    let taken = informed(&link, ino, |tables| {
+        if !tables.serves(link.session, link.generation) {
+            return Err(NotLeading::default());
         }
-        if !memory.expects_lock(link.session, seq, link.generation) {
+        if !tables.locks.expects_lock(link.session, seq, link.generation) {
             return Ok(None);
         }
-        let outcome = memory.lock(ino, wanted, lock.wait, seq);
-        Ok(Some((outcome, memory.decides_alone(ino, link.session))))
+        let outcome = tables.locks.lock(ino, wanted, lock.wait, seq);
+        Ok(Some((outcome, tables.decides_alone(ino, link.session))))
     });
     let Some((outcome, alone)) = taken.await?? else {
         return done(failed(ErrorCode::ErrorInterrupted));
@@ -80,63 +82,67 @@ pub async fn lock(link: Arc<Link>, seq: u64, lock: v1::Lock) -> Result<Done, Gon
     match verdict {
         Ok(Verdict::Held) => {
             // The grant may have taken hours: it counts only if this master still leads.
-            link.term.shared.confirm().await?;
+            link.namespace.leader.master.confirm().await?;
             done(empty())
         }
         Ok(Verdict::Interrupted) => done(failed(ErrorCode::ErrorInterrupted)),
         // The session was asserted anew or has ended: whoever serves it now is asked again.
-        Err(_) => Err(Gone::default()),
+        Err(_) => Err(NotLeading::default()),
     }
 }
 
 /// Does something that takes all of a file's locks to be known: when whoever decided about them alone has told which there are.
-async fn informed<T>(link: &Link, ino: InodeNo, act: impl FnOnce(&mut Memory) -> T) -> Result<T, Gone> {
+async fn informed<T>(
+    link: &SessionLink,
+    ino: InodeNo,
+    act: impl FnOnce(&mut SessionTables) -> T,
+) -> Result<T, NotLeading> {
     let mut _claim = None;
     loop {
         {
-            let mut memory = link.term.memory();
-            if !memory.leases.is_hidden(link.session, ino) {
-                return Ok(act(&mut memory));
+            let mut tables = link.namespace.tables();
+            if !tables.leases.is_hidden(link.session, ino) {
+                return Ok(act(&mut tables));
             }
         }
         // While it lasts nobody gets a write lease.
-        _claim = Some(change::see(link, ino).await?);
+        _claim = Some(claim::see(link, ino).await?);
     }
 }
 
 /// A request for a lock that can be taken back until it is decided about; it ends with its stream, too.
 struct Expected<'l> {
-    link: &'l Link,
+    link: &'l SessionLink,
     seq: u64,
 }
 
 impl<'l> Expected<'l> {
-    fn begin(link: &'l Link, seq: u64) -> Self {
-        link.term.memory().expect_lock(link.session, seq, link.generation);
+    fn begin(link: &'l SessionLink, seq: u64) -> Self {
+        link.namespace.tables().locks.expect_lock(link.session, seq, link.generation);
         Self { link, seq }
     }
 }
 
 impl Drop for Expected<'_> {
     fn drop(&mut self) {
-        self.link.term.memory().expects_lock(self.link.session, self.seq, self.link.generation);
+        self.link.namespace.tables().locks.expects_lock(self.link.session, self.seq, self.link.generation);
     }
 }
 
 /// A wait for a lock; it ends with its stream.
 struct Wait {
-    link: Arc<Link>,
+    link: Arc<SessionLink>,
     id: WaiterId,
 }
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        self.link.term.memory().forget_wait(self.id);
+        self.link.namespace.tables().locks.forget_wait(self.id);
     }
 }
 
 /// Tells whose lock is in the way.
-pub async fn get_lock(link: Arc<Link>, seq: u64, lock: v1::GetLock) -> Result<Done, Gone> {
+pub async fn get_lock(link: Arc<SessionLink>, seq: u64, lock: v1::GetLock) -> Result<Done, NotLeading> {
     let done = |answer| Ok(Done::Reply(reply(seq, answer)));
     let Some(kind) = kind_of(lock.r#type()) else { return done(failed(ErrorCode::ErrorInvalid)) };
     let range = match range_of(lock.start, lock.end) {
@@ -144,18 +150,18 @@ pub async fn get_lock(link: Arc<Link>, seq: u64, lock: v1::GetLock) -> Result<Do
         Err(error) => return done(failed(error)),
     };
     let owner = Owner { session: link.session, key: lock.owner };
-    link.term.reclaimed().await?;
-    link.term.shared.confirm().await?;
+    link.namespace.reclaimed().await?;
+    link.namespace.leader.master.confirm().await?;
     let ino = InodeNo(lock.ino);
     let wanted = Lock { owner, range, kind, pid: 0 };
-    let conflict = informed(&link, ino, |memory| memory.locks.conflict(ino, &wanted)).await?;
+    let conflict = informed(&link, ino, |tables| tables.locks.table.conflict(ino, &wanted)).await?;
     let state = conflict.map_or(v1::LockState::default(), |held| v1::LockState {
         held: true,
         start: held.range.start,
         end: held.range.end,
         r#type: match held.kind {
-            locks::Kind::Read => v1::lock::Type::Read.into(),
-            locks::Kind::Write => v1::lock::Type::Write.into(),
+            table::Kind::Read => v1::lock::Type::Read.into(),
+            table::Kind::Write => v1::lock::Type::Write.into(),
         },
         // A process of another machine means nothing here; fcntl(2) shows it as -1 or 0.
         pid: if held.owner.session == link.session { held.pid } else { 0 },

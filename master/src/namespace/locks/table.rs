@@ -1,8 +1,8 @@
-//! Byte-range locks of fcntl(2) and flock(2), across clients.
+//! The lock table: byte-range locks of fcntl(2) and flock(2), across clients.
 //!
-//! An *owner* is whatever the client says it is within its session: a process for fcntl, an open file description for
-//! flock (a lock over the whole file). As POSIX has it, an owner's new lock replaces its own locks where they overlap,
-//! splitting and merging them; locks of different owners conflict unless both are read locks.
+//! The client defines the *owners* within its session: a process for fcntl, an open file description for flock (which locks the
+//! whole file). As in POSIX, an owner's new lock replaces its own locks where they overlap, splitting and merging them. Locks of
+//! different owners conflict unless both are read locks.
 //!
 //! ```text
 //!             no conflict                    conflict gone, in order of arrival
@@ -12,8 +12,8 @@
 //!     └ conflict, wait ──▶ waiting ─── cancel, session end ──▶ gone
 //! ```
 //!
-//! Waiters of an inode are looked at in order of arrival whenever a lock is released or shrinks; one that still
-//! conflicts does not hold up a later one that does not (as in Linux, `posix_lock_inode`).
+//! When a lock is released or shrinks, the inode's waiters are tried in order of arrival. A waiter that still conflicts does not
+//! block a later one that does not (as in Linux, `posix_lock_inode`).
 
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

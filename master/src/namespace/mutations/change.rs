@@ -1,14 +1,15 @@
-//! A change on its way: it waits for its names and for the leases of others, is proposed, and lets go when it was applied.
+//! An in-flight mutation: takes its name locks, claims its inodes, is proposed, and releases both once it is applied.
 
-use super::connection::Link;
-use super::memory::Memory;
-use super::term::Term;
-use super::{Gone, store_failed};
-use crate::leases::names::Turn;
-use crate::leases::table::{ClaimId, Clock, Kind, What};
+use super::name_locks::Turn;
+use crate::leader::{NotLeading, store_failed};
+use crate::namespace::claim::see;
+use crate::namespace::leases::table::{ClaimId, Clock, Kind, What};
+use crate::namespace::link::SessionLink;
+use crate::namespace::tables::SessionTables;
 use crate::state::{self, Applied};
-use dfs_proto::v1::{self, Answer, Command, answer::Body, mutation};
-use dfs_proto::{FsResult, InodeNo, SessionId};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, Answer, Command, mutation};
+use dfs_proto::{FsResult, InodeNo};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -18,7 +19,7 @@ use std::task::{Context, Poll};
 
 /// What a change holds, from before it is proposed until it was applied.
 pub struct Change {
-    link: Arc<Link>,
+    link: Arc<SessionLink>,
     turn: Option<Turn>,
     claim: Option<ClaimId>,
     /// When nothing was in its way any more.
@@ -40,19 +41,19 @@ pub enum Names {
 impl Change {
     /// Begins one that its program was told of already. Under write leases on all that it touches it waits for nobody. None: the
     /// session has lost one of them, and [`Change::begin`] is to be called.
-    pub fn at_once(link: &Arc<Link>, op: &mutation::Op, behind: &v1::Behind) -> Option<Self> {
+    pub fn at_once(link: &Arc<SessionLink>, op: &mutation::Op, behind: &v1::Behind) -> Option<Self> {
         let inos = op.describe().changed_inodes(behind);
-        let (mut memory, now) = (link.term.memory(), link.term.now());
-        if inos.iter().any(|ino| memory.leases.held(link.session, *ino) != Some(Kind::Write)) {
+        let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
+        if inos.iter().any(|ino| tables.leases.held(link.session, *ino) != Some(Kind::Write)) {
             return None;
         }
-        let seen = memory.leases.clock();
-        let (claim, waiting) = memory.claim(link.session, What::Change, inos, now);
+        let seen = tables.leases.clock();
+        let (claim, waiting) = tables.claim(link.session, What::Change, inos, now);
         if waiting.is_some() {
-            memory.end_claim(claim, now);
+            tables.end_claim(claim, now);
             return None;
         }
-        drop(memory);
+        drop(tables);
         let claim = Some(claim);
         Some(Self { link: Arc::clone(link), turn: None, claim, seen, parents: Vec::new(), on_parents: None })
     }
@@ -60,22 +61,22 @@ impl Change {
     /// Waits until nobody else caches or buffers what the change touches. Bounded: a session that does not give its leases
     /// back expires.
     pub async fn begin(
-        link: &Arc<Link>,
+        link: &Arc<SessionLink>,
         op: &mutation::Op,
         behind: Option<&v1::Behind>,
         wish: Names,
-    ) -> Result<FsResult<Self>, Gone> {
+    ) -> Result<FsResult<Self>, NotLeading> {
         let names = state::names_of(op);
         let parents: Vec<InodeNo> = names.iter().map(|(parent, _)| *parent).collect();
-        let seen = link.term.memory().leases.clock();
+        let seen = link.namespace.tables().leases.clock();
         let on_parents = Some(if wish == Names::Wanted { Kind::Write } else { Kind::Read });
         let mut change = Self { link: Arc::clone(link), turn: None, claim: None, seen, parents, on_parents };
         if !names.is_empty() {
             let told = behind.map(|_| link.session);
-            let (turn, waiting) = link.term.memory().take_names(names, told);
+            let (turn, waiting) = link.namespace.tables().names.take_names(names, told);
             change.turn = Some(turn);
             if let Some(waiting) = waiting {
-                waiting.await.map_err(|_| Gone::default())?;
+                waiting.await.map_err(|_| NotLeading::default())?;
             }
         }
         if let Some(source) = op.describe().reads {
@@ -84,12 +85,12 @@ impl Change {
         let mut claimed = BTreeSet::new();
         loop {
             // Whoever changes the names of a directory on his own may have changed these, up to when he gave them up.
-            let hidden = |parent: &&InodeNo| link.term.memory().leases.is_hidden(link.session, **parent);
+            let hidden = |parent: &&InodeNo| link.namespace.tables().leases.is_hidden(link.session, **parent);
             let hidden: Vec<InodeNo> = change.parents.iter().filter(hidden).copied().collect();
             let touched = match behind {
                 // What these names stand for may not be applied yet. If it is something else then, the change is refused.
                 Some(behind) => Ok(op.describe().changed_inodes(behind)),
-                None => state::touched(&*link.term.kv(), op),
+                None => state::touched(&*link.namespace.kv(), op),
             };
             let inos = match touched {
                 Ok(inos) => inos,
@@ -98,29 +99,29 @@ impl Change {
             let known = claimed.len();
             claimed.extend(hidden.into_iter().chain(inos));
             if claimed.len() == known && change.claim.is_some() != claimed.is_empty() {
-                change.seen = link.term.memory().leases.clock();
+                change.seen = link.namespace.tables().leases.clock();
                 return Ok(Ok(change));
             }
             change.claim(claimed.iter().copied().collect()).await?;
             if change.parents.is_empty() {
-                change.seen = link.term.memory().leases.clock();
+                change.seen = link.namespace.tables().leases.clock();
                 return Ok(Ok(change));
             }
         }
     }
 
     /// Claims these inodes, in place of what was claimed before.
-    async fn claim(&mut self, inos: Vec<InodeNo>) -> Result<(), Gone> {
-        let (term, session) = (&self.link.term, self.link.session);
+    async fn claim(&mut self, inos: Vec<InodeNo>) -> Result<(), NotLeading> {
+        let (namespace, session) = (&self.link.namespace, self.link.session);
         if let Some(before) = self.claim.take() {
-            term.memory().end_claim(before, term.now());
+            namespace.tables().end_claim(before, namespace.now());
         }
         if !inos.is_empty() {
             let what = if self.parents.is_empty() { What::Change } else { What::Names };
-            let (id, waiting) = term.memory().claim(session, what, inos, term.now());
+            let (id, waiting) = namespace.tables().claim(session, what, inos, namespace.now());
             self.claim = Some(id);
             if let Some(waiting) = waiting {
-                waiting.await.map_err(|_| Gone::default())?;
+                waiting.await.map_err(|_| NotLeading::default())?;
             }
         }
         Ok(())
@@ -132,25 +133,25 @@ impl Change {
         self,
         command: Box<Command>,
         turn: T,
-    ) -> Result<(Applied, Self), Gone> {
-        let shared = Arc::clone(&self.link.term.shared);
-        let proposal = async move { shared.propose_in_turn(command, turn).await };
+    ) -> Result<(Applied, Self), NotLeading> {
+        let master = Arc::clone(&self.link.namespace.leader.master);
+        let proposal = async move { master.propose_in_turn(command, turn).await };
         Proposed { proposal: Some(Box::pin(proposal)), change: Some(self) }.await
     }
 
     /// It was applied. Answers since when nobody else has changed what it touched, and the inodes of which the session gets
     /// leases with the answer.
     pub fn end(mut self, answer: &Answer, opened: bool) -> (Clock, Vec<InodeNo>) {
-        let mut memory = self.link.term.memory();
-        let now = self.link.term.now();
+        let mut tables = self.link.namespace.tables();
+        let now = self.link.namespace.now();
         if let Some(claim) = self.claim.take() {
-            memory.end_claim(claim, now);
+            tables.end_claim(claim, now);
         }
         let mut granted = Vec::new();
-        let mut grant = |memory: &mut Memory, ino: InodeNo, kind: Kind| {
+        let mut grant = |tables: &mut SessionTables, ino: InodeNo, kind: Kind| {
             // A stream that was replaced tells nobody of a lease.
-            let given = memory.serves(self.link.session, self.link.generation)
-                && memory.leases.grant(self.link.session, ino, kind, self.seen);
+            let given = tables.serves(self.link.session, self.link.generation)
+                && tables.leases.grant(self.link.session, ino, kind, self.seen);
             if given {
                 granted.push(ino);
             }
@@ -166,89 +167,45 @@ impl Change {
         let told = attrs.into_iter().flatten().filter(|_| self.on_parents.is_some());
         for attr in told.filter(|attr| attr.nlink > 0 || opened) {
             let (ino, writes) = (InodeNo(attr.ino), opened && attr.kind() == v1::Kind::File);
-            let _ = (writes && grant(&mut memory, ino, Kind::Write)) || grant(&mut memory, ino, Kind::Read);
+            let _ = (writes && grant(&mut tables, ino, Kind::Write)) || grant(&mut tables, ino, Kind::Read);
         }
         for ino in attrs.into_iter().flatten().filter(|attr| attr.nlink == 0).map(|attr| InodeNo(attr.ino)) {
             // The client knows it from the answer.
-            if !memory.opens.is_open(ino) {
-                memory.leases.forget(self.link.session, ino, now);
+            if !tables.opens.is_open(ino) {
+                tables.leases.forget(self.link.session, ino, now);
             }
         }
         for parent in self.parents.iter().filter(|_| !failed) {
             let writes = self.on_parents == Some(Kind::Write);
-            let _ = (writes && grant(&mut memory, *parent, Kind::Write))
-                || grant(&mut memory, *parent, Kind::Read);
+            let _ = (writes && grant(&mut tables, *parent, Kind::Write))
+                || grant(&mut tables, *parent, Kind::Read);
         }
-        memory.dispatch();
-        drop(memory);
+        tables.dispatch();
+        drop(tables);
         (self.seen, granted)
     }
 }
 
 impl Drop for Change {
     fn drop(&mut self) {
-        let mut memory = self.link.term.memory();
+        let mut tables = self.link.namespace.tables();
         if let Some(claim) = self.claim.take() {
-            memory.end_claim(claim, self.link.term.now());
+            tables.end_claim(claim, self.link.namespace.now());
         }
         if let Some(turn) = self.turn.take() {
-            memory.give_back_names(turn);
+            tables.names.give_back_names(turn);
         }
     }
-}
-
-/// A claim that has passed; it ends when it is dropped.
-pub struct Claim {
-    term: Arc<Term>,
-    id: ClaimId,
-}
-
-impl Claim {
-    /// The cluster's own: waits until nobody caches anything of these inodes.
-    pub async fn of_the_cluster(term: &Arc<Term>, inos: &[InodeNo]) -> Result<Self, Gone> {
-        Self::of(term, SessionId(0), What::Change, inos.to_vec()).await
-    }
-
-    /// The cluster's own, to free inodes without a name.
-    pub async fn to_free(term: &Arc<Term>, inos: &[InodeNo]) -> Result<Self, Gone> {
-        Self::of(term, SessionId(0), What::Names, inos.to_vec()).await
-    }
-
-    async fn of(term: &Arc<Term>, session: SessionId, what: What, inos: Vec<InodeNo>) -> Result<Self, Gone> {
-        let (id, waiting) = term.memory().claim(session, what, inos, term.now());
-        // Given up, too, by whoever stops waiting.
-        let claim = Self { term: Arc::clone(term), id };
-        if let Some(waiting) = waiting {
-            waiting.await.map_err(|_| Gone::default())?;
-        }
-        Ok(claim)
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        self.term.memory().end_claim(self.id, self.term.now());
-    }
-}
-
-/// Waits until no other session buffers changes of an inode; none begins to while what is answered lives.
-pub async fn see(link: &Link, ino: InodeNo) -> Result<Claim, Gone> {
-    Claim::of(&link.term, link.session, What::See, vec![ino]).await
-}
-
-/// Waits for a lease, which is to be sent with the answer.
-pub async fn take(link: &Link, ino: InodeNo, kind: Kind) -> Result<(), Gone> {
-    Claim::of(&link.term, link.session, What::Take(kind), vec![ino]).await.map(drop)
 }
 
 /// A change that was proposed.
 struct Proposed {
-    proposal: Option<BoxFuture<'static, Result<Applied, Gone>>>,
+    proposal: Option<BoxFuture<'static, Result<Applied, NotLeading>>>,
     change: Option<Change>,
 }
 
 impl Future for Proposed {
-    type Output = Result<(Applied, Change), Gone>;
+    type Output = Result<(Applied, Change), NotLeading>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(proposal) = &mut self.proposal else { return Poll::Pending };

@@ -1,11 +1,11 @@
-//! Names that changes under way are about. Changes of one name follow each other: what it stands for stays the same from
-//! when one of them looks until it is applied, so it recalls the leases of the right inode.
+//! Name locks: serialise the mutations of a directory entry. A name keeps its inode from a mutation's lookup until it is applied,
+//! so the mutation recalls the leases of the right inode.
 //!
-//! A change takes all its names at once, and changes of a name take their turns in the order in which they came. So nobody
-//! ever waits for somebody who came later, and they cannot wait for each other in a circle.
+//! A mutation takes all its names at once, and each name is granted in order of arrival. No mutation waits for a later one, so
+//! they cannot deadlock.
 //!
-//! Changes that a session's programs were told of before say themselves which inodes they mean, and are applied in their order. So they
-//! share their turns: after a session was lost there may be thousands, each about what the one before has made.
+//! Asynchronous metadata operations name their inodes themselves and are applied in order. Those of one session therefore share a
+//! turn: after a lost session there may be thousands, each depending on the one before.
 
 use bytes::Bytes;
 use dfs_proto::{InodeNo, SessionId};
@@ -20,7 +20,7 @@ pub struct Turn(u64);
 
 /// All turns that were taken and not given back.
 #[derive(Debug, Default)]
-pub struct Names {
+pub struct NameLockTable {
     next: u64,
     lines: BTreeMap<Name, Line>,
     turns: BTreeMap<Turn, Taken>,
@@ -43,7 +43,7 @@ struct Taken {
     awaits: usize,
 }
 
-impl Names {
+impl NameLockTable {
     /// Lines up for names; `told`: the session whose programs were told of the change. True: it is this one's turn for all of them already.
     pub fn take(&mut self, mut names: Vec<Name>, told: Option<SessionId>) -> (Turn, bool) {
         let turn = Turn(self.next);
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_rename_waits_for_both_of_its_names() {
-        let mut names = Names::default();
+        let mut names = NameLockTable::default();
         let (a, first) = names.take(vec![name(1)], None);
         let (b, second) = names.take(vec![name(2)], None);
         let (both, third) = names.take(vec![name(2), name(1), name(1)], None);
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn what_a_session_s_programs_were_told_of_waits_for_others_alone() {
-        let (mut names, told) = (Names::default(), |session| Some(SessionId(session)));
+        let (mut names, told) = (NameLockTable::default(), |session| Some(SessionId(session)));
         let (other, _) = names.take(vec![name(1)], None);
         let (make, first) = names.take(vec![name(1)], told(5));
         let (rename, second) = names.take(vec![name(1), name(2)], told(5));
@@ -146,7 +146,7 @@ mod tests {
         #[test]
         fn nobody_shares_a_name_but_with_his_own_and_everybody_gets_his_turn(
             steps in prop::collection::vec((prop::collection::vec(0_u8..4, 0..3), any::<bool>(), 0_usize..8), 1..60)) {
-            let mut names = Names::default();
+            let mut names = NameLockTable::default();
             let mut has: BTreeSet<Turn> = BTreeSet::new();
             let mut waits: BTreeSet<Turn> = BTreeSet::new();
             for (wanted, give_back, which) in steps {

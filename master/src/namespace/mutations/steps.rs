@@ -1,24 +1,27 @@
-//! Changes that remove very many pieces of a file. One command for a million of them would take longer than anybody waits for an
-//! answer, and everybody else would wait, too: so they are made in steps.
+//! Incremental truncate and hole punching. One command that removes a million slices would outlast the client's timeout and block
+//! all other commands, so the leader splits it into steps.
 //!
 //! ```text
 //!   truncate   |--- stays ---|--- 3 ---|--- 2 ---|--- 1 ---|
 //!   punch      |--- stays ---|--- 3 ---|--- 2 ---|--- 1 ---|--- stays ---|
 //! ```
 //!
-//! The last pieces go first. So whoever looks meanwhile at a file that is cut short, or finds what was done when this master is
-//! gone, sees one that is merely longer than it is to be. And each step looks for a piece that reaches into its part from before:
-//! if earlier steps had removed what was there, all of that would have to be passed by.
+//! The last slices go first. A reader, or the next leader, then sees a file that is merely longer than it will be. Also, each
+//! step searches backwards for a slice that reaches into its range, and would have to skip all deleted rows if earlier steps had
+//! removed them.
 //!
-//! All steps have the number of the change: none is taken once that is answered, by whatever stream it came again. Whether it is
-//! allowed is judged with the first one: nobody hears of a refusal when a part is done, unless the change had to be sent again.
+//! All steps carry the mutation's sequence number, so none is applied once the mutation is answered, on whichever stream it was
+//! repeated. Permissions are checked with the first step. A client sees a refusal after a partial change only if it had to resend
+//! the mutation.
 
 use super::change::Change;
-use super::connection::Link;
-use super::{Gone, store_failed};
+use crate::leader::{NotLeading, store_failed};
+use crate::namespace::link::SessionLink;
 use crate::state::{self, Applied};
 use dfs_proto::limits::{FILE_SIZE_MAX, REAP_ROWS_MAX};
-use dfs_proto::v1::{self, Answer, Command, Mutation, answer::Body, command, mutation::Op};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::mutation::Op;
+use dfs_proto::v1::{self, Answer, Command, Mutation, command};
 use dfs_proto::{ByteOffset, InodeNo};
 use std::io;
 
@@ -31,11 +34,11 @@ struct Step {
 
 /// Has a change applied; `turn` as in [`Change::propose`].
 pub async fn propose<T: Send + 'static>(
-    link: &Link,
+    link: &SessionLink,
     mut change: Change,
     mut command: Box<Command>,
     turn: T,
-) -> Result<(Applied, Change), Gone> {
+) -> Result<(Applied, Change), NotLeading> {
     for Step { op, rest } in steps(link, &command).await {
         let step = Command { body: Some(body_of(op)), goes_on: true, ..Command::clone(&command) };
         let (applied, after) = change.propose(Box::new(step), ()).await?;
@@ -54,10 +57,10 @@ fn body_of(op: Op) -> command::Body {
 }
 
 /// The steps of a change before its last one.
-async fn steps(link: &Link, command: &Command) -> Vec<Step> {
+async fn steps(link: &SessionLink, command: &Command) -> Vec<Step> {
     let Some(command::Body::Mutation(Mutation { op: Some(op) })) = &command.body else { return Vec::new() };
     // An earlier session of the client may have made it, or may yet: then nothing is done now.
-    let waits = || state::is_undecided(&*link.term.kv(), command).unwrap_or(true);
+    let waits = || state::is_undecided(&*link.namespace.kv(), command).unwrap_or(true);
     let steps = match op {
         Op::SetAttr(whole) if whole.size.is_some() && !waits() => cuts(link, whole).await,
         Op::Fallocate(whole) if !waits() => holes(link, whole).await,
@@ -83,7 +86,7 @@ async fn steps(link: &Link, command: &Command) -> Vec<Step> {
 }
 
 /// Of a truncation.
-async fn cuts(link: &Link, whole: &v1::SetAttr) -> io::Result<Vec<Step>> {
+async fn cuts(link: &SessionLink, whole: &v1::SetAttr) -> io::Result<Vec<Step>> {
     let others = (whole.mode, whole.uid, whole.gid, whole.flags);
     let times = (whole.atime, whole.mtime);
     // Whether anything else may be set is judged each time.
@@ -96,7 +99,7 @@ async fn cuts(link: &Link, whole: &v1::SetAttr) -> io::Result<Vec<Step>> {
 }
 
 /// Of a hole that is made.
-async fn holes(link: &Link, whole: &v1::Fallocate) -> io::Result<Vec<Step>> {
+async fn holes(link: &SessionLink, whole: &v1::Fallocate) -> io::Result<Vec<Step>> {
     let to = whole.offset.checked_add(whole.length).filter(|to| *to <= FILE_SIZE_MAX);
     let Some(mut to) = to.filter(|_| whole.punch_hole || whole.zero_range) else { return Ok(Vec::new()) };
     let hole = |from, to: u64| Op::Fallocate(v1::Fallocate { offset: from, length: to - from, ..*whole });
@@ -109,8 +112,8 @@ async fn holes(link: &Link, whole: &v1::Fallocate) -> io::Result<Vec<Step>> {
 }
 
 /// Where a range of a file is to be parted so that no part has too many pieces for one command.
-async fn ends(link: &Link, ino: u64, mut from: u64, to: u64) -> io::Result<Vec<u64>> {
-    let (kv, mut ends) = (link.term.kv(), Vec::new());
+async fn ends(link: &SessionLink, ino: u64, mut from: u64, to: u64) -> io::Result<Vec<u64>> {
+    let (kv, mut ends) = (link.namespace.kv(), Vec::new());
     let next = |from| state::slice_after(&*kv, InodeNo(ino), ByteOffset(from), ByteOffset(to), REAP_ROWS_MAX);
     while let Some(end) = next(from)? {
         from = end.get();

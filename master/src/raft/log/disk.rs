@@ -1,29 +1,25 @@
-//! The Raft log on disk: the `raft-log` library, with what we add to it where it opens a directory.
+//! The write-ahead log on disk, built on the `raft-log` library.
 //!
-//! `raft-log` writes records into chunk files, fdatasyncs them on a thread of its own before it calls back, and fsyncs
-//! the directory when it makes or removes a file (docs/adr/0001-raft-log.md). Three things are ours:
+//! `raft-log` writes records into chunk files, fdatasyncs them on its own thread before it calls back, and fsyncs the directory
+//! when it creates or removes a file (docs/adr/0001-raft-log.md). This crate adds three things:
 //!
-//! * A payload's length has a checksum of its own. Without it, a flipped bit in a length reads as a record that the
-//!   file's end cut off, and everything after it would be dropped as an unfinished write.
-//! * Before opening we look at the last file: a record that a power loss tore (some 512-byte sector of it was never
-//!   written, so it reads as zeroes, and no whole record follows) is cut off; any other damage is refused.
-//! * The last file has blocks beyond its end, so that a disk that somebody else fills takes what was let in before.
+//! * a checksum on each payload's length (`storage/log_record.rs`);
+//! * detection of torn writes before the log is opened (`torn_tail.rs`);
+//! * preallocated blocks beyond the end of the last file, so that admitted entries still fit when another process fills the disk.
 
-use super::codec::invalid;
-use super::recover::REMEDY;
-use super::room::{Level, Room};
-use super::snapshot::drop_from_page_cache;
-use super::types::{LogId, StorageIOError, Vote};
-use bytes::Bytes;
-use openraft::CommittedLeaderId;
+use super::torn_tail::cut_torn_tail;
+use crate::raft::startup::REMEDY;
+use crate::raft::types::{self, StorageIOError};
+use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
+use crate::storage::files::{drop_from_page_cache, invalid};
+use crate::storage::log_record::{NoUserData, StoredId, StoredPayload, StoredVote};
+use crate::storage::raft_meta::{LogId, Vote};
 use openraft::storage::LogFlushed;
 use raft_log::api::raft_log_writer::RaftLogWriter;
-use raft_log::codeq::{Decode, Encode};
-use raft_log::{RaftLog, RaftLogAction, RaftLogRecord, Segment, Types, WALRecord};
-use std::fs;
-use std::io::{self, Read};
+use raft_log::{RaftLog, Segment, Types};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
 use tokio::sync::oneshot;
 
 /// A log file is closed at this size; entries of the open one are also kept in memory.
@@ -34,51 +30,13 @@ const AHEAD_BYTES: u64 = 1 << 20;
 const SMALL_BYTES: u64 = 128;
 /// Memory for entries of closed files.
 const CACHE_BYTES: usize = 16 << 20;
-/// Marks a payload's beginning, so that whole records can be found behind a damaged one.
-const MAGIC: u32 = 0x6466_7352;
-/// Record type, log id, payload header: what stands before a payload's bytes.
-const BEFORE_MAGIC: usize = 4 + 24;
-const SECTOR: usize = 512;
-/// In so many bytes of a record is everything that its length depends on.
-const LENGTHS_WITHIN: usize = 256;
-/// The longest payload: a batch and its protobuf framing.
-const PAYLOAD_MAX: u32 = 64 << 20;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogTypes;
 
-/// A log id as the log keeps it: term, node, index, in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StoredId(pub u64, pub u64, pub u64);
-
-impl From<&LogId> for StoredId {
-    fn from(id: &LogId) -> Self {
-        Self(id.leader_id.term, id.leader_id.node_id, id.index)
-    }
-}
-
-impl From<&StoredId> for LogId {
-    fn from(id: &StoredId) -> Self {
-        Self::new(CommittedLeaderId::new(id.0, id.1), id.2)
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-pub struct StoredVote(pub Vote);
-
-/// An entry's payload: its kind (see codec.rs) and bytes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredPayload {
-    pub kind: u32,
-    pub data: Bytes,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoUserData;
-
 /// Who waits for a flush.
 pub enum Flushed {
-    Raft(LogFlushed<super::types::TypeConfig>),
+    Raft(LogFlushed<types::TypeConfig>),
     Caller(oneshot::Sender<io::Result<()>>),
 }
 
@@ -108,94 +66,6 @@ impl Types for LogTypes {
     }
 }
 
-fn read<const N: usize>(mut from: impl Read) -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    from.read_exact(&mut bytes)?;
-    Ok(bytes)
-}
-
-impl Encode for StoredId {
-    fn encode<W: io::Write>(&self, mut to: W) -> io::Result<usize> {
-        for number in [self.0, self.1, self.2] {
-            to.write_all(&number.to_be_bytes())?;
-        }
-        Ok(24)
-    }
-}
-
-impl Decode for StoredId {
-    fn decode<R: Read>(mut from: R) -> io::Result<Self> {
-        let mut next = || read::<8>(&mut from).map(u64::from_be_bytes);
-        Ok(Self(next()?, next()?, next()?))
-    }
-}
-
-impl Encode for StoredVote {
-    fn encode<W: io::Write>(&self, mut to: W) -> io::Result<usize> {
-        to.write_all(&self.0.leader_id().term.to_be_bytes())?;
-        to.write_all(&self.0.leader_id().node_id.to_be_bytes())?;
-        to.write_all(&[u8::from(self.0.is_committed())])?;
-        Ok(17)
-    }
-}
-
-impl Decode for StoredVote {
-    fn decode<R: Read>(mut from: R) -> io::Result<Self> {
-        let term = u64::from_be_bytes(read(&mut from)?);
-        let node = u64::from_be_bytes(read(&mut from)?);
-        match read::<1>(&mut from)? {
-            [0] => Ok(Self(Vote::new(term, node))),
-            [1] => Ok(Self(Vote::new_committed(term, node))),
-            [other] => Err(invalid(format!("a vote with the flag {other}"))),
-        }
-    }
-}
-
-impl Encode for NoUserData {
-    fn encode<W: io::Write>(&self, _: W) -> io::Result<usize> {
-        Ok(0)
-    }
-}
-
-impl Decode for NoUserData {
-    fn decode<R: Read>(_: R) -> io::Result<Self> {
-        Ok(Self)
-    }
-}
-
-fn payload_header(kind: u32, length: u32) -> [u8; 16] {
-    let mut header = [0; 16];
-    header[..4].copy_from_slice(&MAGIC.to_be_bytes());
-    header[4..8].copy_from_slice(&kind.to_be_bytes());
-    header[8..12].copy_from_slice(&length.to_be_bytes());
-    let sum = dfs_proto::checksum::crc32c(&header[..12]);
-    header[12..].copy_from_slice(&sum.to_be_bytes());
-    header
-}
-
-impl Encode for StoredPayload {
-    fn encode<W: io::Write>(&self, mut to: W) -> io::Result<usize> {
-        let length = u32::try_from(self.data.len()).map_err(invalid)?;
-        to.write_all(&payload_header(self.kind, length))?;
-        to.write_all(&self.data)?;
-        Ok(16 + self.data.len())
-    }
-}
-
-impl Decode for StoredPayload {
-    fn decode<R: Read>(mut from: R) -> io::Result<Self> {
-        let header = read::<16>(&mut from)?;
-        let number = |at: usize| u32::from_be_bytes(header[at..at + 4].try_into().expect("four bytes"));
-        let (kind, length) = (number(4), number(8));
-        if header != payload_header(kind, length) || length > PAYLOAD_MAX {
-            return Err(invalid("a damaged payload header"));
-        }
-        let mut data = vec![0; length as usize];
-        from.read_exact(&mut data)?;
-        Ok(Self { kind, data: data.into() })
-    }
-}
-
 /// The log and the file that it writes.
 struct Open {
     log: RaftLog<LogTypes>,
@@ -203,7 +73,7 @@ struct Open {
     end: u64,
     /// The last file and where that begins; None: not looked up yet.
     last: Option<(fs::File, u64)>,
-    room: Arc<Room>,
+    room: Arc<DiskReserve>,
 }
 
 impl Open {
@@ -245,7 +115,7 @@ impl Open {
             // A new file begins with these bytes, and has nothing of its own for a moment. If there is little room, the ballast is it.
             self.room.look();
         }
-        let held = self.room.hold(&file, upto + AHEAD_BYTES, Level::None);
+        let held = self.room.hold(&file, upto + AHEAD_BYTES, SpaceLevel::None);
         self.last = Some((file, begin));
         held
     }
@@ -268,7 +138,7 @@ impl DiskLog {
     ///
     /// # Errors
     /// When a file cannot be read or written, or holds damage that is not a torn last write.
-    pub fn open(dir: &Path, room: &Arc<Room>) -> io::Result<Self> {
+    pub fn open(dir: &Path, room: &Arc<DiskReserve>) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         fs::File::open(dir.parent().unwrap_or(dir))?.sync_all()?;
         let files = log_files(dir)?;
@@ -406,12 +276,12 @@ impl DiskLog {
 }
 
 /// Shorthand for openraft's error about reading the log.
-pub fn read_error(error: &io::Error) -> super::types::StorageError {
+pub fn read_error(error: &io::Error) -> types::StorageError {
     StorageIOError::read_logs(openraft::AnyError::new(error)).into()
 }
 
 /// Shorthand for openraft's error about writing the log.
-pub fn write_error(error: &io::Error) -> super::types::StorageError {
+pub fn write_error(error: &io::Error) -> types::StorageError {
     StorageIOError::write_logs(openraft::AnyError::new(error)).into()
 }
 
@@ -424,107 +294,15 @@ fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Cuts a torn last record off the last log file. What raft-log repairs itself (a record that the file's end cuts off,
-/// zeroes to the end) is left to it.
-fn cut_torn_tail(path: &Path) -> io::Result<()> {
-    let bytes = fs::read(path)?;
-    let mut at = 0;
-    let error = loop {
-        if at == bytes.len() {
-            return Ok(());
-        }
-        let mut rest = &bytes[at..];
-        match RaftLogRecord::<LogTypes>::decode(&mut rest) {
-            Ok(_) => at = bytes.len() - rest.len(),
-            Err(error) => break error,
-        }
-    };
-    let tail = &bytes[at..];
-    let changed = || {
-        invalid(format!(
-            "the Raft log is damaged at byte {at} of {} ({error}): it was written whole and has changed since; {REMEDY}",
-            path.display(),
-        ))
-    };
-    if is_one_bit_from_whole(tail) {
-        return Err(changed());
-    }
-    if error.kind() == io::ErrorKind::UnexpectedEof && find_record(&tail[1..]).is_none()
-        || tail.iter().all(|byte| *byte == 0)
-    {
-        return Ok(());
-    }
-    if let Some(behind) = find_record(&tail[1..]) {
-        return Err(invalid(format!(
-            "the Raft log is damaged at byte {at} of {} ({error}) and whole entries follow at byte {}: refusing to drop \
-             them; {REMEDY}",
-            path.display(),
-            at + 1 + behind,
-        )));
-    }
-    if !has_unwritten_sector(at, tail) {
-        return Err(changed());
-    }
-    tracing::warn!(file = %path.display(), at, bytes = tail.len(), "cut off the last write of the Raft log, torn by a power loss");
-    let file = fs::OpenOptions::new().write(true).open(path)?;
-    file.set_len(at as u64)?;
-    file.sync_all()
-}
-
-/// Whether the tail is a whole record but for a bit in what says how long it is. Such a record may seem to be cut off by the
-/// file's end, as if it had never been written whole.
-fn is_one_bit_from_whole(tail: &[u8]) -> bool {
-    let mut bytes = tail.to_vec();
-    // Type, log id, payload header; small records have nothing else.
-    (0..tail.len().min(LENGTHS_WITHIN) * 8).any(|bit| {
-        bytes[bit / 8] ^= 1 << (bit % 8);
-        let mut rest = bytes.as_slice();
-        let whole = RaftLogRecord::<LogTypes>::decode(&mut rest).is_ok() && has_no_entry(rest);
-        bytes[bit / 8] ^= 1 << (bit % 8);
-        whole
-    })
-}
-
-/// Whether nothing is left but whole notes of what is committed, which stand behind entries.
-fn has_no_entry(mut rest: &[u8]) -> bool {
-    while !rest.is_empty() {
-        let record = RaftLogRecord::<LogTypes>::decode(&mut rest);
-        if !matches!(record, Ok(WALRecord::Action(RaftLogAction::Commit(_)))) {
-            return false;
-        }
-    }
-    true
-}
-
-/// Where the next whole entry begins.
-fn find_record(bytes: &[u8]) -> Option<usize> {
-    let magic = MAGIC.to_be_bytes();
-    (BEFORE_MAGIC..bytes.len().saturating_sub(4)).find_map(|at| {
-        if bytes[at..at + 4] != magic {
-            return None;
-        }
-        let start = at - BEFORE_MAGIC;
-        match RaftLogRecord::<LogTypes>::decode(&bytes[start..]) {
-            Ok(WALRecord::Action(RaftLogAction::Append(..))) => Some(start),
-            _ => None,
-        }
-    })
-}
-
-/// Whether some disk sector that belongs to the bytes was never written. They stand at `at` in their file.
-fn has_unwritten_sector(at: usize, bytes: &[u8]) -> bool {
-    let first = (SECTOR - at % SECTOR).min(bytes.len());
-    let (head, rest) = bytes.split_at(first);
-    std::iter::once(head).chain(rest.chunks(SECTOR)).any(|sector| sector.iter().all(|byte| *byte == 0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::log::torn_tail::SECTOR;
     use proptest::prelude::*;
+    use raft_log::codeq::{Decode, Encode};
 
     fn open(dir: &Path) -> io::Result<DiskLog> {
-        DiskLog::open(dir, &Arc::new(Room::unlimited()))
+        DiskLog::open(dir, &Arc::new(DiskReserve::unlimited()))
     }
 
     fn id(index: u64) -> StoredId {
@@ -571,7 +349,7 @@ mod tests {
     #[tokio::test]
     async fn the_file_that_is_written_has_blocks_ahead_of_its_end_also_after_a_new_one_began() {
         let dir = tempfile::tempdir().unwrap();
-        let room = Arc::new(Room::open(&dfs_env::Env::real(), dir.path(), 4 << 20));
+        let room = Arc::new(DiskReserve::open(&dfs_env::Env::real(), dir.path(), 4 << 20));
         let place = dir.path().join("log");
         let log = DiskLog::open(&place, &room).unwrap();
         let ahead = || {

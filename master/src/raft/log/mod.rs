@@ -1,11 +1,19 @@
-//! The Raft log as openraft sees it, over a directory or over simulated storage.
+//! The Raft log: openraft's log storage traits, over a directory or over simulated storage.
+
+pub(crate) mod disk;
+#[cfg(any(test, feature = "sim"))]
+pub(crate) mod sim;
+mod torn_tail;
 
 use super::codec;
-use super::disk_log::{DiskLog, Flushed, StoredId, StoredPayload, read_error, write_error};
-use super::sim::SimLog;
-use super::types::{Entry, LogId, StorageError, StorageIOError, TypeConfig, Vote};
+use super::types::{Entry, StorageError, StorageIOError, TypeConfig};
+use crate::storage::log_record::{StoredId, StoredPayload};
+use crate::storage::raft_meta::{LogId, Vote};
+use disk::{DiskLog, Flushed, read_error, write_error};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader};
+#[cfg(any(test, feature = "sim"))]
+use sim::SimLog;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -17,6 +25,7 @@ const READ_BYTES: usize = 2 << 20;
 #[derive(Clone)]
 pub enum LogStore {
     Disk(DiskLog),
+    #[cfg(any(test, feature = "sim"))]
     Sim(SimLog),
 }
 
@@ -28,6 +37,7 @@ impl LogStore {
     pub fn ends(&self) -> io::Result<(Option<LogId>, Option<LogId>)> {
         match self {
             Self::Disk(log) => log.ends(),
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => Ok(log.ends()),
         }
     }
@@ -39,6 +49,7 @@ impl LogStore {
     pub fn committed(&self) -> io::Result<Option<LogId>> {
         match self {
             Self::Disk(log) => log.committed(),
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => Ok(log.committed()),
         }
     }
@@ -47,6 +58,7 @@ impl LogStore {
     pub fn close(&self) {
         match self {
             Self::Disk(log) => log.close(),
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(_) => {}
         }
     }
@@ -55,6 +67,7 @@ impl LogStore {
     fn read(&self, from: u64, to: u64, max_bytes: usize) -> Result<Vec<Entry>, StorageError> {
         let found = match self {
             Self::Disk(log) => log.read(from, to, max_bytes),
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => Ok(log.read(from, to, max_bytes)),
         };
         found
@@ -103,6 +116,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let saved = match self {
             Self::Disk(log) => log.save_vote(*vote).await,
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => log.save_vote(*vote).await,
         };
         saved.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)).into())
@@ -113,6 +127,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Self::Disk(log) => {
                 log.vote().map_err(|error| StorageIOError::read_vote(AnyError::new(&error)).into())
             }
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => Ok(log.vote()),
         }
     }
@@ -124,6 +139,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some(committed) = committed {
             match self {
                 Self::Disk(log) => log.save_committed(&committed),
+                #[cfg(any(test, feature = "sim"))]
                 Self::Sim(log) => log.save_committed(&committed),
             }
         }
@@ -145,6 +161,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let done = Flushed::Raft(callback);
         let appended = match self {
             Self::Disk(log) => log.append(entries, done),
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => log.append(entries, done).await,
         };
         appended.map_err(|error| write_error(&error))
@@ -153,6 +170,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate(&mut self, since: LogId) -> Result<(), StorageError> {
         let truncated = match self {
             Self::Disk(log) => log.truncate(since.index).await,
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => log.truncate(since.index).await,
         };
         truncated.map_err(|error| write_error(&error))
@@ -161,6 +179,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
         let purged = match self {
             Self::Disk(log) => log.purge(&upto).await,
+            #[cfg(any(test, feature = "sim"))]
             Self::Sim(log) => log.purge(&upto).await,
         };
         purged.map_err(|error| write_error(&error))

@@ -15,10 +15,12 @@
 //! too, without which a group of two would commit nothing. It refuses empty appends, which may be read barriers.
 //! `docs/adr/0003-admission-after-disk-loss.md` has the argument.
 
-use super::network::Network;
-use super::position::{self, Position, Report};
-use super::store::Shared;
-use super::types::{LogId, Membership, Raft, Vote};
+use crate::raft::replica::ReplicaState;
+use crate::raft::transport::log_position::{self, Report};
+use crate::raft::transport::network::Network;
+use crate::raft::types::{Position, Raft};
+use crate::raft::voter::joining::{LOG_MISSING, NOT_ADMITTED};
+use crate::storage::raft_meta::{LogId, Membership, Vote};
 use dfs_env::defect::{self, Defect};
 use futures::future::join_all;
 use openraft::error::Fatal;
@@ -26,11 +28,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-/// The refusal of an append. Leaders compare the text.
-pub const NOT_ADMITTED: &str = "this master is joining and counts in no quorum yet";
-/// The refusal of an empty append that follows an entry which the log lacks. Leaders compare the text.
-pub const LOG_MISSING: &str = "this master is joining and lacks the entries that it once acknowledged";
 
 const SURVEY_EVERY: Duration = Duration::from_millis(100);
 const SURVEY_TIME: Duration = Duration::from_secs(2);
@@ -53,7 +50,7 @@ pub struct Accepted {
 /// When Raft has stopped.
 pub async fn refusal(
     raft: &Raft,
-    shared: &Shared,
+    shared: &ReplicaState,
     append: Accepted,
 ) -> Result<Option<&'static str>, Fatal<u64>> {
     if defect::has(Defect::WipedMasterCounts) {
@@ -65,7 +62,7 @@ pub async fn refusal(
         (true, Err(())) => None,
         (true, Ok(matched)) if commits_nothing(&append, matched) => None,
         (true, Ok(_)) => {
-            let (_, members) = position::own(raft).await?;
+            let (_, members) = log_position::own(raft).await?;
             (!shared.joining.is_confirmed(&append.leader, members.log_id().as_ref())).then_some(NOT_ADMITTED)
         }
     })
@@ -113,7 +110,7 @@ pub struct Admission {
     pub id: u64,
     pub raft: Raft,
     pub network: Network,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<ReplicaState>,
     /// The longest time for which a candidate counts votes.
     pub election: Duration,
 }
@@ -136,7 +133,7 @@ impl Admission {
         let mut goal: Option<LogId> = None;
         let mut warn_at = Instant::now() + WARN_EVERY;
         while !joining.is_admitted() {
-            let (own, members) = position::own(&self.raft).await?;
+            let (own, members) = log_position::own(&self.raft).await?;
             let leader = own.vote;
             let mut confirmed = BTreeSet::new();
             if leader.is_committed() {
@@ -167,7 +164,7 @@ impl Admission {
     async fn survey(&self, members: &Membership) -> BTreeMap<u64, Report> {
         let others = members.nodes().filter(|(id, _)| **id != self.id);
         let asked = others.map(|(id, node)| async move {
-            Some((*id, position::ask(&self.network.peer(*id, &node.addr), SURVEY_TIME).await.ok()?))
+            Some((*id, log_position::ask(&self.network.peer(*id, &node.addr), SURVEY_TIME).await.ok()?))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }

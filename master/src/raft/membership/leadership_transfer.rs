@@ -1,7 +1,7 @@
-//! A leader that stops, or is removed, hands over: nobody has to wait until it is missed.
+//! Leadership transfer: a leader that stops or is removed hands over, so the group need not wait for an election timeout.
 //!
-//! openraft 0.9 has no call for that. A follower that is made to want the lead would be refused: for as long as an
-//! election takes at least, followers keep to the leader that they heard last. So the leader takes that away first.
+//! openraft 0.9 has no call for this. A follower that simply stood for election would be refused, because followers stay loyal to
+//! their last leader for at least one election timeout. So the leader ends that loyalty first.
 //!
 //! ```text
 //! leader A, term T                        follower B                     other followers
@@ -13,15 +13,16 @@
 //!   TakeOver ────────────────────────────► wants to lead, in term T+1 ─► vote as in any election
 //! ```
 //!
-//! Whoever expects B has voted in term T+1 and looks at B's log once more when B asks: what is a majority, and who may be
-//! voted for, is decided by the rules of any election. If B dies in between, an election comes after the usual time.
+//! A follower that expects B has voted in term T+1, and checks B's log again when B asks for the vote. The usual election rules
+//! decide the majority and who is eligible. If B dies meanwhile, an election follows after the usual timeout.
 
-use super::codec::{Body, ExpectRow, TakeOverRow};
-use super::elections::Bar;
-use super::node::Node;
-use super::snapshot::SnapshotData;
-use super::store::Shared;
-use super::types::{Raft, SnapshotMeta, Vote};
+use crate::raft::codec::{Body, ExpectRow, TakeOverRow};
+use crate::raft::node::Node;
+use crate::raft::replica::ReplicaState;
+use crate::raft::types::{self, Raft};
+use crate::raft::voter::candidacy::Bar;
+use crate::storage::checkpoint::CheckpointData;
+use crate::storage::raft_meta::{SnapshotMeta, Vote};
 use dfs_proto::limits;
 use futures::future::join_all;
 use openraft::Snapshot;
@@ -44,7 +45,7 @@ pub async fn expect(raft: &Raft, vote: Vote) -> Result<(), Fatal<u64>> {
     let vote = Vote { committed: false, ..vote };
     // Of all messages only a snapshot's vote is noted whether there is a leader or not; one that holds nothing is older
     // than what is here, and is not installed.
-    let nothing = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(SnapshotData::empty()) };
+    let nothing = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(CheckpointData::empty()) };
     raft.install_full_snapshot(vote, nothing).await.map(drop)
 }
 
@@ -52,7 +53,7 @@ pub async fn expect(raft: &Raft, vote: Vote) -> Result<(), Fatal<u64>> {
 ///
 /// # Errors
 /// When it is not, or this master may not lead. `NotConnected` when Raft has stopped.
-pub async fn take_over(raft: &Raft, shared: &Shared, leader: &Vote) -> io::Result<()> {
+pub async fn take_over(raft: &Raft, shared: &ReplicaState, leader: &Vote) -> io::Result<()> {
     let known = raft.server_metrics().borrow().vote;
     if known != *leader || !leader.is_committed() {
         return Err(io::Error::other("the leader that hands over is not the one that is known here"));
@@ -93,7 +94,7 @@ impl Node {
         }
         let (to, address) = self.successor().await.ok_or("no other master that votes is up to date")?;
         let mut metrics = self.raft.metrics();
-        let reached = |upto: Option<u64>, metrics: &super::types::Metrics| {
+        let reached = |upto: Option<u64>, metrics: &types::Metrics| {
             let matched = metrics.replication.as_ref().and_then(|of| of.get(&to).copied().flatten());
             matched.map(|id| id.index) >= upto
         };

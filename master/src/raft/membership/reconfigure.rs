@@ -1,19 +1,19 @@
-//! Which masters there are: added and removed while the cluster works.
+//! Reconfiguration: adds and removes masters while the cluster serves.
 //!
 //! ```text
-//!   add ──► learner ──(lacks little, votes by its own word)──► voter ──► remove: two configurations, then one without it
-//!              the leader, whoever that is by then, sees to this        a leader hands over before it is removed
+//!   add ──► learner ──(nearly caught up, not joining)──► voter ──► remove: joint consensus, then a configuration without it
+//!              the current leader promotes it                       a leader transfers leadership before it is removed
 //! ```
 //!
-//! [`Group`] decides, purely; [`Node`] asks the masters how they are, and has openraft carry out what was decided. Every
-//! step may be repeated, by this leader or the next.
+//! [`Group`] decides without I/O. [`Node`] probes the masters and has openraft carry out the step. Every step is idempotent, so
+//! this leader or the next may repeat it.
 
-use super::codec::ProbedRow;
-use super::network;
-use super::node::Node;
-use super::room::Level;
-use super::types::{LogId, Membership, StoredMembership};
-use super::{Member, RaftStatus};
+use crate::raft::codec::ProbedRow;
+use crate::raft::node::Node;
+use crate::raft::transport::network;
+use crate::raft::{Member, RaftStatus};
+use crate::storage::disk_reserve::SpaceLevel;
+use crate::storage::raft_meta::{LogId, Membership, StoredMembership};
 use dfs_proto::limits;
 use futures::future::join_all;
 use openraft::error::{ClientWriteError, RaftError};
@@ -164,7 +164,7 @@ impl Node {
     }
 
     /// Where a master of the group is.
-    pub(super) fn address_of(&self, id: u64) -> Option<String> {
+    pub(crate) fn address_of(&self, id: u64) -> Option<String> {
         self.group().nodes.get(&id).cloned()
     }
 
@@ -176,7 +176,7 @@ impl Node {
     }
 
     /// Asks a master how it is, and where it looks for the master `about`; 0 for whichever is at the address.
-    pub(super) async fn probe(&self, id: u64, address: &str, about: u64) -> io::Result<ProbedRow> {
+    pub(crate) async fn probe(&self, id: u64, address: &str, about: u64) -> io::Result<ProbedRow> {
         let bound = Duration::from_millis(limits::MASTER_PROBE_MS);
         network::probe(&self.network.peer_at(id, address), about, bound).await
     }
@@ -303,7 +303,7 @@ impl Node {
 
     /// Sees to it that changes are taken as long as a majority of the masters has room for them: by one that has room itself.
     pub async fn tend_room(self: &Arc<Self>) {
-        let (group, short) = (self.group(), self.shared.room.level() != Level::Plenty);
+        let (group, short) = (self.group(), self.shared.room.level() != SpaceLevel::Plenty);
         let voters = group.voters();
         let asked = group.nodes.iter().filter(|(id, _)| voters.contains(id) && **id != self.id);
         let answers = join_all(asked.map(|(id, address)| self.probe(*id, address, 0))).await;
@@ -335,7 +335,7 @@ impl Node {
 
     /// Whether this master's own disk has room for changes.
     pub fn has_room(&self) -> bool {
-        self.shared.room.level() == Level::Plenty
+        self.shared.room.level() == SpaceLevel::Plenty
     }
 
     /// What was found out about the others' room is not known any more.

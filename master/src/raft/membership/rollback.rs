@@ -3,7 +3,7 @@
 //! Such a master has forgotten votes and entries, like one with an empty disk, and is treated the same way (`admission.rs`).
 //! The evidence is one of:
 //!
-//! * another master's high-water mark of this one (`marks.rs`) is beyond what the directory held at the start;
+//! * another master's high-water mark of this one (`voter/high_water_marks.rs`) is beyond what the directory held at the start;
 //! * another master has a vote or an entry of this one as a leader that the directory lacks;
 //! * a leader's heartbeat follows an entry that the log lacks. A heartbeat names only what the follower has acknowledged.
 //!
@@ -12,22 +12,22 @@
 //! the ids of those it has forgotten. A rollback that only stopped masters know of may stay undetected: this master can overwrite
 //! the evidence before one of them starts.
 
-use super::elections::Bar;
-use super::handover;
-use super::marks::Mark;
-use super::network::{Network, is_refusal};
-use super::position::{self, Position};
-use super::store::Shared;
-use super::types::{Raft, Vote};
+use super::leadership_transfer;
+use crate::raft::replica::ReplicaState;
+use crate::raft::transport::log_position;
+use crate::raft::transport::network::{Network, is_refusal};
+use crate::raft::types::{Position, Raft};
+use crate::raft::voter::candidacy::Bar;
+use crate::raft::voter::high_water_marks::Mark;
+use crate::storage::raft_meta::Vote;
 use dfs_env::defect::{self, Defect};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// How long a starting master waits for masters that neither answer nor refuse the connection.
@@ -37,61 +37,6 @@ const FIRST_ROUND: Duration = Duration::from_millis(500);
 const LEADER_CONNECTS: Duration = Duration::from_millis(1500);
 const ASK_TIME: Duration = Duration::from_secs(3);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
-
-#[derive(Default)]
-struct Checks {
-    /// The position at the start; `None`: the master was or is not admitted, so there is nothing to detect.
-    start: Option<Position>,
-    /// The masters that have answered the query.
-    answered: BTreeSet<u64>,
-    /// The masters whose marks were compared. Their later marks cover what was acknowledged since the start.
-    compared: BTreeSet<u64>,
-}
-
-/// What was checked since this master's start.
-#[derive(Default)]
-pub struct Rollback {
-    checks: Mutex<Checks>,
-    in_first_round: watch::Sender<bool>,
-}
-
-impl Rollback {
-    fn checks(&self) -> MutexGuard<'_, Checks> {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records the position of an admitted master's directory. Before Raft starts. False: there is nothing to detect.
-    pub fn arm(&self, start: Position) -> bool {
-        let armed = start != Position::default() && !defect::has(Defect::RollbackUnnoticed);
-        if armed {
-            self.checks().start = Some(start);
-            self.in_first_round.send_replace(true);
-        }
-        armed
-    }
-
-    /// Whether appends and vote requests may be sent to master `id`.
-    pub fn may_send(&self, id: u64) -> bool {
-        !self.is_in_first_round() && self.is_checked_by(id)
-    }
-
-    /// Whether the other masters have yet to get their chance to report a rollback.
-    pub fn is_in_first_round(&self) -> bool {
-        *self.in_first_round.borrow()
-    }
-
-    fn is_checked_by(&self, id: u64) -> bool {
-        let checks = self.checks();
-        checks.start.is_none() || checks.answered.contains(&id)
-    }
-
-    /// Waits until the other masters had their chance to report a rollback; [`FIRST_ROUND`] at most.
-    pub async fn first_round(&self) {
-        if self.is_in_first_round() {
-            drop(self.in_first_round.subscribe().wait_for(|active| !active).await);
-        }
-    }
-}
 
 fn beyond_start(start: &Position, mark: &Mark) -> Option<String> {
     if mark.leader.leader_id() > start.vote.leader_id() {
@@ -117,7 +62,7 @@ fn led_further(id: u64, own: &Position, other: &Position) -> Option<String> {
 /// See [`detected`].
 pub async fn compare(
     raft: &Raft,
-    shared: &Arc<Shared>,
+    shared: &Arc<ReplicaState>,
     id: u64,
     from: u64,
     mark: Option<Mark>,
@@ -138,7 +83,7 @@ pub async fn compare(
 /// When that cannot be recorded durably, or Raft has stopped. The master is joining until it stops in any case.
 pub async fn detected(
     raft: &Raft,
-    shared: &Arc<Shared>,
+    shared: &Arc<ReplicaState>,
     id: u64,
     witness: u64,
     evidence: &str,
@@ -168,11 +113,11 @@ pub async fn detected(
 /// # Errors
 /// When Raft has stopped.
 pub async fn step_down(raft: &Raft, id: u64) -> io::Result<()> {
-    let (own, _) = position::own(raft).await.map_err(io::Error::other)?;
+    let (own, _) = log_position::own(raft).await.map_err(io::Error::other)?;
     let leader = own.vote.leader_id();
     if leader.node_id == id {
         let above = id.checked_add(1).map_or(Vote::new(leader.term + 1, 0), |id| Vote::new(leader.term, id));
-        handover::expect(raft, above).await.map_err(io::Error::other)?;
+        leadership_transfer::expect(raft, above).await.map_err(io::Error::other)?;
     }
     Ok(())
 }
@@ -182,7 +127,7 @@ pub struct Detector {
     pub id: u64,
     pub raft: Raft,
     pub network: Network,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<ReplicaState>,
 }
 
 impl Detector {
@@ -202,9 +147,9 @@ impl Detector {
     }
 
     /// A former leader resumes its term only if every voter has checked its directory: a silent one may have entries that this master
-    /// has forgotten, and new entries must not get their ids. Of two voters, [`Rollback::may_send`] waits for the other anyway.
+    /// has forgotten, and new entries must not get their ids. Of two voters, `RollbackCheck::may_send` waits for the other anyway.
     async fn end_unchecked_term(&self) {
-        let Ok((own, members)) = position::own(&self.raft).await else { return };
+        let Ok((own, members)) = log_position::own(&self.raft).await else { return };
         let others: Vec<u64> = members.voter_ids().filter(|id| *id != self.id).collect();
         let is_checked = others.len() < 2 || others.iter().all(|id| self.shared.rollback.is_checked_by(*id));
         if own.vote.is_committed() && !is_checked {
@@ -234,7 +179,7 @@ impl Detector {
 
     /// The other masters that have not answered; `None`: Raft has stopped.
     async fn unanswered(&self) -> Option<Vec<(u64, String)>> {
-        let (_, members) = position::own(&self.raft).await.ok()?;
+        let (_, members) = log_position::own(&self.raft).await.ok()?;
         let open = |id: u64| id != self.id && !self.shared.rollback.is_checked_by(id);
         Some(
             members.nodes().filter(|(id, _)| open(**id)).map(|(id, node)| (*id, node.addr.clone())).collect(),
@@ -243,9 +188,9 @@ impl Detector {
 
     /// Queries a master. Returns whether it may be the leader: it says so, or its answer is late.
     async fn ask(&self, other: u64, address: &str, bound: Duration) -> bool {
-        let leads = match position::ask(&self.network.peer(other, address), bound).await {
+        let leads = match log_position::ask(&self.network.peer(other, address), bound).await {
             Ok(report) => {
-                let Ok((own, _)) = position::own(&self.raft).await else { return false };
+                let Ok((own, _)) = log_position::own(&self.raft).await else { return false };
                 let checked = match led_further(self.id, &own, &report.position) {
                     Some(evidence) => detected(&self.raft, &self.shared, self.id, other, &evidence).await,
                     None => compare(&self.raft, &self.shared, self.id, other, report.mark).await,
@@ -267,7 +212,7 @@ impl Detector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::LogId;
+    use crate::storage::raft_meta::LogId;
     use openraft::CommittedLeaderId;
 
     fn id(term: u64, node: u64, index: u64) -> LogId {

@@ -1,12 +1,11 @@
-//! What a follower has to apply yet, so that it takes no more than its memory holds.
+//! Follower backpressure: bounds the memory of entries that are committed but not applied.
 //!
-//! Raft reads entries from the log when they are committed, and keeps them until the state store takes them, however many they
-//! are. So while too many wait, a follower takes only the heartbeat in a message: the leader sends the entries again, and goes
-//! on with the other followers. Entries that are not committed yet are in the log alone. They do not count: to commit them may
-//! take more of them.
+//! openraft reads committed entries from the log and keeps any number of them until the state store takes them. While too many
+//! wait, a follower accepts only the heartbeat of an append. The leader resends the entries and proceeds with the other
+//! followers. Uncommitted entries are only in the log. They do not count, since committing them may require further entries.
 
-use super::store::Shared;
-use super::types::{Entry, Payload};
+use crate::raft::replica::ReplicaState;
+use crate::raft::types::{Entry, Payload};
 use openraft::EntryPayload;
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -74,7 +73,7 @@ impl Backlog {
 }
 
 /// Whether more entries may be taken now, or in a moment.
-pub async fn has_room(shared: &Shared, committed: Option<u64>) -> bool {
+pub async fn has_room(shared: &ReplicaState, committed: Option<u64>) -> bool {
     // Nearly always there would be room even if nothing of it was applied.
     if shared.backlog.bytes(None, committed) < MOST_BYTES {
         return true;
@@ -93,10 +92,12 @@ pub async fn has_room(shared: &Shared, committed: Option<u64>) -> bool {
 mod tests {
     use super::*;
     use crate::raft::codec::{self, AppendRow, AppendedRow, Body};
-    use crate::raft::dispatch::dispatch;
+    use crate::raft::service::dispatch::dispatch;
     use crate::raft::tests::{alone, auth};
-    use crate::raft::types::{LogId, Vote};
-    use crate::raft::{Node, RaftConfig, SimStorage, Storage};
+    use crate::raft::{Node, RaftConfig};
+    use crate::storage::Storage;
+    use crate::storage::raft_meta::{self, LogId, Vote};
+    use crate::storage::sim::SimStorage;
     use dfs_env::Env;
     use openraft::CommittedLeaderId;
 
@@ -133,8 +134,8 @@ mod tests {
             let entry = Entry { log_id: id(index), payload: EntryPayload::Blank };
             let row = AppendRow {
                 vote: Some((&Vote::new_committed(1, 2)).into()),
-                previous: codec::log_id_row(index.checked_sub(1).map(id).as_ref()),
-                commit: codec::log_id_row(Some(&entry.log_id)),
+                previous: raft_meta::log_id_row(index.checked_sub(1).map(id).as_ref()),
+                commit: raft_meta::log_id_row(Some(&entry.log_id)),
                 entries: vec![codec::entry_row(&entry)],
                 mark: None,
             };
@@ -143,7 +144,7 @@ mod tests {
         let taken = AppendedRow { success: true, ..AppendedRow::default() };
         assert_eq!(append(0).await.unwrap(), Body::Appended(taken.clone()));
         node.shared.backlog.add(run(1, 1, MOST_BYTES));
-        let matched = codec::log_id_row(Some(&id(0)));
+        let matched = raft_meta::log_id_row(Some(&id(0)));
         let held_back = AppendedRow { partial: true, matched, ..AppendedRow::default() };
         assert_eq!(append(1).await.unwrap(), Body::Appended(held_back));
         node.shared.backlog.0.lock().unwrap().clear();

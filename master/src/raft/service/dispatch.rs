@@ -1,16 +1,19 @@
-//! What a message from another master makes this master do.
+//! Message dispatch: handles one authenticated message from another master.
 
-use super::admission::{self, Accepted};
-use super::auth::Auth;
-use super::backlog::{self, Run};
-use super::codec::{self, AppendRow, Body, VoteRequestRow};
-use super::elections::Bar;
-use super::marks::Mark;
-use super::network::unreachable;
-use super::room::Level;
-use super::store::Shared;
-use super::types::{LogId, Raft, TypeConfig};
-use super::{handover, members, position, rollback};
+use super::backpressure::{self, Run};
+use crate::raft::codec::{self, AppendRow, Body, VoteRequestRow};
+use crate::raft::membership::admission::{self, Accepted};
+use crate::raft::membership::{bootstrap, leadership_transfer, reconfigure, rollback};
+use crate::raft::replica::ReplicaState;
+use crate::raft::transport::auth::Auth;
+use crate::raft::transport::log_position;
+use crate::raft::transport::network::unreachable;
+use crate::raft::types::{Raft, TypeConfig};
+use crate::raft::voter::candidacy::Bar;
+use crate::raft::voter::high_water_marks::Mark;
+use crate::storage::disk_reserve::SpaceLevel;
+use crate::storage::files;
+use crate::storage::raft_meta::{self, LogId};
 use dfs_env::defect::{self, Defect};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use std::io;
@@ -22,8 +25,8 @@ fn stopped(error: impl std::fmt::Display) -> io::Error {
 }
 
 /// Nothing may be written that does not fit: the leader, or the candidate, asks again.
-fn check_room(shared: &Shared) -> io::Result<()> {
-    if shared.room.look() == Level::None {
+fn check_room(shared: &ReplicaState) -> io::Result<()> {
+    if shared.room.look() == SpaceLevel::None {
         return Err(io::Error::new(io::ErrorKind::StorageFull, "there is no room on this master's disk"));
     }
     Ok(())
@@ -35,14 +38,14 @@ fn check_room(shared: &Shared) -> io::Result<()> {
 /// `NotConnected` when Raft has stopped; another when the message is malformed.
 pub async fn dispatch(
     raft: &Raft,
-    shared: &Arc<Shared>,
+    shared: &Arc<ReplicaState>,
     auth: &Auth,
     from: u64,
     body: Option<Body>,
 ) -> io::Result<Body> {
     match body {
-        Some(Body::Vote(row)) if position::is_query(&row) => {
-            Ok(Body::Voted(position::answer(raft, shared, from).await.map_err(stopped)?))
+        Some(Body::Vote(row)) if log_position::is_query(&row) => {
+            Ok(Body::Voted(log_position::answer(raft, shared, from).await.map_err(stopped)?))
         }
         Some(Body::Append(row)) => {
             shared.rollback.first_round().await;
@@ -63,26 +66,32 @@ pub async fn dispatch(
                 id: auth.id,
                 joining,
                 looks_at,
-                short: shared.room.level() != Level::Plenty,
+                short: shared.room.level() != SpaceLevel::Plenty,
             }))
         }
         Some(Body::Expect(row)) => {
-            handover::expect(raft, codec::vote(row.vote.as_ref())?).await.map_err(stopped)?;
+            leadership_transfer::expect(raft, codec::vote(row.vote.as_ref())?).await.map_err(stopped)?;
             Ok(Body::Expecting(codec::ExpectingRow {}))
         }
         Some(Body::TakeOver(row)) => {
-            handover::take_over(raft, shared, &codec::vote(row.vote.as_ref())?).await?;
+            leadership_transfer::take_over(raft, shared, &codec::vote(row.vote.as_ref())?).await?;
             Ok(Body::TakingOver(codec::TakingOverRow {}))
         }
-        _ => Err(codec::invalid("a message of an unknown kind")),
+        _ => Err(files::invalid("a message of an unknown kind")),
     }
 }
 
-async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: AppendRow) -> io::Result<Body> {
+async fn append(
+    raft: &Raft,
+    shared: &Arc<ReplicaState>,
+    id: u64,
+    from: u64,
+    row: AppendRow,
+) -> io::Result<Body> {
     let mut request = AppendEntriesRequest::<TypeConfig> {
         vote: codec::vote(row.vote.as_ref())?,
-        prev_log_id: codec::log_id(row.previous.as_ref()),
-        leader_commit: codec::log_id(row.commit.as_ref()),
+        prev_log_id: raft_meta::log_id(row.previous.as_ref()),
+        leader_commit: raft_meta::log_id(row.commit.as_ref()),
         entries: row.entries.into_iter().map(TryInto::try_into).collect::<io::Result<_>>()?,
     };
     let had_entries = !request.entries.is_empty();
@@ -92,7 +101,7 @@ async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: Appe
     let (leader, commit, previous) = (request.vote, request.leader_commit, request.prev_log_id);
     // The first entries of all have none before them that could be named as the last one taken.
     let may_wait = had_entries && previous.is_some();
-    let held_back = may_wait && !backlog::has_room(shared, commit.map(|id| id.index)).await;
+    let held_back = may_wait && !backpressure::has_room(shared, commit.map(|id| id.index)).await;
     if held_back {
         request.entries.clear();
     }
@@ -104,7 +113,7 @@ async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: Appe
     let matched = match raft.append_entries(request).await.map_err(stopped)? {
         AppendEntriesResponse::Success if held_back => {
             answer.partial = true;
-            answer.matched = codec::log_id_row(previous.as_ref());
+            answer.matched = raft_meta::log_id_row(previous.as_ref());
             Ok(previous)
         }
         AppendEntriesResponse::Success => {
@@ -116,7 +125,7 @@ async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: Appe
         }
         AppendEntriesResponse::PartialSuccess(matched) => {
             answer.partial = true;
-            answer.matched = codec::log_id_row(matched.as_ref());
+            answer.matched = raft_meta::log_id_row(matched.as_ref());
             Ok(matched)
         }
         AppendEntriesResponse::Conflict => Err(()),
@@ -147,20 +156,20 @@ async fn append(raft: &Raft, shared: &Arc<Shared>, id: u64, from: u64, row: Appe
         if (shared.joining.is_admitted() || unchecked)
             && shared.joining.caught_up(&leader, commit.as_ref(), shared.applied().0.as_ref())
         {
-            super::node::end_joining(shared).await?;
+            bootstrap::end_joining(shared).await?;
             tracing::info!("caught up with the other masters: this one votes from now on");
         }
     }
     Ok(Body::Appended(answer))
 }
 
-async fn vote(raft: &Raft, shared: &Arc<Shared>, from: u64, row: VoteRequestRow) -> io::Result<Body> {
-    let last: Option<LogId> = codec::log_id(row.last.as_ref());
+async fn vote(raft: &Raft, shared: &Arc<ReplicaState>, from: u64, row: VoteRequestRow) -> io::Result<Body> {
+    let last: Option<LogId> = raft_meta::log_id(row.last.as_ref());
     if !shared.joining.may_vote(last.as_ref()) {
         return Err(io::Error::other("this master is new here and does not vote before it has caught up"));
     }
     check_room(shared)?;
-    if members::was_removed(&shared.applied().1, from, last.as_ref()) {
+    if reconfigure::was_removed(&shared.applied().1, from, last.as_ref()) {
         return Ok(Body::Voted(codec::VotedRow { vote: row.vote, removed: true, ..Default::default() }));
     }
     let request = VoteRequest::new(codec::vote(row.vote.as_ref())?, last);
@@ -172,7 +181,7 @@ async fn vote(raft: &Raft, shared: &Arc<Shared>, from: u64, row: VoteRequestRow)
     Ok(Body::Voted(codec::VotedRow {
         vote: Some((&answer.vote).into()),
         granted: answer.vote_granted,
-        last: codec::log_id_row(answer.last_log_id.as_ref()),
+        last: raft_meta::log_id_row(answer.last_log_id.as_ref()),
         ..Default::default()
     }))
 }

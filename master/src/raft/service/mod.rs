@@ -1,15 +1,20 @@
-//! What other masters ask of this one: the server side of `raft.proto`.
+//! The Raft RPC service: the server side of `raft.proto`.
 
-use super::auth::Auth;
+pub(crate) mod backpressure;
+mod dispatch;
+
 use super::codec::{self, Body, Envelope, InstalledRow, SnapshotRow};
-use super::dispatch::dispatch;
-use super::elections::Elections;
-use super::room::Level;
-use super::store::Shared;
-use super::types::{Raft, TypeConfig, Vote};
+use super::replica::ReplicaState;
+use super::transport::auth::Auth;
+use super::types::{Raft, TypeConfig};
+use super::voter::candidacy::Elections;
+use crate::storage::checkpoint;
+use crate::storage::disk_reserve::SpaceLevel;
+use crate::storage::raft_meta::Vote;
 use dfs_env::Seldom;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1;
+use dispatch::dispatch;
 use futures::{Stream, StreamExt};
 use openraft::Snapshot;
 use openraft::error::Fatal;
@@ -32,9 +37,9 @@ const HEARD_AGAIN: Duration = Duration::from_secs(2);
 
 /// The service; serve it beside the master's others.
 pub struct RaftService {
-    pub(super) raft: Raft,
-    pub(super) auth: Auth,
-    pub(super) shared: Arc<Shared>,
+    pub(crate) raft: Raft,
+    pub(crate) auth: Auth,
+    pub(crate) shared: Arc<ReplicaState>,
 }
 
 fn note_refusal(status: &Status) {
@@ -46,7 +51,7 @@ fn note_refusal(status: &Status) {
 
 async fn answer(
     raft: &Raft,
-    shared: &Arc<Shared>,
+    shared: &Arc<ReplicaState>,
     auth: &Auth,
     envelope: Envelope,
 ) -> Result<v1::RaftMessage, Status> {
@@ -64,7 +69,7 @@ async fn answer(
 /// Answers the messages of one stream in order: each append follows on the one before it.
 async fn serve(
     raft: Raft,
-    shared: Arc<Shared>,
+    shared: Arc<ReplicaState>,
     auth: Auth,
     mut messages: impl Stream<Item = Result<v1::RaftMessage, Status>> + Unpin,
     sender: mpsc::Sender<Result<v1::RaftMessage, Status>>,
@@ -180,10 +185,10 @@ impl RaftService {
         call: u64,
         first: v1::SnapshotPart,
         mut parts: Streaming<v1::SnapshotPart>,
-    ) -> Result<super::snapshot::Kept, Status> {
+    ) -> Result<checkpoint::Kept, Status> {
         let env = &self.shared.env;
         let short = || Status::resource_exhausted("there is no room for a snapshot on this master's disk");
-        if self.shared.room.look() != Level::Plenty {
+        if self.shared.room.look() != SpaceLevel::Plenty {
             return Err(short());
         }
         let shared = Arc::clone(&self.shared);
@@ -218,10 +223,12 @@ impl RaftService {
 mod tests {
     use super::*;
     use crate::raft::codec::AppendRow;
-    use crate::raft::snapshot::SnapshotData;
     use crate::raft::tests::{alone, auth, until};
-    use crate::raft::types::SnapshotMeta;
-    use crate::raft::{Node, RaftConfig, SimStorage, Storage};
+    use crate::raft::{Node, RaftConfig};
+    use crate::storage::Storage;
+    use crate::storage::checkpoint::CheckpointData;
+    use crate::storage::raft_meta::SnapshotMeta;
+    use crate::storage::sim::SimStorage;
     use dfs_env::Env;
     use tokio::time::timeout;
 
@@ -260,7 +267,8 @@ mod tests {
         let elections = &node.shared.elections;
         assert!(elections.allowed());
         // One of nothing: Raft has all of it already.
-        let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(SnapshotData::empty()) };
+        let snapshot =
+            Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(CheckpointData::empty()) };
         let installed = install(&node.raft, elections, Vote::default(), snapshot);
         assert!(!elections.allowed());
         installed.await.unwrap().unwrap();

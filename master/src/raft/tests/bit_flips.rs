@@ -1,24 +1,26 @@
-//! A bit that flips in a master's files is noticed: opening refuses with one line, or what is damaged is made again from what
-//! is not. What is opened is what was written.
+//! Bit flip tests: a master either refuses a damaged file with a one-line error or rebuilds it from intact ones. It never opens
+//! data that differs from what was written.
 
-use super::codec;
-use super::disk_log::{DiskLog, StoredPayload};
-use super::recover::{Opened, open_disk};
-use super::room::Room;
-use super::snapshot::SnapshotData;
-use super::tests::{CACHE, alone, init, key, leads, register};
-use super::types::{LogId, Vote};
-use super::{Node, StartError};
+use super::{CACHE, alone, init, key, leads, register};
+use crate::error::StartError;
+use crate::raft::log::disk::DiskLog;
+use crate::raft::startup::{Opened, open_disk};
+use crate::raft::{Node, codec, log, tests};
 use crate::state::{self, Kv, MemKv, keys, write_set};
+use crate::storage::checkpoint::CheckpointData;
+use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::files;
+use crate::storage::log_record::StoredPayload;
+use crate::storage::raft_meta::{LogId, Vote};
 use dfs_env::Env;
 use openraft::EntryPayload;
-use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 /// Files by their paths in a directory.
 type Files = BTreeMap<PathBuf, Vec<u8>>;
@@ -58,10 +60,10 @@ async fn data() -> Files {
         if part < 2 {
             let snapshot = node.status().applied;
             node.snapshot().await.unwrap();
-            super::tests::until("the snapshot is made", || node.status().snapshot >= snapshot).await;
+            tests::until("the snapshot is made", || node.status().snapshot >= snapshot).await;
         }
     }
-    super::tests::until("the log is purged", || node.status().purged > 0).await;
+    tests::until("the log is purged", || node.status().purged > 0).await;
     node.shutdown().await;
     drop(node);
     let mut files = Files::new();
@@ -98,7 +100,7 @@ fn state_of(opened: &Opened, log: &Told) -> io::Result<Rows> {
     for (id, payload) in log.entries.iter().filter(|(id, _)| applied.is_none_or(|applied| *id > applied)) {
         let entry = codec::entry(*id, payload.kind, payload.data.clone())?;
         if let EntryPayload::Normal(batch) = entry.payload {
-            let batch = prost::Message::decode(batch.0).map_err(codec::invalid)?;
+            let batch = prost::Message::decode(batch.0).map_err(files::invalid)?;
             kv.apply(&state::apply(&kv, &batch)?.0)?;
         }
     }
@@ -117,7 +119,7 @@ fn open(dir: &Path) -> Result<(Told, Rows), String> {
         Ok(opened) => opened,
         Err(StartError::Usage(line) | StartError::Failed(line)) => return Err(refused(line)),
     };
-    let super::log::LogStore::Disk(log) = &opened.log else { panic!("on disk") };
+    let log::LogStore::Disk(log) = &opened.log else { panic!("on disk") };
     let told = log_of(log).and_then(|told| state_of(&opened, &told).map(|rows| (told, rows)));
     opened.log.close();
     // One that has failed may not even close.
@@ -169,11 +171,12 @@ async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
             .collect();
         log.insert(path.clone(), bytes);
         let dir = write_tree(&log);
-        let found = DiskLog::open(&dir.path().join("log"), &Arc::new(Room::unlimited())).and_then(|log| {
-            let told = log_of(&log);
-            log.close();
-            told
-        });
+        let found =
+            DiskLog::open(&dir.path().join("log"), &Arc::new(DiskReserve::unlimited())).and_then(|log| {
+                let told = log_of(&log);
+                log.close();
+                told
+            });
         match found {
             Err(error) => {
                 assert!(!error.to_string().contains('\n'), "{error}");
@@ -195,7 +198,7 @@ async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
         changed.retain(|path, _| !path.to_string_lossy().to_lowercase().starts_with("state"));
         changed.insert(path.clone(), bytes);
         let dir = write_tree(&changed);
-        let verified = SnapshotData::file(&dir.path().join(path)).unwrap().verify();
+        let verified = CheckpointData::file(&dir.path().join(path)).unwrap().verify();
         assert!(verified.is_err(), "case {case}: {} {place:?}", path.display());
         *refused.entry("snapshot").or_insert(0) += 1;
         if case % 5 == 0 {

@@ -1,7 +1,7 @@
-//! Whole masters over loopback whose group changes, and leaders that hand over.
+//! Tests of reconfiguration and leadership transfer, with whole nodes over loopback.
 
-use super::ChangeError;
-use super::tests::{Cluster, init, until};
+use super::{Cluster, init, until};
+use crate::raft::{ChangeError, Node};
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// What a change of the group comes to at whoever leads.
 async fn change<T>(
     cluster: &Cluster,
-    order: impl AsyncFn(&super::Node) -> Result<T, ChangeError>,
+    order: impl AsyncFn(&Node) -> Result<T, ChangeError>,
 ) -> Result<T, String> {
     loop {
         let leader = cluster.leader().await;

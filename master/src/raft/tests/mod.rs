@@ -1,21 +1,29 @@
-//! Whole masters: openraft's own storage suite, restarts over damage, and three masters over loopback.
+//! Tests of whole Raft nodes: openraft's storage suite, restarts on damaged storage, and three masters over loopback.
 
-use super::auth::{Auth, Group};
+mod bit_flips;
+mod membership;
+
 use super::log::LogStore;
-use super::recover::{open_disk, open_sim};
-use super::snapshot::Snapshots;
-use super::store::{Shared, StateMachine};
+use super::replica::ReplicaState;
+use super::startup::{open_disk, open_sim};
+use super::state_machine::StateMachine;
+use super::transport::auth::{Auth, Group};
 use super::types::{StorageError, StorageIOError, TypeConfig};
 use super::*;
+use crate::error::StartError;
 use crate::state::{Applied, Kv, keys, nodes};
+use crate::storage::SimStorage;
+use crate::storage::checkpoint::Checkpoints;
 use dfs_env::Env;
 use dfs_env::net::loopback_address;
 use dfs_env::rpc::{self, Tuning};
-use dfs_proto::v1::{self, system::Op};
+use dfs_proto::v1;
+use dfs_proto::v1::system::Op;
 use openraft::AnyError;
 use openraft::testing::{StoreBuilder, Suite};
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -42,7 +50,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             self.dirs.lock().unwrap().push(dir);
             opened
         };
-        let shared = Shared::new(
+        let shared = ReplicaState::new(
             Env::real(),
             "c".to_owned(),
             opened.store,
@@ -253,7 +261,7 @@ async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_olde
         node.propose(register(id)).await.unwrap();
     }
     until("the log is purged", || node.status().purged > 0).await;
-    let snapshots = Snapshots::open(home.path().join("snapshots")).unwrap();
+    let snapshots = Checkpoints::open(home.path().join("snapshots")).unwrap();
     let older = snapshots.list().unwrap()[1].0.last_log_id.unwrap().index;
     assert!(node.status().purged <= older);
     let state = registered(&*node.kv());
@@ -718,7 +726,7 @@ async fn a_master_whose_snapshots_do_not_reach_its_log_makes_one_at_its_start() 
     let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
     leads(&node).await;
     init(&node).await;
-    let snapshots = Snapshots::open(home.path().join("snapshots")).unwrap();
+    let snapshots = Checkpoints::open(home.path().join("snapshots")).unwrap();
     let newest =
         || snapshots.list().unwrap().first().and_then(|(meta, _)| meta.last_log_id).map(|id| id.index);
     let mut early = None;

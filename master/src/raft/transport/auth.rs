@@ -1,14 +1,15 @@
-//! Who may talk Raft: a master of the same cluster, shown by a MAC under the cluster key over every message.
+//! Peer authentication: every Raft message carries a MAC under the cluster key, which shows that a master of this cluster sent
+//! it.
 //!
 //! The version of a message is the feature level that its sender knows to be committed. A master that is too old for that level refuses
 //! the message, and its own messages are refused, so it neither votes nor acknowledges entries.
 
-use super::codec::{Body, Envelope, invalid};
-use super::identity::KnownLevel;
+use crate::raft::codec::{Body, Envelope};
+use crate::storage::files::invalid;
+use crate::storage::identity::{self, KnownLevel};
 use bytes::Bytes;
-use dfs_proto::FeatureLevel;
 use dfs_proto::token::ClusterKey;
-use dfs_proto::v1;
+use dfs_proto::{FeatureLevel, v1};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
@@ -95,7 +96,7 @@ impl Group {
             return Err(Status::failed_precondition(text));
         };
         // Once in the life of a data directory, before anything of that history is kept in it.
-        super::identity::set_group(dir, theirs).map_err(|error| Status::internal(error.to_string()))?;
+        identity::set_group(dir, theirs).map_err(|error| Status::internal(error.to_string()))?;
         self.number.store(theirs, Ordering::Release);
         *empty = None;
         Ok(())
@@ -226,6 +227,7 @@ pub fn reply_body(envelope: Envelope) -> io::Result<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::codec;
     use crate::raft::codec::ProbeRow;
 
     fn auth(id: u64, key: &[u8]) -> Auth {
@@ -236,7 +238,7 @@ mod tests {
     #[test]
     fn masters_of_different_histories_do_not_hear_each_other() {
         let dir = tempfile::tempdir().unwrap();
-        drop(crate::raft::identity::claim(dir.path(), "c", 2, false).unwrap());
+        drop(identity::claim(dir.path(), "c", 2, false).unwrap());
         let of = |id, group| Auth { group: Arc::new(group), ..auth(id, b"0123456789abcdef") };
         let probe = |from: &Auth, to: u64| from.seal(to, 7, Body::Probe(ProbeRow::default()));
         let restored = of(1, Group::new(5, PathBuf::new(), false));
@@ -254,7 +256,7 @@ mod tests {
         // One that has heard entries of its own group has a history, although it was not restarted since.
         let taken_in = of(3, Group::new(0, dir.path().to_owned(), true));
         taken_in.open(probe(&old, 3)).unwrap();
-        taken_in.open(old.seal(3, 8, Body::Append(crate::raft::codec::AppendRow::default()))).unwrap();
+        taken_in.open(old.seal(3, 8, Body::Append(codec::AppendRow::default()))).unwrap();
         assert!(taken_in.open(probe(&restored, 3)).is_err());
     }
 
@@ -291,7 +293,7 @@ mod tests {
         one.open(two.seal(1, 7, probe())).unwrap();
         two.open(one.seal(2, 7, probe())).unwrap();
         assert_eq!(two.group.level.get(), FeatureLevel::V1);
-        two.open(one.seal(2, 8, Body::Append(crate::raft::codec::AppendRow::default()))).unwrap();
+        two.open(one.seal(2, 8, Body::Append(codec::AppendRow::default()))).unwrap();
         assert_eq!(two.group.level.get(), FeatureLevel::V2);
     }
 

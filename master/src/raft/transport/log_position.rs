@@ -1,26 +1,21 @@
-//! Asks another master for its vote and the end of its log, without changing either.
+//! The log position query: asks another master for its vote and the end of its log, without changing either.
 //!
 //! The query is a vote request that every release answers and none acts on: the lowest vote, from a candidate with the longest log.
 //! Raft rejects it and reports its own vote and last log id. A master of the first release that is joining refuses it instead;
 //! later releases answer and set `joining`.
 
-use super::codec::{self, Body, VoteRequestRow, VotedRow};
-use super::marks::Mark;
 use super::network::Peer;
-use super::store::Shared;
-use super::types::{LogId, Raft, StoredMembership, Vote};
+use crate::raft::codec::{self, Body, VoteRequestRow, VotedRow};
+use crate::raft::replica::ReplicaState;
+use crate::raft::types::{Position, Raft};
+use crate::raft::voter::high_water_marks::Mark;
+use crate::storage::files;
+use crate::storage::raft_meta::{self, LogId, StoredMembership, Vote};
 use openraft::CommittedLeaderId;
 use openraft::error::Fatal;
 use openraft::raft::VoteRequest;
 use std::io;
 use std::time::Duration;
-
-/// A master's vote and the last entry of its log.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Position {
-    pub vote: Vote,
-    pub last: Option<LogId>,
-}
 
 /// Another master's answer to the query.
 #[derive(Debug, Clone, Copy, Default)]
@@ -69,14 +64,14 @@ pub async fn own(raft: &Raft) -> Result<(Position, StoredMembership), Fatal<u64>
 ///
 /// # Errors
 /// When Raft has stopped.
-pub async fn answer(raft: &Raft, shared: &Shared, from: u64) -> Result<VotedRow, Fatal<u64>> {
+pub async fn answer(raft: &Raft, shared: &ReplicaState, from: u64) -> Result<VotedRow, Fatal<u64>> {
     // Read first: a position from before the end of joining must not be reported as a member's.
     // Nor one that the other masters have not checked yet.
     let joining = shared.rollback.is_in_first_round() || shared.joining.active();
     let (position, _) = own(raft).await?;
     Ok(VotedRow {
         vote: Some((&position.vote).into()),
-        last: codec::log_id_row(position.last.as_ref()),
+        last: raft_meta::log_id_row(position.last.as_ref()),
         joining,
         mark: shared.marks.row(from),
         ..VotedRow::default()
@@ -92,11 +87,11 @@ pub async fn ask(peer: &Peer, bound: Duration) -> io::Result<Report> {
         Body::Voted(row) if !row.removed => Ok(Report {
             position: Position {
                 vote: codec::vote(row.vote.as_ref())?,
-                last: codec::log_id(row.last.as_ref()),
+                last: raft_meta::log_id(row.last.as_ref()),
             },
             joining: row.joining,
             mark: row.mark.as_ref().map(Into::into),
         }),
-        _ => Err(codec::invalid("an unexpected answer to a query for the vote")),
+        _ => Err(files::invalid("an unexpected answer to a query for the vote")),
     }
 }

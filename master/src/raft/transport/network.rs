@@ -1,19 +1,20 @@
-//! The way to the other masters: long-lived streams to each, made on demand and made again after a failure.
+//! Peer connections: long-lived streams to each other master, opened on demand and reopened after a failure.
 
-use super::admission::{LOG_MISSING, NOT_ADMITTED};
 use super::auth::{Auth, reply_body};
-use super::codec::{self, AppendRow, AppliedRow, Body, SnapshotRow, VoteRequestRow};
-use super::elections::{Bar, Elections};
-use super::joining::Joining;
-use super::marks::Marks;
 use super::replication::{Replication, higher_vote, send_heartbeat};
-use super::rollback::Rollback;
-use super::types::{TypeConfig, Vote};
+use crate::raft::codec::{self, AppendRow, Body, SnapshotRow, VoteRequestRow};
+use crate::raft::replica;
+use crate::raft::types::TypeConfig;
+use crate::raft::voter::candidacy::{Bar, Elections};
+use crate::raft::voter::high_water_marks::Marks;
+use crate::raft::voter::joining::{Joining, LOG_MISSING, NOT_ADMITTED};
+use crate::raft::voter::rollback_check::RollbackCheck;
+use crate::storage::files;
+use crate::storage::raft_meta::{self, AppliedRow, Vote};
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
-use dfs_proto::limits;
-use dfs_proto::v1;
 use dfs_proto::v1::raft_client::RaftClient;
+use dfs_proto::{limits, v1};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
@@ -71,10 +72,10 @@ struct Call {
 /// The links to all masters; clones share them.
 #[derive(Clone)]
 pub struct Network {
-    shared: Arc<Shared>,
+    shared: Arc<Connections>,
 }
 
-struct Shared {
+struct Connections {
     env: Env,
     auth: Auth,
     links: Mutex<BTreeMap<(u64, String, Lane), mpsc::Sender<Call>>>,
@@ -82,7 +83,7 @@ struct Shared {
     heard: Mutex<BTreeMap<u64, Instant>>,
     elections: Arc<Elections>,
     joining: Arc<Joining>,
-    rollback: Arc<Rollback>,
+    rollback: Arc<RollbackCheck>,
     marks: Arc<Marks>,
     heartbeat: Duration,
     /// This master's latest candidacy, and the time since boot of its first vote request.
@@ -104,8 +105,8 @@ pub struct Peer {
 }
 
 impl Network {
-    pub fn new(auth: Auth, node: &super::store::Shared, heartbeat: Duration) -> Self {
-        let shared = Shared {
+    pub fn new(auth: Auth, node: &replica::ReplicaState, heartbeat: Duration) -> Self {
+        let shared = Connections {
             env: node.env.clone(),
             auth,
             links: Mutex::default(),
@@ -205,7 +206,7 @@ impl Peer {
         &self.network.shared.marks
     }
 
-    /// Refuses to act as a leader or a candidate while this master's data directory is in doubt (rollback.rs).
+    /// Refuses to act as a leader or a candidate while this master's data directory is in doubt (`membership/rollback.rs`).
     ///
     /// # Errors
     /// When it is.
@@ -259,7 +260,7 @@ impl Peer {
         if let Some(higher) = higher_vote(self, vote).await {
             return Ok(higher);
         }
-        let Shared { env, auth, .. } = &*self.network.shared;
+        let Connections { env, auth, .. } = &*self.network.shared;
         // Buffers on the way hold up to a flow control window, which delays pings and further parts.
         let queued = transfer_time(snapshot.snapshot.length()?.min(limits::STREAM_WINDOW.into()));
         let channel = rpc::connect_queued(env, &self.address, Tuning::default(), queued).await?;
@@ -298,7 +299,7 @@ impl Peer {
         let answer = answer.map_err(|status| io::Error::other(status.message().to_owned()))?;
         match reply_body(auth.open(answer.into_inner()).map_err(io::Error::other)?)? {
             Body::Installed(row) => codec::vote(row.vote.as_ref()),
-            _ => Err(codec::invalid("an unexpected answer to a snapshot")),
+            _ => Err(files::invalid("an unexpected answer to a snapshot")),
         }
     }
 }
@@ -471,8 +472,8 @@ impl RaftNetwork<TypeConfig> for Client {
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let row = AppendRow {
             vote: Some((&request.vote).into()),
-            previous: codec::log_id_row(request.prev_log_id.as_ref()),
-            commit: codec::log_id_row(request.leader_commit.as_ref()),
+            previous: raft_meta::log_id_row(request.prev_log_id.as_ref()),
+            commit: raft_meta::log_id_row(request.leader_commit.as_ref()),
             entries: request.entries.iter().map(codec::entry_row).collect(),
             mark: None,
         };
@@ -486,7 +487,7 @@ impl RaftNetwork<TypeConfig> for Client {
     ) -> Result<VoteResponse<u64>, RpcError> {
         let row = VoteRequestRow {
             vote: Some((&request.vote).into()),
-            last: codec::log_id_row(request.last_log_id.as_ref()),
+            last: raft_meta::log_id_row(request.last_log_id.as_ref()),
             mark: self.peer.marks().row(self.peer.id),
         };
         let Peer { network, id, .. } = &self.peer;
@@ -511,10 +512,10 @@ impl RaftNetwork<TypeConfig> for Client {
                 Ok(VoteResponse {
                     vote,
                     vote_granted: row.granted,
-                    last_log_id: codec::log_id(row.last.as_ref()),
+                    last_log_id: raft_meta::log_id(row.last.as_ref()),
                 })
             }
-            Ok(_) => Err(rpc_error(&codec::invalid("an unexpected answer to a vote"))),
+            Ok(_) => Err(rpc_error(&files::invalid("an unexpected answer to a vote"))),
             Err(error) => Err(rpc_error(&error)),
         }
     }
@@ -552,7 +553,7 @@ impl RaftNetwork<TypeConfig> for Client {
 pub async fn probe(peer: &Peer, about: u64, bound: Duration) -> io::Result<codec::ProbedRow> {
     match peer.call(Body::Probe(codec::ProbeRow { about }), bound).await? {
         Body::Probed(row) => Ok(row),
-        _ => Err(codec::invalid("an unexpected answer to a probe")),
+        _ => Err(files::invalid("an unexpected answer to a probe")),
     }
 }
 

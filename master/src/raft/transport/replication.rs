@@ -1,4 +1,4 @@
-//! Appends to one follower, over a link of any bandwidth and latency.
+//! Log replication to one follower, over a link of any bandwidth and latency.
 //!
 //! openraft gives an append one heartbeat interval, then drops it and asks again. Here the append stays in flight, and the repeated
 //! request waits for the same answer. Meanwhile the follower gets heartbeats, so that it starts no election. Large appends travel on a
@@ -7,12 +7,13 @@
 //! openraft makes a new client for every read barrier and keeps one for each follower's replication. So a read barrier never gets the
 //! answer to an earlier request.
 
-use super::admission::LOG_MISSING;
-use super::codec::{self, AppendRow, Body};
-use super::marks::Mark;
+use super::log_position;
 use super::network::{Lane, Peer, SILENCE, is_refusal, transfer_time};
-use super::position;
-use super::types::{LogId, Vote};
+use crate::raft::codec::{self, AppendRow, Body};
+use crate::raft::voter::high_water_marks::Mark;
+use crate::raft::voter::joining::LOG_MISSING;
+use crate::storage::files;
+use crate::storage::raft_meta::{self, LogId, Vote};
 use dfs_env::defect::{self, Defect};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -62,7 +63,7 @@ impl Replication {
     /// When the follower cannot be reached or refuses.
     pub async fn append(&mut self, peer: &Peer, row: AppendRow) -> io::Result<Response> {
         let vote = codec::vote(row.vote.as_ref())?;
-        let (previous, last) = (codec::log_id(row.previous.as_ref()), last_of(&row));
+        let (previous, last) = (raft_meta::log_id(row.previous.as_ref()), last_of(&row));
         let is_replication = std::mem::replace(&mut self.used, true);
         let slot = if row.entries.is_empty() {
             &mut self.empty
@@ -119,13 +120,13 @@ pub fn send_heartbeat(heartbeats: &mut JoinSet<()>, peer: &Peer, vote: Vote) {
 
 /// The follower's vote if it is above the leader's: it would reject a snapshot, but only after the whole transfer.
 pub async fn higher_vote(peer: &Peer, leader: Vote) -> Option<Vote> {
-    let report = position::ask(peer, SILENCE).await.ok()?;
+    let report = log_position::ask(peer, SILENCE).await.ok()?;
     Some(report.position.vote).filter(|vote| *vote > leader)
 }
 
 /// The entry up to which the follower's log matches if the append succeeds.
 fn last_of(row: &AppendRow) -> Option<LogId> {
-    codec::log_id(row.entries.last().map_or(row.previous.as_ref(), |entry| entry.id.as_ref()))
+    raft_meta::log_id(row.entries.last().map_or(row.previous.as_ref(), |entry| entry.id.as_ref()))
 }
 
 fn bytes_of(row: &AppendRow) -> usize {
@@ -139,7 +140,7 @@ async fn deliver(peer: Peer, mut row: AppendRow, at_end: bool) -> io::Result<(Ou
         return Ok((send(&peer, row).await?, false));
     }
     let leader = codec::vote(row.vote.as_ref())?;
-    let end = match position::ask(&peer, 2 * SILENCE).await {
+    let end = match log_position::ask(&peer, 2 * SILENCE).await {
         Ok(report) if report.position.vote > leader => {
             return Ok((Outcome::HigherVote(report.position.vote), false));
         }
@@ -177,11 +178,11 @@ enum Overlap {
 }
 
 fn overlap(row: &AppendRow, end: Option<LogId>) -> Overlap {
-    let previous = codec::log_id(row.previous.as_ref());
+    let previous = raft_meta::log_id(row.previous.as_ref());
     if end.map(|id| id.index) < previous.map(|id| id.index) {
         return Overlap::Gap;
     }
-    let ids = row.entries.iter().map(|entry| codec::log_id(entry.id.as_ref()));
+    let ids = row.entries.iter().map(|entry| raft_meta::log_id(entry.id.as_ref()));
     let mut before_each = std::iter::once(previous).chain(ids).take(row.entries.len());
     before_each.position(|id| id == end).map_or(Overlap::Unknown, Overlap::Has)
 }
@@ -197,16 +198,16 @@ async fn send(peer: &Peer, mut row: AppendRow) -> io::Result<Outcome> {
     peer.check_may_send()?;
     row.mark = peer.marks().row(peer.id());
     let leader = codec::vote(row.vote.as_ref())?;
-    let (commit, last, bytes) = (codec::log_id(row.commit.as_ref()), last_of(&row), bytes_of(&row));
+    let (commit, last, bytes) = (raft_meta::log_id(row.commit.as_ref()), last_of(&row), bytes_of(&row));
     let lane = if bytes > BULK_BYTES { Lane::Bulk } else { Lane::Control };
     let bound = 2 * SILENCE + transfer_time(bytes as u64);
     let Body::Appended(answer) = peer.call_on(lane, Body::Append(row), bound).await? else {
-        return Err(codec::invalid("an unexpected answer to an append"));
+        return Err(files::invalid("an unexpected answer to an append"));
     };
     let matched = match answer.higher {
         Some(vote) => return Ok(Outcome::HigherVote((&vote).into())),
         None if answer.success => last,
-        None if answer.partial => codec::log_id(answer.matched.as_ref()),
+        None if answer.partial => raft_meta::log_id(answer.matched.as_ref()),
         None => return Ok(Outcome::Conflict),
     };
     peer.marks().raise(peer.id(), Mark { leader, committed: matched.min(commit) });
@@ -235,6 +236,6 @@ mod tests {
         assert_eq!(overlap(&row, Some(id(2, 7))), Overlap::Unknown);
         assert_eq!(overlap(&row, Some(id(1, 6))), Overlap::Unknown);
         skip(&mut row, 2);
-        assert_eq!((codec::log_id(row.previous.as_ref()), row.entries), (Some(id(2, 6)), vec![entry(7)]));
+        assert_eq!((raft_meta::log_id(row.previous.as_ref()), row.entries), (Some(id(2, 6)), vec![entry(7)]));
     }
 }

@@ -1,6 +1,6 @@
-//! Whether this master may want to lead.
+//! Candidacy: the conditions that bar this master from standing for election.
 
-use super::types::Raft;
+use crate::raft::types::Raft;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Why a master does not want to lead.
@@ -14,7 +14,7 @@ pub enum Bar {
     Leaving = 4,
     /// Its disk is full.
     NoRoom = 8,
-    /// It has just started: it asks the others whether its directory is an older copy, or waits for their leader (rollback.rs).
+    /// It has just started: it asks the others whether its directory is an older copy, or waits for their leader (`membership/rollback.rs`).
     Starting = 16,
 }
 
@@ -72,6 +72,7 @@ impl Elections {
     }
 
     /// Whether there is no bar.
+    #[cfg(test)]
     pub fn allowed(&self) -> bool {
         self.down().is_empty()
     }

@@ -1,14 +1,16 @@
 //! High-water marks: what each other master has acknowledged to this one, or committed as its leader.
-//! `rollback.rs` compares a master's log with them.
+//! `membership/rollback.rs` compares a master's log with them.
 //!
 //! A mark is a lower bound that stays true for as long as the other master keeps its data directory. So the file `PEERS` may be
 //! old, missing or damaged: that only hides a rollback.
 
-use super::codec::{self, MarkRow, MarksRow};
-use super::sim::SimStorage;
-use super::sled_kv::replace_file;
-use super::types::{LogId, Vote};
-use super::{RaftConfig, Storage};
+use crate::raft::RaftConfig;
+use crate::raft::codec::{MarkRow, MarksRow};
+use crate::storage::Storage;
+use crate::storage::files::replace_file;
+use crate::storage::raft_meta::{self, LogId, Vote};
+#[cfg(any(test, feature = "sim"))]
+use crate::storage::sim::SimStorage;
 use dfs_env::Env;
 use dfs_proto::checksum::crc32c;
 use prost::Message;
@@ -31,13 +33,16 @@ pub struct Mark {
 impl From<&MarkRow> for Mark {
     fn from(row: &MarkRow) -> Self {
         let leader = row.leader.as_ref().map(Into::into).unwrap_or_default();
-        Self { leader, committed: codec::log_id(row.committed.as_ref()) }
+        Self { leader, committed: raft_meta::log_id(row.committed.as_ref()) }
     }
 }
 
 impl From<&Mark> for MarkRow {
     fn from(mark: &Mark) -> Self {
-        Self { leader: Some((&mark.leader).into()), committed: codec::log_id_row(mark.committed.as_ref()) }
+        Self {
+            leader: Some((&mark.leader).into()),
+            committed: raft_meta::log_id_row(mark.committed.as_ref()),
+        }
     }
 }
 
@@ -86,6 +91,7 @@ impl Marks {
 #[derive(Clone)]
 enum Place {
     Disk(PathBuf),
+    #[cfg(any(test, feature = "sim"))]
     Sim(Arc<SimStorage>),
 }
 
@@ -103,10 +109,12 @@ impl MarksFile {
     pub fn load(env: &Env, config: &RaftConfig, marks: Arc<Marks>) -> Arc<Self> {
         let place = match &config.storage {
             Storage::Disk => Place::Disk(config.dir.join(FILE)),
+            #[cfg(any(test, feature = "sim"))]
             Storage::Sim(storage) => Place::Sim(Arc::clone(storage)),
         };
         let bytes = match &place {
             Place::Disk(path) => std::fs::read(path).ok(),
+            #[cfg(any(test, feature = "sim"))]
             Place::Sim(storage) => storage.marks.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         };
         if bytes.is_some_and(|bytes| !marks.decode(&bytes)) {
@@ -124,6 +132,7 @@ impl MarksFile {
         }
         let written: io::Result<()> = match &self.place {
             Place::Disk(path) => replace_file(path, &bytes),
+            #[cfg(any(test, feature = "sim"))]
             Place::Sim(storage) => {
                 *storage.marks.lock().unwrap_or_else(PoisonError::into_inner) = Some(bytes.clone());
                 Ok(())

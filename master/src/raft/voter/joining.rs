@@ -1,8 +1,8 @@
-//! The state of a master that has an empty disk, or an older copy of its directory, until it has caught up.
+//! The joining state: a master with an empty disk, or an older copy of its directory, is in it until it has caught up.
 //!
 //! It may have voted in this term, and it may have acknowledged entries that it no longer has. So it is *joining*, recorded durably
 //! before its directory is used. A joining master neither votes nor leads. Its acknowledgements count once it is admitted
-//! (`admission.rs`). It is a member when it has also applied a commit that the leader made in its own term.
+//! (`membership/admission.rs`). It is a member when it has also applied a commit that the leader made in its own term.
 //!
 //! ```text
 //! empty directory ──> unconfirmed ──(admission, or a vote for the founder)──> admitted ──(applied a commit)──> member
@@ -15,18 +15,17 @@
 //! master has nothing to have forgotten: it is admitted, also after a restart. Rollback detection covers it like a member,
 //! since its directory may be a copy from that time.
 
-use super::sim::SimStorage;
-use super::sled_kv::sync_dir;
-use super::types::{LogId, Vote};
-use std::fs;
-use std::io::{self, Write};
+use crate::storage::files::sync_dir;
+use crate::storage::join_marker::{FILE, FOUNDING, write_note};
+use crate::storage::raft_meta::{LogId, Vote};
+#[cfg(any(test, feature = "sim"))]
+use crate::storage::sim::SimStorage;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+#[cfg(any(test, feature = "sim"))]
+use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
+use std::{fs, io};
 use tokio::sync::watch;
-
-const FILE: &str = "JOINING";
-/// The file's content once the master has voted for the founder. It is empty otherwise.
-pub(super) const FOUNDING: &[u8] = b"founding\n";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -49,30 +48,11 @@ pub struct Joining {
 
 enum Place {
     Disk(PathBuf),
+    #[cfg(any(test, feature = "sim"))]
     Sim(Arc<SimStorage>),
 }
 
-fn write_note(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut file = fs::File::create(path)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    sync_dir(path.parent().unwrap_or(path))
-}
-
 impl Joining {
-    /// Notes durably that the directory is a joining master's. Before anything else is written there.
-    ///
-    /// # Errors
-    /// When the file cannot be made.
-    pub fn begin(dir: &Path) -> io::Result<()> {
-        write_note(&dir.join(FILE), b"")
-    }
-
-    /// Whether the name in a data directory is this note.
-    pub fn is_note(name: &std::ffi::OsStr) -> bool {
-        name == FILE
-    }
-
     /// What a data directory says.
     ///
     /// # Errors
@@ -87,6 +67,7 @@ impl Joining {
     }
 
     /// What simulated storage says.
+    #[cfg(any(test, feature = "sim"))]
     pub fn of_sim(storage: &Arc<SimStorage>) -> Self {
         let note = storage.joining.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Self::new(Place::Sim(Arc::clone(storage)), note.as_deref())
@@ -173,6 +154,7 @@ impl Joining {
     fn write(&self, content: &[u8]) -> io::Result<()> {
         match &self.place {
             Place::Disk(path) => write_note(path, content),
+            #[cfg(any(test, feature = "sim"))]
             Place::Sim(storage) => {
                 *storage.joining.lock().unwrap_or_else(PoisonError::into_inner) = Some(content.to_vec());
                 Ok(())
@@ -207,6 +189,7 @@ impl Joining {
                 }
                 sync_dir(path.parent().unwrap_or(path))?;
             }
+            #[cfg(any(test, feature = "sim"))]
             Place::Sim(storage) => *storage.joining.lock().unwrap_or_else(PoisonError::into_inner) = None,
         }
         self.stage.send_replace(Stage::Member);
@@ -214,9 +197,15 @@ impl Joining {
     }
 }
 
+/// The refusal of an append. Leaders compare the text.
+pub const NOT_ADMITTED: &str = "this master is joining and counts in no quorum yet";
+/// The refusal of an empty append that follows an entry which the log lacks. Leaders compare the text.
+pub const LOG_MISSING: &str = "this master is joining and lacks the entries that it once acknowledged";
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::join_marker;
     use openraft::CommittedLeaderId;
 
     fn id(term: u64, index: u64) -> LogId {
@@ -227,7 +216,7 @@ mod tests {
     fn a_joining_master_votes_once_it_has_what_a_leader_committed_in_its_own_term() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!Joining::of_dir(dir.path()).unwrap().active());
-        Joining::begin(dir.path()).unwrap();
+        join_marker::create(dir.path()).unwrap();
         let joining = Joining::of_dir(dir.path()).unwrap();
         assert!(joining.active() && joining.may_vote(Some(&id(0, 0))) && !joining.may_vote(Some(&id(1, 4))));
         let leader = Vote::new_committed(3, 1);
@@ -245,7 +234,7 @@ mod tests {
     fn only_a_vote_for_the_founder_admits_across_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let reopen = || Joining::of_dir(dir.path()).unwrap();
-        Joining::begin(dir.path()).unwrap();
+        join_marker::create(dir.path()).unwrap();
         reopen().admit();
         assert!(!reopen().is_admitted());
         reopen().admit_as_founding().unwrap();
@@ -260,7 +249,7 @@ mod tests {
     #[test]
     fn a_rollback_withdraws_the_admission_of_a_founding_master() {
         let dir = tempfile::tempdir().unwrap();
-        Joining::begin(dir.path()).unwrap();
+        join_marker::create(dir.path()).unwrap();
         let joining = Joining::of_dir(dir.path()).unwrap();
         joining.admit_as_founding().unwrap();
         assert!(joining.begin_again() && !joining.is_admitted());

@@ -1,9 +1,10 @@
-//! The data: slices lie in extents, extents in committed bytes of chunks, users match both ways, live bytes add up.
+//! Data invariants: slices lie in extents, extents lie in committed bytes of chunks, references match both ways, and live bytes
+//! add up.
 
 use super::faults::Subject;
 use super::{Found, Violations, replica_row, unsealed_row};
 use crate::state::keys;
-use crate::state::ops::{prepared, wish};
+use crate::state::ops::data::{prepared, replication_factor};
 use crate::state::rows::Inode;
 use dfs_proto::limits::{FILE_SIZE_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
@@ -98,7 +99,7 @@ pub fn check_wishes(found: &Found, cluster: &ClusterRow, violations: &mut Violat
         let (Some(inode), Some(chunk)) = (found.inodes.get(ino), found.chunks.get(&slice.chunk)) else {
             continue;
         };
-        let (wish, wanted) = (wish::of(cluster, &inode.attr), chunk.wanted_replicas);
+        let (wish, wanted) = (replication_factor::of(cluster, &inode.attr), chunk.wanted_replicas);
         if wish > wanted
             && inode.is_file()
             && !found.reviews.contains(ino)

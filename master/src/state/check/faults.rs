@@ -1,11 +1,12 @@
-//! What can be mended of what a check found: each thing that is wrong as a fault that the Mend command knows.
+//! Repairable faults: converts the violations that a check found into faults for the `Mend` command.
 
 use super::Found;
 use super::chunks::Mapped;
-use super::names::{Counts, Marks};
+use super::namespace::{Counts, Marks};
 use crate::state::rows::Inode;
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{self, Fault, Kind, fault::What};
+use dfs_proto::v1::fault::What;
+use dfs_proto::v1::{self, Fault, Kind};
 use std::collections::BTreeSet;
 
 /// What something is wrong with. The order is that of mending: numbers before what takes some, slices before extents that

@@ -1,15 +1,16 @@
-//! What must be true of every state, checked by reading all of it: the state machine's part of `dfs fsck` and the oracle of
-//! its tests (I10, and that every row has the rows it needs).
+//! The invariant checker: reads the whole state and verifies I10, and that every row has the rows it depends on. It is the state
+//! machine's part of `dfs fsck`, and the oracle of its tests.
 
 mod chunks;
 mod faults;
-mod names;
+mod namespace;
 
-use super::ended::second_of;
+use super::dedup::ended_sessions::second_of;
 use super::keys::{self, tag};
 use super::kv::Kv;
-use super::ops::orphan::Orphan;
+use super::ops::namespace::orphan::Orphan;
 use super::read::version_of_review;
+use super::retention;
 use super::rows::{Inode, corrupt, decode, number};
 use dfs_proto::v1::{self, ChunkState, DentryRow, ExtentRow, NodeRow, SessionRow, SliceRow};
 use dfs_proto::{ChunkId, InodeNo, NodeId, SessionId};
@@ -67,7 +68,7 @@ impl Check {
             return Findings { problems: violations.texts, ..Findings::default() };
         };
         check_counters(&found, cluster, &mut violations);
-        let counts = names::check(&found, cluster, &mut violations);
+        let counts = namespace::check(&found, cluster, &mut violations);
         let mapped = chunks::check(&found, &mut violations);
         chunks::check_wishes(&found, cluster, &mut violations);
         check_sessions(&found, &mut violations);
@@ -219,7 +220,7 @@ impl Found {
                 self.prepared.insert((at(0)?, at(1)?));
             }
             Some(tag::HOLD) => {
-                if super::retention::key_of(&decode(key, value)?) != key {
+                if retention::key_of(&decode(key, value)?) != key {
                     return Err(corrupt(key, "the hold of a backup under another key"));
                 }
             }

@@ -1,9 +1,10 @@
-//! The namespace: every inode has as many names as it counts, every directory hangs on the root, attributes add up.
+//! Namespace invariants: link counts match the directory entries, every directory is reachable from the root, and attributes add
+//! up.
 
 use super::faults::Subject;
 use super::{Found, Violations, orphan_row};
-use crate::state::acl;
 use crate::state::keys;
+use crate::state::permissions::acl;
 use crate::state::rows::Inode;
 use dfs_proto::attr::CAPABILITY;
 use dfs_proto::v1::{self, Kind};

@@ -1,14 +1,14 @@
-//! What became of a change whose session ended before its client had the answer.
+//! Deduplication across sessions: the outcome of a mutation whose session ended before the client had the response.
 //!
-//! The answers of a session that ends without a goodbye are kept. Nothing of an ended session is carried out any more (see
-//! `dedup.rs`), so from its end on they say the whole truth: a sequence with an answer was done, one without never will be, and may
-//! be done under the client's next session. Both the end and the question are commands of the log, which puts them in order.
+//! The results of a session that ends without a goodbye are kept. No command of an ended session is applied, so these results are
+//! final: a sequence with a result was applied, and one without never will be, and may be retried in the client's next session.
+//! The end and the retry are both commands, so the log orders them.
 //!
-//! They are kept for ENDED_SESSION_KEPT_S, and for the ENDED_SESSIONS_MAX that ended last.
+//! Results are kept for ENDED_SESSION_KEPT_S, and for the last ENDED_SESSIONS_MAX sessions.
 
-use super::keys::{self, tag};
-use super::ops::State;
-use super::rows::number;
+use crate::state::context::ApplyContext;
+use crate::state::keys::{self, tag};
+use crate::state::rows::number;
 use dfs_proto::SessionId;
 use dfs_proto::limits::{ENDED_SESSION_KEPT_S, ENDED_SESSIONS_MAX};
 use dfs_proto::v1::{self, Timestamp};
@@ -29,7 +29,7 @@ pub enum Known {
 }
 
 /// What became of a change.
-pub fn known(state: &State<'_>, earlier: &[v1::EarlierSession], seq: u64) -> io::Result<Known> {
+pub fn known(state: &ApplyContext<'_>, earlier: &[v1::EarlierSession], seq: u64) -> io::Result<Known> {
     let mut known = Known::Never;
     for before in earlier {
         let session = SessionId(before.session);
@@ -57,7 +57,7 @@ pub fn tells(row: &v1::EndedRow, before: &v1::EarlierSession, seq: u64) -> bool 
 }
 
 /// A session ends, and its answers stay.
-pub fn keep(state: &mut State<'_>, session: SessionId, row: &v1::SessionRow) -> io::Result<()> {
+pub fn keep(state: &mut ApplyContext<'_>, session: SessionId, row: &v1::SessionRow) -> io::Result<()> {
     let ended = v1::EndedRow {
         nonce: row.nonce,
         lowest_unanswered: row.lowest_unanswered,
@@ -70,7 +70,7 @@ pub fn keep(state: &mut State<'_>, session: SessionId, row: &v1::SessionRow) -> 
 }
 
 /// Whether the answers of an ended session are kept.
-pub fn is_kept(state: &State<'_>, session: SessionId) -> io::Result<bool> {
+pub fn is_kept(state: &ApplyContext<'_>, session: SessionId) -> io::Result<bool> {
     Ok(state.tx.get(&keys::ended(session))?.is_some())
 }
 
@@ -85,7 +85,7 @@ fn seconds(time: Timestamp) -> u64 {
 }
 
 /// Forgets those that ended too long ago, and the oldest ones of too many, few at a time: each may have thousands of answers.
-fn forget_oldest(state: &mut State<'_>) -> io::Result<()> {
+fn forget_oldest(state: &mut ApplyContext<'_>) -> io::Result<()> {
     let oldest =
         seconds(Timestamp { seconds: state.now.seconds.saturating_sub(ENDED_SESSION_KEPT_S), nanos: 0 });
     let kept = state.tx.collect(&keys::table(tag::ENDED_AT), usize::MAX, |key, _| {

@@ -1,20 +1,22 @@
-//! Every mutation happens once, whatever is retried (I6): answers are recorded by OpId = (session, sequence).
+//! Request deduplication: makes every mutation idempotent under retries (I6). Results are recorded by OpId = (session, sequence).
 //!
 //! ```text
 //!   sequence  ──────────────|────────────────────────────▶
 //!              forgotten    ^ floor    answers kept, with holes
 //! ```
 //!
-//! The floor is the client's lowest unanswered sequence, and never more than DEDUP_WINDOW behind the newest one. Below it
-//! nothing is remembered, so nothing may be done: such a command is refused. A change that an earlier session of the client may have
-//! done has the answer of then, see `ended.rs`.
+//! The floor is the client's lowest unanswered sequence, and at most DEDUP_WINDOW behind the newest. No result is kept below it,
+//! so a command below it is refused. A mutation that an earlier session of the client applied gets its original result
+//! (`ended_sessions.rs`).
 
-use super::ended::{self, Known};
+pub(crate) mod ended_sessions;
+
+use super::context::ApplyContext;
 use super::keys;
-use super::ops::State;
 use dfs_proto::limits::DEDUP_WINDOW;
 use dfs_proto::v1::{self, ErrorCode, answer};
 use dfs_proto::{FsError, SessionId};
+use ended_sessions::Known;
 use std::io;
 
 /// So many answers are forgotten without a look at which of them there are: questions have none.
@@ -22,9 +24,9 @@ const FEW: u64 = 16;
 
 /// Runs a mutation unless its OpId has an answer already.
 pub fn once(
-    state: &mut State<'_>,
+    state: &mut ApplyContext<'_>,
     command: &v1::Command,
-    run: impl FnOnce(&mut State<'_>) -> io::Result<v1::Answer>,
+    run: impl FnOnce(&mut ApplyContext<'_>) -> io::Result<v1::Answer>,
 ) -> io::Result<v1::Answer> {
     if command.session == 0 {
         return run(state);
@@ -44,7 +46,7 @@ pub fn once(
     if let Some(recorded) = state.tx.row::<v1::Answer>(&key)? {
         return Ok(recorded);
     }
-    let answer = match ended::known(state, &command.earlier, command.seq)? {
+    let answer = match ended_sessions::known(state, &command.earlier, command.seq)? {
         Known::Answered(answer) => *answer,
         Known::Never => {
             let needs = command.behind.as_ref().map_or(0, |behind| behind.needs);
@@ -82,7 +84,7 @@ pub fn is_done(recorded: Option<&v1::Answer>) -> bool {
 
 /// Forgets the answers that the client has.
 fn raise_floor(
-    state: &mut State<'_>,
+    state: &mut ApplyContext<'_>,
     session: SessionId,
     row: &mut v1::SessionRow,
     command: &v1::Command,

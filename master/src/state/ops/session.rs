@@ -1,17 +1,17 @@
-//! The cluster's first command, and sessions.
+//! Session commands: open and close, lease hints and reserved inode numbers; and the command that initialises the cluster.
 
-use super::{Caller, State};
-use crate::leases::buckets::{Buckets, NEIGHBOURS, bucket_of};
+use crate::state::context::{ApplyContext, Caller};
+use crate::state::dedup::ended_sessions;
+use crate::state::keys;
+use crate::state::lease_hints::{HintBuckets, NEIGHBOURS, bucket_of};
 use crate::state::rows::{Inode, OpResult, number, refused};
-use crate::state::{ended, keys};
 use bytes::Bytes;
 use dfs_proto::attr::GENERATION;
 use dfs_proto::limits::{
     CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX, RESERVED_BUCKETS_MAX, RESERVED_RANGES_MAX,
 };
-use dfs_proto::v1::{
-    self, Attr, ErrorCode, InoRange, Kind, LeaseKind, Timestamp, answer, system_answer::Body,
-};
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, Attr, ErrorCode, InoRange, Kind, LeaseKind, Timestamp, answer};
 use dfs_proto::{ByteLen, FeatureLevel, FsError, InodeNo, SessionId};
 
 /// The settings of a new cluster, as they were in its first command.
@@ -43,7 +43,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
 }
 
 /// Makes the root directory of a new cluster.
-pub fn init(s: &mut State<'_>, op: &v1::Init) {
+pub fn init(s: &mut ApplyContext<'_>, op: &v1::Init) {
     let now = Some(s.now);
     let attr = Attr {
         ino: InodeNo::ROOT.get(),
@@ -65,7 +65,7 @@ pub fn init(s: &mut State<'_>, op: &v1::Init) {
     s.tx.put_inode(&Inode { attr, target: Bytes::new(), mapped: ByteLen(0), prepared: None });
 }
 
-pub fn open(s: &mut State<'_>, op: &v1::OpenSession) -> Body {
+pub fn open(s: &mut ApplyContext<'_>, op: &v1::OpenSession) -> Body {
     let session = SessionId(s.cluster.next_session);
     s.cluster.next_session += 1;
     let row = v1::SessionRow {
@@ -81,13 +81,13 @@ pub fn open(s: &mut State<'_>, op: &v1::OpenSession) -> Body {
 
 /// Ends a session. Its answers are forgotten if it said goodbye, and kept for a while if it was lost. Its chunks are listed: they are to be
 /// fenced and sealed. Repeating it lists those that still are not sealed.
-pub fn close(s: &mut State<'_>, op: &v1::CloseSession) -> OpResult<Body> {
+pub fn close(s: &mut ApplyContext<'_>, op: &v1::CloseSession) -> OpResult<Body> {
     let session = SessionId(op.target);
     if let Some(row) = s.tx.find_session(session)?.filter(|_| op.keep_answers) {
-        ended::keep(s, session, &row)?;
+        ended_sessions::keep(s, session, &row)?;
     }
     s.tx.delete(keys::session(session));
-    let answers = (!ended::is_kept(s, session)?).then(|| keys::answers_of(session));
+    let answers = (!ended_sessions::is_kept(s, session)?).then(|| keys::answers_of(session));
     for rows in answers.into_iter().chain([keys::leased_of(session)]) {
         for key in s.tx.collect(&rows, usize::MAX, |key, _| Ok(key.to_vec()))? {
             s.tx.delete(key);
@@ -99,7 +99,7 @@ pub fn close(s: &mut State<'_>, op: &v1::CloseSession) -> OpResult<Body> {
 
 /// Notes where sessions may hold leases from now on, and forgets where they hold none any more; for sessions that are gone it
 /// does nothing.
-pub fn note_leases(s: &mut State<'_>, op: &v1::NoteLeases) -> OpResult<Body> {
+pub fn note_leases(s: &mut ApplyContext<'_>, op: &v1::NoteLeases) -> OpResult<Body> {
     for note in &op.notes {
         let session = SessionId(note.session);
         let Some(row) = s.tx.find_session(session)? else { continue };
@@ -125,8 +125,8 @@ pub fn note_leases(s: &mut State<'_>, op: &v1::NoteLeases) -> OpResult<Body> {
 }
 
 /// The buckets in which there are numbers left.
-pub fn buckets_of(ranges: &[InoRange]) -> Buckets {
-    let mut buckets = Buckets::default();
+pub fn buckets_of(ranges: &[InoRange]) -> HintBuckets {
+    let mut buckets = HintBuckets::default();
     for range in ranges {
         for neighbours in range.from / NEIGHBOURS..range.to.div_ceil(NEIGHBOURS) {
             buckets.add(bucket_of(InodeNo(neighbours * NEIGHBOURS)));
@@ -136,7 +136,11 @@ pub fn buckets_of(ranges: &[InoRange]) -> Buckets {
 }
 
 /// Reserves numbers for what a session makes under write leases, and notes that it may hold leases there.
-pub fn reserve_inos(s: &mut State<'_>, by: &Caller<'_>, op: &v1::ReserveInos) -> OpResult<answer::Body> {
+pub fn reserve_inos(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    op: &v1::ReserveInos,
+) -> OpResult<answer::Body> {
     let Some(mut row) = s.tx.find_session(by.session)? else {
         return Err(ErrorCode::ErrorSessionExpired.into());
     };
@@ -158,7 +162,7 @@ pub fn reserve_inos(s: &mut State<'_>, by: &Caller<'_>, op: &v1::ReserveInos) ->
 }
 
 /// The number of an inode that is about to be made: the next one, or the one that the caller has chosen of his own.
-pub fn number_for(s: &mut State<'_>, by: &Caller<'_>) -> OpResult<InodeNo> {
+pub fn number_for(s: &mut ApplyContext<'_>, by: &Caller<'_>) -> OpResult<InodeNo> {
     let Some(ino) = by.behind.map(|behind| behind.ino) else {
         s.cluster.next_ino += 1;
         return Ok(InodeNo(s.cluster.next_ino - 1));

@@ -1,9 +1,10 @@
-//! Where the access control lists of inodes are kept: in extended attributes, if they say more than the mode.
+//! POSIX ACL storage: an ACL is kept in an xattr if it says more than the mode.
 
-use super::kv::Tx;
-use super::rows::Inode;
-pub use dfs_proto::acl::{ACCESS, Acl, DEFAULT, Verdict};
+use crate::state::kv::Tx;
+use crate::state::rows::Inode;
 use std::io;
+
+pub use dfs_proto::acl::{ACCESS, Acl, DEFAULT, Verdict};
 
 /// The inode's access ACL, if it says more than the mode.
 pub fn access_acl(tx: &Tx<'_>, inode: &Inode) -> io::Result<Option<Acl>> {

@@ -1,19 +1,21 @@
-//! Who may do what: permission bits, ACLs, the sticky bit and the immutable and append-only flags, in the order in which
-//! Linux asks (fs/namei.c: inode_permission, may_create, may_delete). Uid 0 has every capability.
+//! Permission checks: mode bits, ACLs, the sticky bit, and the immutable and append-only flags, in the order of Linux
+//! (fs/namei.c: inode_permission, may_create, may_delete). Uid 0 has every capability.
 
-use super::acl::{self, Verdict};
+pub(crate) mod acl;
+
 use super::kv::Tx;
 use super::rows::{Inode, OpError, OpResult, refused};
+use acl::Verdict;
 use dfs_proto::v1::{Attr, Cred, ErrorCode};
 use std::io;
+
+pub use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, STICKY};
+pub use dfs_proto::cred::SET_GID;
 
 /// Bits of a permission mask, as in access(2).
 pub const READ: u32 = 4;
 pub const WRITE: u32 = 2;
 pub const EXEC: u32 = 1;
-
-pub use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, STICKY};
-pub use dfs_proto::cred::SET_GID;
 
 const ANY_EXEC: u32 = 0o111;
 

@@ -1,9 +1,10 @@
-//! Slices, extents and chunks that do not agree.
+//! Repair of slices, extents and chunks that disagree.
 
 use super::{Line, slice_at};
+use crate::state::context::ApplyContext;
 use crate::state::keys;
-use crate::state::ops::slices::{self, note_idle};
-use crate::state::ops::{State, wish};
+use crate::state::ops::data::replication_factor;
+use crate::state::ops::data::slices::{self, note_idle};
 use crate::state::rows::{OpResult, decode, number};
 use dfs_proto::limits::REAP_ROWS_MAX;
 use dfs_proto::v1::chunk_state::Phase;
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 /// Makes a slice one user of its extent, which holds it.
-pub fn slice(s: &mut State<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
+pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
     let (ino, at) = (InodeNo(op.ino), ByteOffset(op.at));
     let Some(row) = slice_at(s, ino, at)? else { return Ok(None) };
     let Some(mut chunk) = s.tx.find_chunk(ChunkId(row.chunk))? else { return Ok(None) };
@@ -25,7 +26,7 @@ pub fn slice(s: &mut State<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
     match (first, s.tx.get(&user)?.is_some()) {
         (false, false) => {
             slices::add_user(s, &row, ino, at)?;
-            wish::moved(s, ChunkId(row.chunk))?;
+            replication_factor::moved(s, ChunkId(row.chunk))?;
         }
         (true, true) => {
             s.tx.delete(user);
@@ -40,7 +41,7 @@ pub fn slice(s: &mut State<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
 
 /// Makes the extent of a slice hold all of it, as far as there is room between its neighbours and in what is committed. Answers
 /// whether it was changed; None: there is no room.
-fn hold(s: &mut State<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpResult<Option<bool>> {
+fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpResult<Option<bool>> {
     let (id, at) = (ChunkId(row.chunk), ByteOffset(row.extent));
     let end = match row.chunk_offset.checked_add(row.length) {
         Some(end) if row.chunk_offset >= row.extent && row.length > 0 => end,
@@ -72,13 +73,13 @@ fn hold(s: &mut State<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpResult<O
 }
 
 /// Makes an extent count the users that it has. Without any it goes, if the check has seen no slice that names it, either.
-pub fn extent(s: &mut State<'_>, op: &v1::ExtentPlace) -> OpResult<Line> {
+pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> {
     let (id, at) = (ChunkId(op.chunk), ByteOffset(op.at));
     let users = s.tx.collect(&keys::users(id, at), REAP_ROWS_MAX + 1, |key, _| Ok(key.to_vec()))?;
     if users.len() > REAP_ROWS_MAX {
         return Ok(None);
     }
-    let uses = |s: &State<'_>, ino, offset| -> io::Result<bool> {
+    let uses = |s: &ApplyContext<'_>, ino, offset| -> io::Result<bool> {
         let row = slice_at(s, InodeNo(ino), ByteOffset(offset))?;
         Ok(row.is_some_and(|row| (row.chunk, row.extent) == (op.chunk, op.at)))
     };
@@ -115,7 +116,7 @@ pub fn extent(s: &mut State<'_>, op: &v1::ExtentPlace) -> OpResult<Line> {
 }
 
 /// Bytes of a chunk are live no more.
-fn uncount(s: &mut State<'_>, id: ChunkId, length: u64) -> OpResult<()> {
+fn uncount(s: &mut ApplyContext<'_>, id: ChunkId, length: u64) -> OpResult<()> {
     let Some(mut chunk) = s.tx.find_chunk(id)? else { return Ok(()) };
     chunk.live = chunk.live.saturating_sub(length);
     s.cluster.live_bytes = s.cluster.live_bytes.saturating_sub(length);
@@ -127,14 +128,14 @@ fn uncount(s: &mut State<'_>, id: ChunkId, length: u64) -> OpResult<()> {
 }
 
 /// The live bytes of a chunk, counted.
-pub fn live(s: &State<'_>, id: ChunkId) -> OpResult<u64> {
+pub fn live(s: &ApplyContext<'_>, id: ChunkId) -> OpResult<u64> {
     let all = keys::extents(id, ByteOffset(0), ByteOffset(u64::MAX));
     let lengths = s.tx.collect(&all, usize::MAX, |key, value| Ok(decode::<ExtentRow>(key, value)?.length))?;
     Ok(lengths.into_iter().sum())
 }
 
 /// Counts a chunk's live bytes, and makes the rows that follow from its own.
-pub fn chunk(s: &mut State<'_>, id: ChunkId) -> OpResult<Line> {
+pub fn chunk(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<Line> {
     let Some(mut chunk) = s.tx.find_chunk(id)? else { return Ok(None) };
     let old = chunk.clone();
     let mut different = BTreeSet::new();
@@ -142,7 +143,7 @@ pub fn chunk(s: &mut State<'_>, id: ChunkId) -> OpResult<Line> {
     chunk.chunk = id.get();
     // The cluster's counter is about extents, not about what chunks count.
     chunk.live = live(s, id)?;
-    wish::set_right(s, &mut chunk);
+    replication_factor::set_right(s, &mut chunk);
     let mut rows: Vec<Vec<u8>> = chunk.nodes.iter().map(|node| keys::replica(NodeId(*node), id)).collect();
     if chunk.phase() != Phase::Sealed {
         rows.push(keys::unsealed(SessionId(chunk.session), id));

@@ -1,31 +1,34 @@
-//! `dfs fsck --repair`: sets right what a check of the whole state found, one fault after another.
+//! Metadata repair, the state machine's part of `dfs fsck --repair`: corrects the faults that a check found, one at a time.
 //!
-//! What follows from other rows is made to follow again; what names nothing is removed; what has lost its name gets one in
-//! `/lost+found`. No slice, no inode and no chunk is ever removed here, so no bytes are. Each fault is judged anew by the
-//! rows that it is about; where these rows cannot tell (how many names an inode has is written nowhere but in all directories
-//! together) the check says it, and it counts only if the inode has not changed since.
+//! Derived rows are recomputed, dangling rows are removed, and an inode that lost its name gets one in `/lost+found`. No slice,
+//! inode or chunk is removed, so no data is. Each fault is verified again against its own rows. Where those cannot tell (a link
+//! count follows only from all directories together), the check supplies the value, and it applies only if the inode has not
+//! changed since.
 
 mod data;
-mod names;
+mod namespace;
 
-pub use names::touched;
-
-use super::{State, prepared, wish};
-use crate::state::ended::second_of;
-use crate::state::keys::{self, KeyRange, tag};
-use crate::state::restored::Base;
-use crate::state::rows::{Inode, OpResult, decode, number, refused};
+use super::context::ApplyContext;
+use super::dedup::ended_sessions::second_of;
+use super::keys::{self, KeyRange, tag};
+use super::ops::data::{prepared, replication_factor};
+use super::restored::Base;
+use super::rows::{Inode, OpResult, decode, number, refused};
 use dfs_proto::limits::MEND_FAULTS_MAX;
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{self, ErrorCode, fault::What, system_answer::Body};
+use dfs_proto::v1::fault::What;
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ByteOffset, ChunkId, InodeNo, SessionId};
 use std::io;
+
+pub use namespace::touched;
 
 /// What was mended, in words; None: nothing was wrong any more, or it cannot be mended.
 type Line = Option<String>;
 
 /// Carries out the command; see `Mend` in meta.proto.
-pub fn mend(s: &mut State<'_>, op: &v1::Mend) -> OpResult<Body> {
+pub fn mend(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
     if op.faults.len() > MEND_FAULTS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many faults in one command");
     }
@@ -39,10 +42,10 @@ pub fn mend(s: &mut State<'_>, op: &v1::Mend) -> OpResult<Body> {
             What::Slice(op) => data::slice(s, op)?,
             What::Extent(op) => data::extent(s, op)?,
             What::Chunk(chunk) => data::chunk(s, ChunkId(*chunk))?,
-            What::Entry(op) => names::entry(s, op)?,
-            What::Missing(op) => names::missing(s, op)?,
-            What::Inode(op) => names::inode(s, op)?,
-            What::Nameless(op) => names::nameless(s, op)?,
+            What::Entry(op) => namespace::entry(s, op)?,
+            What::Missing(op) => namespace::missing(s, op)?,
+            What::Inode(op) => namespace::inode(s, op)?,
+            What::Nameless(op) => namespace::nameless(s, op)?,
             What::Counters(op) => counters(s, *op),
             What::Numbers(_) => numbers(s)?,
             What::Wish(ino) => wish(s, InodeNo(*ino))?,
@@ -53,12 +56,12 @@ pub fn mend(s: &mut State<'_>, op: &v1::Mend) -> OpResult<Body> {
 }
 
 /// Deletes a row that follows from others, which say that it should not be there, or that belongs to nothing.
-fn row(s: &mut State<'_>, key: &[u8]) -> OpResult<Line> {
+fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     if s.tx.get(key)?.is_none() {
         return list_prepared(s, key);
     }
     let at = |index| number(key, index);
-    let chunk = |s: &State<'_>, id: u64| s.tx.find_chunk(ChunkId(id));
+    let chunk = |s: &ApplyContext<'_>, id: u64| s.tx.find_chunk(ChunkId(id));
     let (stays, what) = match key.first().copied() {
         Some(tag::UNSEALED) => {
             let (session, id) = (at(0)?, at(1)?);
@@ -142,7 +145,7 @@ fn row(s: &mut State<'_>, key: &[u8]) -> OpResult<Line> {
 }
 
 /// Lists a prepared commit again that an inode has.
-fn list_prepared(s: &mut State<'_>, key: &[u8]) -> OpResult<Line> {
+fn list_prepared(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     if key.first() != Some(&tag::PREPARED) {
         return Ok(None);
     }
@@ -155,12 +158,12 @@ fn list_prepared(s: &mut State<'_>, key: &[u8]) -> OpResult<Line> {
 }
 
 /// Whether there are slices or entries of an inode, be it there or not: it can be made again.
-fn is_evident(s: &State<'_>, ino: InodeNo) -> io::Result<bool> {
+fn is_evident(s: &ApplyContext<'_>, ino: InodeNo) -> io::Result<bool> {
     let any = |range: &KeyRange| Ok::<_, io::Error>(!s.tx.collect(range, 1, |_, _| Ok(()))?.is_empty());
     Ok(any(&keys::slices(ino, ByteOffset(0), ByteOffset(u64::MAX)))? || any(&keys::dentries_after(ino, 0))?)
 }
 
-fn counters(s: &mut State<'_>, op: v1::CountersOff) -> Line {
+fn counters(s: &mut ApplyContext<'_>, op: v1::CountersOff) -> Line {
     let cluster = &mut s.cluster;
     cluster.files = cluster.files.wrapping_add_signed(op.files);
     cluster.chunks = cluster.chunks.wrapping_add_signed(op.chunks);
@@ -171,7 +174,7 @@ fn counters(s: &mut State<'_>, op: v1::CountersOff) -> Line {
 
 /// Numbers that were given and are not there any more cannot be told from those that never were, so far more is skipped than
 /// is taken.
-fn numbers(s: &mut State<'_>) -> OpResult<Line> {
+fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
     let now = u64::try_from(s.now.seconds).unwrap_or(0);
     let greatest = |table| -> io::Result<u64> {
         let (from, to) = keys::table(table);
@@ -198,17 +201,17 @@ fn numbers(s: &mut State<'_>) -> OpResult<Line> {
 }
 
 /// Notes a file that wants more replicas than a chunk of it is to have: the leader tells the chunk.
-fn wish(s: &mut State<'_>, ino: InodeNo) -> OpResult<Line> {
+fn wish(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<Line> {
     let Some(inode) = s.tx.find_inode(ino)?.filter(Inode::is_file) else { return Ok(None) };
-    if wish::is_noted(s, ino)? || !wish::lacks(s, &inode)? {
+    if replication_factor::is_noted(s, ino)? || !replication_factor::lacks(s, &inode)? {
         return Ok(None);
     }
-    wish::note(s, &inode);
+    replication_factor::note(s, &inode);
     Ok(Some(format!("inode {ino} is noted: chunks of it are to have as many replicas as it wants")))
 }
 
 /// Reads the slice of an inode at a place.
-fn slice_at(s: &State<'_>, ino: InodeNo, at: ByteOffset) -> io::Result<Option<v1::SliceRow>> {
+fn slice_at(s: &ApplyContext<'_>, ino: InodeNo, at: ByteOffset) -> io::Result<Option<v1::SliceRow>> {
     let key = keys::slice(ino, at);
     s.tx.get(&key)?.map(|value| decode(&key, &value)).transpose()
 }

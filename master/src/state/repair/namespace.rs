@@ -1,14 +1,16 @@
-//! Entries and inodes that do not agree.
+//! Repair of directory entries and inodes that disagree.
 
 use super::{Line, is_evident};
+use crate::state::context::{ApplyContext, find_dentry};
 use crate::state::keys;
 use crate::state::kv::Tx;
-use crate::state::ops::orphan::{self, Orphan};
-use crate::state::ops::{State, find_dentry, wish};
+use crate::state::ops::data::replication_factor;
+use crate::state::ops::namespace::orphan::{self, Orphan};
 use crate::state::restored::Base;
 use crate::state::rows::{Inode, OpResult};
 use bytes::Bytes;
-use dfs_proto::v1::{self, Attr, DentryRow, Kind, fault::What};
+use dfs_proto::v1::fault::What;
+use dfs_proto::v1::{self, Attr, DentryRow, Kind};
 use dfs_proto::{ByteLen, InodeNo};
 use std::collections::BTreeSet;
 use std::io;
@@ -17,7 +19,7 @@ use std::io;
 pub const LOST_AND_FOUND: &[u8] = b"lost+found";
 
 /// Removes an entry that names nothing, or that is in what is no directory; else sets its hash and kind right.
-pub fn entry(s: &mut State<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
+pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
     let parent = InodeNo(op.parent);
     let key = keys::dentry(parent, op.hash, &op.name);
     let Some(row) = s.tx.row::<DentryRow>(&key)? else { return Ok(None) };
@@ -56,13 +58,13 @@ pub fn entry(s: &mut State<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
     Ok(Some(format!("the entry {name:?} of directory {parent} is where it should be")))
 }
 
-fn changed(s: &mut State<'_>, mut dir: Inode) {
+fn changed(s: &mut ApplyContext<'_>, mut dir: Inode) {
     dir.modified(s.now);
     s.tx.put_inode(&dir);
 }
 
 /// A directory has one entry less. What its row counts wrongly besides is found by the next check.
-fn lose_entry(s: &mut State<'_>, mut dir: Inode, is_dir: bool) {
+fn lose_entry(s: &mut ApplyContext<'_>, mut dir: Inode, is_dir: bool) {
     dir.attr.size = dir.attr.size.saturating_sub(1);
     if is_dir && dir.attr.nlink > 2 {
         dir.attr.nlink -= 1;
@@ -71,7 +73,7 @@ fn lose_entry(s: &mut State<'_>, mut dir: Inode, is_dir: bool) {
 }
 
 /// A row as nobody's caches know it: of root, for root alone.
-fn fresh(s: &State<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Inode {
+fn fresh(s: &ApplyContext<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Inode {
     let (now, is_dir) = (Some(s.now), kind == Kind::Dir);
     let attr = Attr {
         ino: ino.get(),
@@ -91,7 +93,7 @@ fn fresh(s: &State<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Inode {
 }
 
 /// Makes an inode again that only slices or entries are left of.
-pub fn missing(s: &mut State<'_>, op: &v1::MissingInode) -> OpResult<Line> {
+pub fn missing(s: &mut ApplyContext<'_>, op: &v1::MissingInode) -> OpResult<Line> {
     let ino = InodeNo(op.ino);
     let is_root = ino == InodeNo::ROOT;
     if s.tx.find_inode(ino)?.is_some() || !(is_root || is_evident(s, ino)?) {
@@ -104,14 +106,14 @@ pub fn missing(s: &mut State<'_>, op: &v1::MissingInode) -> OpResult<Line> {
     inode.attr.nlink = op.nlink;
     inode.attr.size = op.size;
     inode.set_mapped(ByteLen(op.mapped));
-    wish::note(s, &inode);
+    replication_factor::note(s, &inode);
     s.tx.put_inode(&inode);
     s.cluster.files += 1;
     Ok(Some(format!("inode {ino} is made again; mode, owner and times are lost")))
 }
 
 /// Sets what an inode's row says of other rows.
-pub fn inode(s: &mut State<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
+pub fn inode(s: &mut ApplyContext<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
     let ino = InodeNo(op.ino);
     let Some(mut inode) = s.tx.find_inode(ino)? else { return Ok(None) };
     let old = inode.clone();
@@ -141,7 +143,7 @@ pub fn inode(s: &mut State<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
 }
 
 /// Gives an inode that has lost its name one in `/lost+found`, which is made if there is none.
-pub fn nameless(s: &mut State<'_>, op: &v1::NamelessInode) -> OpResult<Line> {
+pub fn nameless(s: &mut ApplyContext<'_>, op: &v1::NamelessInode) -> OpResult<Line> {
     let ino = InodeNo(op.ino);
     let Some(mut inode) = s.tx.find_inode(ino)? else { return Ok(None) };
     let was_removed = inode.attr.nlink == 0 && !(inode.is_dir() && is_evident(s, ino)?);
@@ -170,7 +172,7 @@ pub fn nameless(s: &mut State<'_>, op: &v1::NamelessInode) -> OpResult<Line> {
     Ok(Some(format!("inode {ino}, which had no name, is /lost+found/{name}")))
 }
 
-fn lost_and_found(s: &mut State<'_>) -> OpResult<Option<Inode>> {
+fn lost_and_found(s: &mut ApplyContext<'_>) -> OpResult<Option<Inode>> {
     if let Some(dentry) = s.find(InodeNo::ROOT, LOST_AND_FOUND)? {
         return Ok(s.tx.find_inode(InodeNo(dentry.ino))?.filter(Inode::is_dir));
     }

@@ -1,7 +1,7 @@
-//! Changes that a program was told of before: under numbers of the session's own, for what was there then, at the time of then.
+//! Tests of asynchronous metadata operations: reserved inode numbers, preconditions and client timestamps.
 
 use super::*;
-use crate::leases::buckets::{NEIGHBOURS, bucket_of};
+use crate::state::lease_hints::{NEIGHBOURS, bucket_of};
 
 impl World {
     fn reserve(&self, buckets: u32) -> v1::InoRange {

@@ -1,4 +1,4 @@
-//! The slice map against files that are plain arrays, chunks through their lives, and reaping in steps.
+//! Tests of the slice map against plain arrays, of the chunk lifecycle, and of incremental reaping.
 
 use super::*;
 use proptest::prelude::*;
@@ -931,7 +931,7 @@ fn small_appends_make_one_slice_longer() {
     let mut writer = w.writer();
     let rows = |ino| {
         let tx = kv::Tx::new(&w.kv);
-        ops::slices::overlapping(
+        ops::data::slices::overlapping(
             &tx,
             InodeNo(ino),
             dfs_proto::ByteOffset(0),

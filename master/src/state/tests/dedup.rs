@@ -1,4 +1,4 @@
-//! I6 and I7: what is repeated is done once and answered alike; what is forgotten is refused.
+//! Tests of I6 and I7: a retried mutation is applied once and gets the same result; one below the floor is refused.
 
 use super::*;
 use dfs_proto::limits::DEDUP_WINDOW;

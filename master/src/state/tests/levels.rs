@@ -9,7 +9,7 @@ fn command(op: system::Op) -> v1::Command {
 
 /// Runs a command in a batch of a level's version; the failure, if it is refused.
 fn run_at(w: &World, at: FeatureLevel, op: system::Op) -> Option<FsError> {
-    match w.run_as_of(level::batch_version(at), command(op)) {
+    match w.run_as_of(feature_level::batch_version(at), command(op)) {
         Applied::System(v1::SystemAnswer { body: Some(system_answer::Body::Failure(failure)) }) => {
             Some(failure.into())
         }
@@ -32,7 +32,7 @@ fn requirement(level: u32) -> system::Op {
 #[test]
 fn a_cluster_starts_at_the_level_of_its_first_batch() {
     for (at, version, format) in [(FeatureLevel::V1, 8, 1), (FeatureLevel::V2, 9, 2)] {
-        assert_eq!(level::batch_version(at), version);
+        assert_eq!(feature_level::batch_version(at), version);
         assert_eq!(cluster_row(&started_at(at).kv).unwrap().unwrap().format, format);
     }
 }
@@ -51,14 +51,14 @@ fn a_gated_command_changes_nothing_until_the_level_is_raised_and_the_level_never
     // The leader may have packed this batch before the previous one was applied.
     assert_eq!(run_at(&w, FeatureLevel::V1, raise(1)), None);
     assert!(run_at(&w, FeatureLevel::V2, raise(3)).is_some());
-    assert_eq!(level::current(&w.kv).unwrap(), FeatureLevel::V2);
+    assert_eq!(feature_level::current(&w.kv).unwrap(), FeatureLevel::V2);
     assert_eq!(run_at(&w, FeatureLevel::V2, requirement(2)), None);
 }
 
 #[test]
 fn a_client_is_refused_only_while_a_feature_that_it_lacks_is_in_use() {
     let w = started_at(FeatureLevel::V2);
-    let check = |client| level::check_client(&cluster_row(&w.kv).unwrap().unwrap(), client);
+    let check = |client| feature_level::check_client(&cluster_row(&w.kv).unwrap().unwrap(), client);
     assert_eq!(check(FeatureLevel::V1), Ok(()));
     assert_eq!(run_at(&w, FeatureLevel::V2, requirement(2)), None);
     assert!(check(FeatureLevel::V1).unwrap_err().message.contains("uses a test feature"));

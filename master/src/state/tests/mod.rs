@@ -1,15 +1,15 @@
-//! The state machine against plain models, and the rules of Linux one by one.
+//! State machine tests: against simple models, and the rules of Linux one by one.
 
-mod behind;
+mod async_metadata;
 mod data;
 mod dedup;
 mod levels;
-mod mend;
 mod model;
 mod permissions;
+mod repair;
+mod replication_factor;
 mod rules;
 mod safety;
-mod wishes;
 
 use super::*;
 use dfs_proto::limits::{NAME_MAX, REAP_ROWS_MAX};

@@ -1,4 +1,4 @@
-//! The namespace against a plain model: a map from paths to what is there.
+//! Model tests of the namespace against a map from paths to files.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Who may do what: modes, groups, sticky and setgid directories, ACLs, xattr namespaces, chown, chmod and times.
+//! Permission tests: modes, groups, sticky and setgid directories, ACLs, xattr namespaces, chown, chmod and times.
 
 use super::*;
 use Kind::{Dir, Fifo, File, Symlink};

@@ -1,8 +1,8 @@
-//! What `dfs fsck --repair` makes of every kind of damage, and that it leaves alone what is well.
+//! Tests of `dfs fsck --repair`: it corrects every kind of damage and leaves intact rows alone.
 
 use super::*;
 use crate::state::keys::tag;
-use crate::state::ops::orphan::Orphan;
+use crate::state::ops::namespace::orphan::Orphan;
 use dfs_proto::limits::MEND_FAULTS_MAX;
 use dfs_proto::v1::fault::What;
 use dfs_proto::v1::{ChunkState, DentryRow, ExtentRow, InodeRow, LeaseKind};

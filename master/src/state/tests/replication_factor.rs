@@ -1,7 +1,7 @@
-//! How many replicas chunks are to have follows what files want: one case after the other, and while the leader looks.
+//! Tests that chunks follow the replication factors of their files, case by case and during a review.
 
 use super::*;
-use crate::review::{Looked, Noted, Review, Todo};
+use crate::chunks::replication_factor::plan::{Looked, Noted, ReplicationReview, Todo};
 use crate::state::kv::{Each, Skip};
 use futures::executor::block_on;
 use proptest::prelude::*;
@@ -17,12 +17,12 @@ pub struct Seen {
 impl World {
     /// What is to be told first.
     pub fn plan(&self, files: &[Noted]) -> Todo {
-        block_on(Review::of(files).next(&self.kv)).unwrap().unwrap_or_default()
+        block_on(ReplicationReview::of(files).next(&self.kv)).unwrap().unwrap_or_default()
     }
 
     /// Looks at files as the leader does, and tells their chunks.
     pub fn look(&self, files: &[Noted]) -> Seen {
-        let (mut review, mut seals) = (Review::of(files), Vec::new());
+        let (mut review, mut seals) = (ReplicationReview::of(files), Vec::new());
         while let Some(todo) = block_on(review.next(&self.kv)).unwrap() {
             seals.extend(todo.seals);
             self.tell(todo.wishes).unwrap();
@@ -363,7 +363,7 @@ impl Racing {
     }
 
     fn look(&self, files: &[Noted]) -> Looked {
-        let mut review = Review::of(files);
+        let mut review = ReplicationReview::of(files);
         while let Some(todo) = block_on(review.next(self)).unwrap() {
             self.system(system::Op::SetWishes(v1::SetWishes { wishes: todo.wishes }));
         }

@@ -110,7 +110,10 @@ fn holds_and_the_quorum_of_a_file_need_level_2() {
         ..Default::default()
     };
     for command in [w.command(&root(), mutation::Op::SetAttr(set)), hold] {
-        assert_eq!(code(level::check(dfs_proto::FeatureLevel::V1, &command)), ErrorCode::ErrorNotSupported);
-        assert_eq!(level::check(dfs_proto::FeatureLevel::V2, &command), Ok(()));
+        assert_eq!(
+            code(feature_level::check(dfs_proto::FeatureLevel::V1, &command)),
+            ErrorCode::ErrorNotSupported
+        );
+        assert_eq!(feature_level::check(dfs_proto::FeatureLevel::V2, &command), Ok(()));
     }
 }

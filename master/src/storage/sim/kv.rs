@@ -1,9 +1,9 @@
-//! The simulated state store: keeps what was flushed apart from what was applied, and takes the digest of the whole state
-//! after every entry, so that replicas can be compared at each index (I7).
+//! The simulated state store. It tracks flushed and applied rows separately, and takes a digest of the whole state after every
+//! entry, so that replicas can be compared at each index (I7).
 
-use super::codec::AppliedRow;
 use crate::state::kv::{Each, Skip};
 use crate::state::{Kv, MemKv, WriteSet, keys, write_set};
+use crate::storage::raft_meta::AppliedRow;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;

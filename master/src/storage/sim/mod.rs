@@ -1,15 +1,17 @@
-//! A master's storage in memory, which outlives the master: what the simulator restarts a master on.
+//! Simulated storage: an in-memory disk that outlives a master, on which the simulator restarts it.
 //!
-//! It keeps exactly what a disk would have kept: log entries count from the moment that their sync is done, and one that
-//! was not done when the master died is lost.
+//! It keeps exactly what a disk would keep. A log entry is durable once its sync has completed, and is lost if the master dies
+//! before.
 
-use super::codec::AppliedRow;
-use super::disk_log::{Flushed, StoredId, StoredPayload};
-use super::sim_kv::{Left, SimKv};
-use super::types::{LogId, Vote};
+mod kv;
+
+use super::join_marker;
+use super::log_record::{StoredId, StoredPayload};
+use super::raft_meta::{AppliedRow, Vote};
+use crate::state::{self, keys};
 use bytes::Bytes;
 use dfs_env::defect::{self, Defect};
-use raft_log::Callback;
+use kv::{Left, SimKv};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,28 +20,28 @@ use std::time::Duration;
 /// The storage of one simulated master. Keep it outside of the master, and start the master on it again after a crash.
 #[derive(Default)]
 pub struct SimStorage {
-    pub(super) kv: SimKv,
-    pub(super) snapshots: Mutex<Vec<(AppliedRow, Bytes)>>,
+    pub(crate) kv: SimKv,
+    pub(crate) snapshots: Mutex<Vec<(AppliedRow, Bytes)>>,
     log: Mutex<Log>,
     /// How long a sync takes.
     sync: Mutex<Duration>,
     failing: std::sync::atomic::AtomicBool,
     owner: Mutex<Option<(String, u64)>>,
     /// The contents of the files `JOINING` and `PEERS`, if they exist.
-    pub(super) joining: Mutex<Option<Vec<u8>>>,
-    pub(super) marks: Mutex<Option<Vec<u8>>>,
+    pub(crate) joining: Mutex<Option<Vec<u8>>>,
+    pub(crate) marks: Mutex<Option<Vec<u8>>>,
 }
 
 #[derive(Default, Clone)]
-struct Log {
-    vote: Option<Vote>,
-    purged: Option<StoredId>,
-    entries: BTreeMap<u64, (StoredId, StoredPayload)>,
+pub(crate) struct Log {
+    pub(crate) vote: Option<Vote>,
+    pub(crate) purged: Option<StoredId>,
+    pub(crate) entries: BTreeMap<u64, (StoredId, StoredPayload)>,
     /// Entries from here on are not on disk yet.
-    synced: u64,
+    pub(crate) synced: u64,
     /// What is committed, as the disk has it, and what is to be written with the next entries.
-    committed: Option<StoredId>,
-    to_note: Option<StoredId>,
+    pub(crate) committed: Option<StoredId>,
+    pub(crate) to_note: Option<StoredId>,
 }
 
 impl SimStorage {
@@ -101,8 +103,7 @@ impl SimStorage {
     /// Whether the master has voted for the cluster's founder and is not a member yet.
     #[must_use]
     pub fn is_founding(&self) -> bool {
-        self.joining.lock().unwrap_or_else(PoisonError::into_inner).as_deref()
-            == Some(super::joining::FOUNDING)
+        self.joining.lock().unwrap_or_else(PoisonError::into_inner).as_deref() == Some(join_marker::FOUNDING)
     }
 
     /// Whether a master has started on this storage and is not joining.
@@ -136,7 +137,7 @@ impl SimStorage {
     /// # Errors
     /// When the state cannot be read.
     pub fn applied(&self) -> io::Result<Option<u64>> {
-        let row = self.kv().get(&[crate::state::keys::tag::RAFT])?;
+        let row = self.kv().get(&[keys::tag::RAFT])?;
         Ok(row.map(|row| AppliedRow::read(&row)).transpose()?.and_then(|row| row.last()).map(|id| id.index))
     }
 
@@ -164,11 +165,11 @@ impl SimStorage {
 
     /// The state that the master has applied.
     #[must_use]
-    pub fn kv(&self) -> &dyn crate::state::Kv {
+    pub fn kv(&self) -> &dyn state::Kv {
         &self.kv
     }
 
-    fn log(&self) -> MutexGuard<'_, Log> {
+    pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -176,7 +177,7 @@ impl SimStorage {
     ///
     /// # Errors
     /// When it is another's already.
-    pub(super) fn claim(&self, cluster: &str, node: u64, joining: bool) -> Result<(), String> {
+    pub(crate) fn claim(&self, cluster: &str, node: u64, joining: bool) -> Result<(), String> {
         let mut owner = self.owner.lock().unwrap_or_else(PoisonError::into_inner);
         match owner.as_ref() {
             Some((its_cluster, its_node)) if its_cluster != cluster || *its_node != node => {
@@ -191,7 +192,7 @@ impl SimStorage {
         }
     }
 
-    async fn sync(&self) -> io::Result<()> {
+    pub(crate) async fn sync(&self) -> io::Result<()> {
         let sync = *self.sync.lock().unwrap_or_else(PoisonError::into_inner);
         if !sync.is_zero() {
             tokio::time::sleep(sync).await;
@@ -210,97 +211,11 @@ pub struct Crashed {
     pub state_lost: bool,
 }
 
-/// The log in [`SimStorage`]; the same calls as `DiskLog` has.
-#[derive(Clone)]
-pub struct SimLog(Arc<SimStorage>);
-
-impl SimLog {
-    /// The log as it is after a restart: without what was not synced.
-    pub fn open(storage: Arc<SimStorage>) -> Self {
-        {
-            let mut log = storage.log();
-            let synced = log.synced;
-            log.entries.split_off(&synced);
-            log.to_note = None;
-        }
-        Self(storage)
-    }
-
-    pub fn ends(&self) -> (Option<LogId>, Option<LogId>) {
-        let log = self.0.log();
-        let purged: Option<LogId> = log.purged.as_ref().map(Into::into);
-        (purged, log.entries.values().next_back().map(|(id, _)| id.into()).or(purged))
-    }
-
-    pub fn vote(&self) -> Option<Vote> {
-        self.0.log().vote
-    }
-
-    pub fn committed(&self) -> Option<LogId> {
-        self.0.log().committed.as_ref().map(Into::into)
-    }
-
-    pub fn save_committed(&self, committed: &LogId) {
-        self.0.log().to_note = Some(committed.into());
-    }
-
-    pub async fn save_vote(&self, vote: Vote) -> io::Result<()> {
-        self.0.sync().await?;
-        self.0.log().vote = Some(vote);
-        Ok(())
-    }
-
-    pub async fn truncate(&self, index: u64) -> io::Result<()> {
-        self.0.sync().await?;
-        let mut log = self.0.log();
-        log.entries.split_off(&index);
-        log.synced = log.synced.min(index);
-        Ok(())
-    }
-
-    pub async fn purge(&self, upto: &LogId) -> io::Result<()> {
-        self.0.sync().await?;
-        let mut log = self.0.log();
-        if log.purged.is_none_or(|purged| purged.2 < upto.index) {
-            log.entries = log.entries.split_off(&(upto.index + 1));
-            log.purged = Some(upto.into());
-            log.synced = log.synced.max(upto.index + 1);
-        }
-        Ok(())
-    }
-
-    pub async fn append(&self, entries: Vec<(StoredId, StoredPayload)>, done: Flushed) -> io::Result<()> {
-        let end = entries.last().map(|(id, _)| id.2 + 1);
-        self.0.log().entries.extend(entries.into_iter().map(|(id, payload)| (id.2, (id, payload))));
-        let result = self.0.sync().await;
-        if result.is_ok() {
-            let mut log = self.0.log();
-            log.synced = end.unwrap_or(log.synced);
-            log.committed = log.committed.max(log.to_note);
-        }
-        done.send(result);
-        Ok(())
-    }
-
-    pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> Vec<(LogId, StoredPayload)> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        if from >= to {
-            return found;
-        }
-        for (id, payload) in self.0.log().entries.range(from..to).map(|(_, entry)| entry) {
-            bytes += payload.data.len();
-            found.push((id.into(), payload.clone()));
-            if bytes >= max_bytes {
-                break;
-            }
-        }
-        found
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::log::disk::Flushed;
+    use crate::raft::log::sim::SimLog;
 
     #[tokio::test]
     async fn only_what_was_synced_outlives_a_restart() {

@@ -1,7 +1,7 @@
-//! How often the state store's cache answers.
+//! The hit rate of the metadata cache.
 //!
-//! sled does not tell. But the kernel counts the read calls of every thread, and a question that the cache answers makes none: so
-//! one question in [`EVERY`] is watched. That costs some 10 µs, a thousandth of what the master does when it is busy.
+//! sled does not report it. But the kernel counts each thread's read calls, and a cache hit makes none. So one lookup in
+//! [`EVERY`] is sampled. A sample costs about 10 µs, a thousandth of a busy master's work.
 
 use std::fs::File;
 use std::io::Read;

@@ -1,12 +1,11 @@
-//! A consistent view of the state for a snapshot, read piece by piece while the state goes on changing.
+//! State export: a consistent copy-on-write view of the state, read in pieces while entries continue to be applied.
 //!
-//! An export walks the keys in order; its cursor is the first key not read yet. Before a batch changes a key at or above
-//! the cursor, the value from the time the export began (the pre-image) is put aside; reading a piece takes what was put
-//! aside in place of what the store says. A key is put aside once, as only its first change hides its old value.
+//! An export walks the keys in order; its cursor is the first unread key. Before a batch changes a key at or above the cursor,
+//! the export saves the key's pre-image, and later reads that instead of the store. Only the first change of a key needs this.
 //!
-//! Of a key that is absent nothing is put aside. The whole range from it to the next row is noted as a gap: whatever the store has there
-//! later is new, and is neither looked up when it is written nor read by the export. New inodes, and the names in new directories,
-//! follow each other, so that millions of them take a few gaps.
+//! An absent key has no pre-image. The range from it to the next row is recorded as a gap. Anything that the store later has in a
+//! gap is new: it is not looked up on a write, and the export skips it. New inodes, and the names in new directories, are
+//! consecutive, so millions of them need only a few gaps.
 
 use crate::state::{Kv, WriteSet, keys};
 use std::collections::BTreeMap;

@@ -1,15 +1,14 @@
-//! Rows on their way to the state store on disk.
+//! The memtable: buffers applied rows in memory and writes them to sled, many entries at a time.
 //!
-//! sled seals a buffer, writes it and waits for its own threads twice for each batch, which costs more than everything
-//! else that an entry takes. So what is applied goes to a table in memory first, and from there, many entries at once, to
-//! sled. That is as safe as sled itself: the log holds every entry, the row that tells the last one applied travels in the
-//! same batch as what it changed, and a kill leaves sled at an earlier entry from which the log goes on.
+//! For each batch sled seals a buffer, writes it and waits twice for its own threads, which costs more than all other work for an
+//! entry. Buffering is as safe as sled itself. The log holds every entry, and the applied index is in the same batch as the rows.
+//! A kill leaves sled at an earlier entry, from which the log is replayed.
 
-use super::hits::CacheHits;
-use super::room::{Room, is_full};
+use super::cache_stats::CacheHits;
 use super::sled_kv::SledKv;
 use crate::state::kv::{Each, Key, Over, Skip, Write};
 use crate::state::{Kv, WriteSet};
+use crate::storage::disk_reserve::{DiskReserve, is_full};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
@@ -43,13 +42,13 @@ const MANY_ROWS: usize = 10_000;
 /// How long is waited for sled to take a part before it is looked whether it has failed.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// A [`Kv`] over a store on disk that takes rows many at a time.
-pub struct BufferedKv {
-    inner: Arc<Inner>,
+/// The on-disk state store: a table in memory, and a thread that writes it to sled.
+pub struct Memtable {
+    inner: Arc<MemtableCore>,
     writer: Option<JoinHandle<()>>,
 }
 
-struct Inner {
+struct MemtableCore {
     store: SledKv,
     tables: RwLock<Tables>,
     /// Held while rows go from the tables to the store.
@@ -59,7 +58,7 @@ struct Inner {
     /// Woken when it has taken a part.
     taken: Condvar,
     /// Where it is owed, what was to leave stays until there is some. The log has it, too.
-    room: Arc<Room>,
+    room: Arc<DiskReserve>,
     /// The store could not be written: nothing more is taken.
     failed: AtomicBool,
     stop: AtomicBool,
@@ -98,13 +97,13 @@ impl Tables {
     }
 }
 
-impl BufferedKv {
+impl Memtable {
     /// Puts a table before a store on a disk that has so much room.
     ///
     /// # Errors
     /// When no thread can be started.
-    pub fn new(store: SledKv, room: Arc<Room>) -> io::Result<Self> {
-        let inner = Arc::new(Inner {
+    pub fn new(store: SledKv, room: Arc<DiskReserve>) -> io::Result<Self> {
+        let inner = Arc::new(MemtableCore {
             store,
             tables: RwLock::default(),
             writing: Mutex::new(()),
@@ -211,7 +210,7 @@ impl BufferedKv {
     }
 }
 
-impl Drop for BufferedKv {
+impl Drop for Memtable {
     fn drop(&mut self) {
         self.inner.stop.store(true, Ordering::Release);
         if let Some(writer) = self.writer.take() {
@@ -223,7 +222,7 @@ impl Drop for BufferedKv {
     }
 }
 
-impl Inner {
+impl MemtableCore {
     fn write_until_stopped(&self) {
         while !self.stop.load(Ordering::Acquire) {
             // Changes are refused until it has taken what waits for room.
@@ -354,7 +353,7 @@ impl Inner {
 /// The rows as they are while the tables are locked: what leaves these for the store is the same in both. (A snapshot that
 /// replaces them all does not wait: this master does not lead then, and answers nobody.)
 struct Frozen<'a> {
-    inner: &'a Inner,
+    inner: &'a MemtableCore,
     tables: &'a Tables,
 }
 
@@ -406,7 +405,7 @@ impl Drop for FailsUnlessForgotten<'_> {
     }
 }
 
-impl Kv for BufferedKv {
+impl Kv for Memtable {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.inner.look(|rows| rows.get(key))
     }
@@ -463,24 +462,24 @@ impl Kv for BufferedKv {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::room::Level;
     use crate::state::kv::at_one_moment;
     use crate::state::{MemKv, write_set};
+    use crate::storage::disk_reserve::SpaceLevel;
     use proptest::prelude::*;
     use std::ops::ControlFlow;
     use std::sync::atomic::AtomicU64;
 
     const CACHE: u64 = 8 << 20;
 
-    fn open(dir: &std::path::Path) -> BufferedKv {
-        BufferedKv::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(Room::unlimited())).unwrap()
+    fn open(dir: &std::path::Path) -> Memtable {
+        Memtable::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(DiskReserve::unlimited())).unwrap()
     }
 
     /// On a disk of which this says how many bytes are free.
-    fn open_with(dir: &std::path::Path, free: &Arc<AtomicU64>) -> BufferedKv {
+    fn open_with(dir: &std::path::Path, free: &Arc<AtomicU64>) -> Memtable {
         let left = Arc::clone(free);
-        let room = Room::over(dir, 4 << 20, Box::new(move || Ok(left.load(Ordering::Relaxed))));
-        BufferedKv::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(room)).unwrap()
+        let room = DiskReserve::over(dir, 4 << 20, Box::new(move || Ok(left.load(Ordering::Relaxed))));
+        Memtable::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(room)).unwrap()
     }
 
     /// sled's own threads may have the files open for a moment after it was dropped.
@@ -587,10 +586,10 @@ mod tests {
         assert_eq!(kv.get(&[2]).unwrap().map(|value| value.len()), Some(4 << 20));
         // More than the reserve, and less than that takes: no changes are to come before it has left.
         free.store(6 << 20, Ordering::Relaxed);
-        assert_eq!(kv.inner.room.look(), Level::Short);
+        assert_eq!(kv.inner.room.look(), SpaceLevel::Short);
         free.store(1 << 40, Ordering::Relaxed);
         kv.flush().unwrap();
-        assert_eq!(kv.inner.room.look(), Level::Plenty);
+        assert_eq!(kv.inner.room.look(), SpaceLevel::Plenty);
         free.store(0, Ordering::Relaxed);
         write(4, 32 << 20);
         kv.close().unwrap();

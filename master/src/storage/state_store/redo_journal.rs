@@ -1,9 +1,9 @@
-//! A batch of rows that goes to the state store in parts, and is there whole or not at all nevertheless.
+//! The redo journal: keeps a large batch atomic although sled receives it in parts.
 //!
-//! sled shuts readers out while it takes a batch, so a long one is cut. A kill between two parts would leave a state that never
-//! was: so the whole batch lies in a file beside them until sled has flushed the last one, and whoever opens the store carries it
-//! out again. The file gets its name when it is complete. It is for kills alone and is not fsynced; after a power loss the store is
-//! made anew anyway.
+//! sled blocks readers while it applies a batch, so a long batch is split. A kill between two parts would leave a state that
+//! never existed. So the whole batch stays in a file until sled has flushed the last part, and opening the store replays it. The
+//! file gets its name only when it is complete. It guards against kills only and is not fsynced: after a power loss the store is
+//! rebuilt anyway.
 //!
 //! ```text
 //! row      u32 key length  u32 value length, or u32::MAX: the row is removed  key  value      any number of them
@@ -14,9 +14,8 @@
 
 use crate::state::WriteSet;
 use dfs_proto::checksum::crc32c;
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 const FILE: &str = "PARTS";
 const UNFINISHED: &str = "PARTS.tmp";

@@ -1,25 +1,25 @@
-//! The state store on disk: sled, as a copy of the state that can always be made again from snapshot and log.
+//! The sled backend: an on-disk copy of the state that can always be rebuilt from a checkpoint and the log.
 //!
-//! sled's own flush is no fdatasync, so nothing is asked of it that a power loss must not take. A store is believed only
-//! if the machine has not been restarted since it was opened, or if it was closed cleanly (flushed, then every file
-//! fsynced); the file `STATE` beside it says so, and which of the directories `state-N` is the current one. After a mere
-//! kill, sled has all or nothing of each batch, some of the last batches missing: the log has them.
+//! sled's flush is not an fdatasync, so nothing relies on it across a power loss. A store is trusted only if the machine has not
+//! rebooted since it was opened, or if it was closed cleanly (flushed, then every file fsynced). The file `STATE` records this,
+//! and which directory `state-N` is current. After a kill sled has each batch completely or not at all. The last batches may be
+//! missing; the log has them.
 
-use super::hits::{CacheHits, Watch};
-use super::parts;
-use super::room::{Level, Room};
+use super::cache_stats::{CacheHits, Watch};
+use super::redo_journal;
 use crate::state::kv::{Each, Key, Skip, Write};
 use crate::state::{Kv, WriteSet};
+use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
+use crate::storage::files::{replace_file, sync_dir};
 use dfs_env::Disk;
 use dfs_env::disk::RealDisk;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 /// Rows that sled takes at once: it shuts readers out meanwhile, some 5 µs for each.
 const PART_ROWS: usize = 500;
@@ -99,21 +99,6 @@ pub struct SledKv {
 fn boot_id() -> String {
     // Without one no store is believed after an unclean stop, which is slow but right.
     RealDisk.machine()
-}
-
-/// Puts a small file in place durably and atomically.
-pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let mut file = fs::File::create(&temporary)?;
-    io::Write::write_all(&mut file, bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_dir(path.parent().unwrap_or(path))
-}
-
-/// Makes the names in a directory durable.
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    fs::File::open(dir)?.sync_all()
 }
 
 fn sled_error(error: sled::Error) -> io::Error {
@@ -219,9 +204,9 @@ impl SledKv {
     /// Carries out what sled had only a part of when the process was killed.
     fn finish(&self, opened: &Opened) -> io::Result<()> {
         let dir = self.path(opened.generation);
-        let writes = parts::find(&dir)?;
+        let writes = redo_journal::find(&dir)?;
         guarded(|| take_in_parts(opened, &writes, &mut |_| {}))?;
-        parts::remove(&dir)
+        redo_journal::remove(&dir)
     }
 
     fn remove_all_but(&self, generation: u64) -> io::Result<()> {
@@ -322,11 +307,15 @@ impl SledKv {
     ///
     /// # Errors
     /// `StorageFull` when there is no room for them.
-    pub fn hold(&self, room: &Room, rows: u64, bytes: u64) -> io::Result<()> {
+    pub fn hold(&self, room: &DiskReserve, rows: u64, bytes: u64) -> io::Result<()> {
         self.with_opened(|opened| {
             let written = opened.file.metadata()?.len();
             // The log can use what the state store must leave.
-            room.hold(&opened.file, written + OWN_BYTES + rows * OF_A_ROW + bytes * OF_A_BYTE, Level::Short)
+            room.hold(
+                &opened.file,
+                written + OWN_BYTES + rows * OF_A_ROW + bytes * OF_A_BYTE,
+                SpaceLevel::Short,
+            )
         })
     }
 
@@ -342,7 +331,7 @@ impl SledKv {
             let dir = self.path(opened.generation);
             // A kill must not take what came before and leave the file.
             opened.db.flush().map_err(sled_error)?;
-            if let Err(error) = parts::put(&dir, writes) {
+            if let Err(error) = redo_journal::put(&dir, writes) {
                 tracing::debug!(%error, "the state store takes a long batch at once");
                 // The disk is full by now, most often, and with the flush sled may have cut its file and given back what
                 // was held for the batch. Who is told so sees to it that there is room again.
@@ -350,7 +339,7 @@ impl SledKv {
                 return take(opened, writes);
             }
             take_in_parts(opened, writes, taken)?;
-            parts::remove(&dir)
+            redo_journal::remove(&dir)
         });
         // Of a batch that failed there may be a part.
         applied.inspect_err(|_| self.distrust())
@@ -476,7 +465,7 @@ impl Kv for SledKv {
         self.with(|db| db.flush().map(drop).map_err(sled_error))
     }
 
-    /// What is written meanwhile its owner has in front of it: see `buffered.rs`.
+    /// What is written meanwhile its owner has in front of it: see `memtable.rs`.
     fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
         look(self);
     }
@@ -622,7 +611,7 @@ mod tests {
         store.replace(&mut (0..2_000_u32).map(|key| Ok((key.to_be_bytes().to_vec(), vec![1])))).unwrap();
         let changed = |key: u32| (!key.is_multiple_of(3)).then(|| vec![2]);
         let writes = write_set((0..2_000_u32).map(|key| (key.to_be_bytes().to_vec(), changed(key))));
-        parts::put(&dir.join("state-2"), &writes).unwrap();
+        redo_journal::put(&dir.join("state-2"), &writes).unwrap();
         store.with_opened(|opened| take(opened, writes.iter().take(PART_ROWS))).unwrap();
         store.flush().unwrap();
         writes

@@ -1,27 +1,27 @@
-//! What the log has noted of leases: the buckets in which a session may hold some.
+//! Lease hints in the lease table: the buckets in which the log allows a session to hold leases.
 //!
-//! After an election that is all that is known until the session has said what it holds. So a lease is only given where the log
-//! has a note for it, and `unused.rs` takes back those that say too much.
+//! After an election the hints are all that the leader knows until the session reclaims. So a lease is granted only where the log
+//! has a hint for it. `unused_hints.rs` removes hints that cover no lease.
 
-use super::super::buckets::{Buckets, MANY_BUCKETS, bucket_of, neighbours_of};
-use super::{Kind, Leases, What};
+use super::{Kind, LeaseTable, What};
+use crate::state::lease_hints::{HintBuckets, MANY_BUCKETS, bucket_of, neighbours_of};
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Where a session may hold leases, as the log knows.
+/// The buckets in which the log allows a session to hold read and write leases.
 #[derive(Clone, Debug, Default)]
-pub struct Notes {
-    pub(super) read: Buckets,
-    pub(super) write: Buckets,
+pub struct LeaseHints {
+    pub(super) read: HintBuckets,
+    pub(super) write: HintBuckets,
 }
 
-impl Notes {
+impl LeaseHints {
     pub(super) fn is_empty(&self) -> bool {
         self.read.is_empty() && self.write.is_empty()
     }
 
-    pub(super) fn of(&self, kind: Kind) -> &Buckets {
+    pub(super) fn of(&self, kind: Kind) -> &HintBuckets {
         match kind {
             Kind::Read => &self.read,
             Kind::Write => &self.write,
@@ -45,7 +45,7 @@ impl Notes {
     }
 }
 
-impl Leases {
+impl LeaseTable {
     /// The log has noted a bucket of a session.
     pub fn noted(&mut self, session: SessionId, kind: Kind, bucket: u32, now: Duration) {
         let Some(holder) = self.holders.get_mut(&session) else { return };
@@ -77,7 +77,7 @@ impl Leases {
 
     /// Looks again at the claims that a session may have been in the way of, by what the log has noted for it: after an election
     /// thousands of sessions come back, and thousands of claims wait.
-    pub(super) fn settle_noted(&mut self, notes: &Notes, now: Duration) {
+    pub(super) fn settle_noted(&mut self, notes: &LeaseHints, now: Duration) {
         let noted = |ino: &InodeNo| {
             let bucket = bucket_of(*ino);
             notes.read.has(bucket) || notes.write.has(bucket)

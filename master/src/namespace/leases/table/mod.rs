@@ -1,14 +1,14 @@
-//! Who may cache which inode, and how changes get past those who do.
+//! The lease table: which session may cache which inode, and how other operations get past the holders.
 //!
-//! A *lease* lets a session answer from what it knows of an inode (read), or also keep what it writes for itself for a
-//! while (write). Whoever needs the inode otherwise makes a *claim*, which passes when no lease of another session is in
-//! its way; those that are, are recalled.
+//! A read *lease* lets a session answer from its cache of an inode. A write lease also lets it buffer its writes for a while. Any
+//! other use of the inode makes a *claim*. A claim passes when no lease of another session conflicts with it; conflicting leases
+//! are recalled.
 //!
 //! | claim | passes when others hold | while it waits or lasts, others get |
 //! |---|---|---|
-//! | `Change`: a command is proposed and applied; lasts until [`Leases::end`] | nothing | no lease |
-//! | `Names`: the same, when only names change or an inode without any is freed | what sealing is to decide about | no lease |
-//! | `See`: a question that what a holder buffers would falsify; where it had to wait it lasts until [`Leases::end`] | no write lease | no write lease |
+//! | `Change`: a command is proposed and applied; lasts until [`LeaseTable::end`] | nothing | no lease |
+//! | `Names`: the same, when only names change or an orphan is freed | only what a pending seal decides | no lease |
+//! | `See`: a query that buffered writes would falsify; if it had to wait, it lasts until [`LeaseTable::end`] | no write lease | no write lease |
 //! | `Take(Read)` | no write lease | no lease that it would have to wait for |
 //! | `Take(Write)` | nothing | no lease |
 //!
@@ -18,33 +18,32 @@
 //!                          └── claimed meanwhile: recalled as soon as it is sent ──┘            or less
 //! ```
 //!
-//! Claims of one inode take their turns: `Change` and `Names` pass beside each other, `Take(Read)` beside `Take(Read)`, everything
-//! beside claims of its own session; `See` waits for no claim, and only `Take(Write)` waits for it; all else waits for what
-//! came before it. Nobody waits for what came after, and a session that holds a lease is never made to wait by claims that
-//! want it back: what it flushes before it gives the lease back is a `Change` too. So claims cannot wait for each other in a
-//! circle. And nobody starves: a question that waited for one writer is answered before the next one begins, and only as many
-//! questions are as came while the first one wrote.
+//! Claims on one inode pass in order of arrival, with these exceptions. `Change` and `Names` pass together, as do several
+//! `Take(Read)`, and all claims of one session. `See` waits for no claim, and only `Take(Write)` waits for it.
 //!
-//! A read between two leases: what a question saw may be cached only if nothing changed since. [`Leases::clock`] is taken
-//! before the question looks at the state, and [`Leases::grant`] refuses when a change of the inode has ended since or is
-//! under way.
+//! No claim waits for a later one. A lease holder never waits for the claims that recall its lease, since the flush before the
+//! return is a `Change` too. So claims cannot deadlock. Nor do they starve: a query that waited for one writer is answered before
+//! the next writer begins, and that writer waits only for the queries that arrived during the first one's lease.
 //!
-//! After an election nobody knows the leases but their holders. A session that has not said yet what it holds is in the way
-//! of every claim on an inode of the buckets that the log has noted for it (`buckets.rs`), and of nothing else.
+//! A response may be cached only if the inode has not changed since it was read. The caller takes [`LeaseTable::clock`] before it
+//! reads the state, and [`LeaseTable::grant`] refuses if a change of the inode has ended since or is in progress.
+//!
+//! After an election only the holders know their leases. A session that has not reclaimed yet blocks every claim on the inodes
+//! that its lease hints cover ([`crate::state::lease_hints`]), and no other.
 
-#[path = "notes.rs"]
-mod notes;
-#[path = "unused.rs"]
-mod unused;
+mod hints;
+#[cfg(test)]
+mod tests;
+mod unused_hints;
 
-use super::buckets::bucket_of;
+use crate::state::lease_hints::bucket_of;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
-use unused::Look;
+use unused_hints::Look;
 
-pub use notes::Notes;
+pub use hints::LeaseHints;
 
 /// Counters of ended changes; inodes that share one only lose a chance to be cached.
 const STAMPS: usize = 4096;
@@ -180,7 +179,7 @@ struct Claim {
 
 #[derive(Clone, Debug, Default)]
 struct Holder {
-    notes: Notes,
+    notes: LeaseHints,
     inos: BTreeSet<InodeNo>,
 }
 
@@ -200,9 +199,9 @@ struct Stamp {
     before: u64,
 }
 
-/// All leases and claims.
+/// All leases and claims. A pure state machine: the caller carries out [`LeaseTable::take_actions`].
 #[derive(Clone, Debug)]
-pub struct Leases {
+pub struct LeaseTable {
     nodes: HashMap<InodeNo, Node>,
     holders: BTreeMap<SessionId, Holder>,
     claims: BTreeMap<ClaimId, Claim>,
@@ -210,7 +209,7 @@ pub struct Leases {
     waiting: BTreeSet<ClaimId>,
     recalled: BTreeMap<(SessionId, InodeNo), Recalled>,
     /// Sessions of before the election that have not said what they hold.
-    unclaimed: BTreeMap<SessionId, Notes>,
+    unclaimed: BTreeMap<SessionId, LeaseHints>,
     /// Whose leases are being looked through for notes that the log need not keep.
     look: Option<Look>,
     stamps: Vec<Stamp>,
@@ -222,12 +221,12 @@ pub struct Leases {
     actions: Actions,
 }
 
-impl Leases {
+impl LeaseTable {
     /// No leases; at most `limit` are given at a time. `unclaimed`: the sessions of before the election.
     #[must_use]
-    pub fn new(limit: usize, unclaimed: impl IntoIterator<Item = (SessionId, Notes)>) -> Self {
+    pub fn new(limit: usize, unclaimed: impl IntoIterator<Item = (SessionId, LeaseHints)>) -> Self {
         let no_grace = defect::has(Defect::NoGrace);
-        let silent = |notes: &Notes| no_grace || notes.is_empty();
+        let silent = |notes: &LeaseHints| no_grace || notes.is_empty();
         Self {
             nodes: HashMap::new(),
             holders: BTreeMap::new(),
@@ -378,7 +377,7 @@ impl Leases {
         }
     }
 
-    /// A session that is about to end, or has long ended, has prepared commits for these: nobody sees them before [`Leases::decided`].
+    /// A session that is about to end, or has long ended, has prepared commits for these: nobody sees them before [`LeaseTable::decided`].
     pub fn undecided(&mut self, inos: &[InodeNo]) {
         self.holders.entry(SEALING).or_default();
         for ino in inos {
@@ -717,7 +716,7 @@ impl Leases {
     /// Whether a session that has not said what it holds may be in the way.
     fn unclaimed_bar(&self, session: SessionId, what: What, ino: InodeNo) -> bool {
         let bucket = bucket_of(ino);
-        let bars = |notes: &Notes| {
+        let bars = |notes: &LeaseHints| {
             [Kind::Read, Kind::Write]
                 .into_iter()
                 .any(|kind| what.is_barred_by(kind) && notes.of(kind).has(bucket))
@@ -833,7 +832,3 @@ fn lease_mut(nodes: &mut HashMap<InodeNo, Node>, session: SessionId, ino: InodeN
 fn stamp_of(ino: InodeNo) -> usize {
     usize::try_from(ino.get() % STAMPS as u64).expect("below STAMPS")
 }
-
-#[cfg(test)]
-#[path = "table_tests.rs"]
-mod tests;

@@ -1,8 +1,7 @@
-//! The table against three clients that believe what they are told, one message after the other.
+//! Model tests of the lease table against three caching clients, one message at a time.
 
 use super::*;
-use crate::leases::buckets::MANY_BUCKETS;
-use crate::leases::buckets::{BUCKETS, NEIGHBOURS};
+use crate::state::lease_hints::{BUCKETS, MANY_BUCKETS, NEIGHBOURS};
 use proptest::prelude::*;
 use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -12,8 +11,8 @@ const SESSIONS: [SessionId; 3] = [SessionId(1), SessionId(2), SessionId(3)];
 const INOS: [InodeNo; 2] = [InodeNo(5), InodeNo(1000)];
 const NOW: Duration = Duration::from_secs(1);
 
-fn everywhere() -> Notes {
-    let mut notes = Notes::default();
+fn everywhere() -> LeaseHints {
+    let mut notes = LeaseHints::default();
     for ino in INOS {
         notes.add(Kind::Read, bucket_of(ino));
         notes.add(Kind::Write, bucket_of(ino));
@@ -21,15 +20,15 @@ fn everywhere() -> Notes {
     notes
 }
 
-fn table() -> Leases {
-    let mut leases = Leases::new(1000, []);
+fn table() -> LeaseTable {
+    let mut leases = LeaseTable::new(1000, []);
     for session in SESSIONS {
         begin(&mut leases, session);
     }
     leases
 }
 
-fn begin(leases: &mut Leases, session: SessionId) {
+fn begin(leases: &mut LeaseTable, session: SessionId) {
     leases.assert_session(session, [], NOW);
     for (ino, kind) in INOS.into_iter().flat_map(|ino| [(ino, Kind::Read), (ino, Kind::Write)]) {
         leases.noted(session, kind, bucket_of(ino), NOW);
@@ -144,7 +143,7 @@ fn an_old_return_does_not_end_a_new_lease() {
 
 #[test]
 fn nothing_is_given_beyond_the_limit_nor_before_the_log_knows() {
-    let mut leases = Leases::new(1, []);
+    let mut leases = LeaseTable::new(1, []);
     let ([a, b, _], [ino, other]) = (SESSIONS, INOS);
     leases.assert_session(a, [], NOW);
     assert!(!leases.grant(a, ino, Kind::Read, leases.clock()));
@@ -159,7 +158,7 @@ fn nothing_is_given_beyond_the_limit_nor_before_the_log_knows() {
 
 #[test]
 fn for_who_reads_in_many_places_the_log_notes_those_beside_too() {
-    let mut leases = Leases::new(9, []);
+    let mut leases = LeaseTable::new(9, []);
     let ([a, ..], far) = (SESSIONS, InodeNo(NEIGHBOURS * u64::from(BUCKETS - 1)));
     leases.assert_session(a, [], NOW);
     for bucket in 0..MANY_BUCKETS {
@@ -184,7 +183,7 @@ fn the_log_forgets_where_nothing_is_held_and_notes_it_before_the_next_lease() {
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     assert!(leases.grant(a, other, Kind::Read, leases.clock()));
     let (grant, _) = leases.sent(a, &INOS);
-    let unused = |leases: &mut Leases| {
+    let unused = |leases: &mut LeaseTable| {
         let mut all = Vec::new();
         while let Some(notes) = leases.take_unused(1) {
             all.extend(notes.into_iter().filter(|(session, ..)| *session == a));
@@ -209,7 +208,7 @@ fn the_log_forgets_where_nothing_is_held_and_notes_it_before_the_next_lease() {
 
 #[test]
 fn a_full_table_asks_everybody_for_a_part() {
-    let mut leases = Leases::new(100, []);
+    let mut leases = LeaseTable::new(100, []);
     for (session, count) in [(SESSIONS[0], 60), (SESSIONS[1], 30), (SESSIONS[2], 3)] {
         begin(&mut leases, session);
         assert!(leases.surplus().is_empty());
@@ -223,9 +222,9 @@ fn a_full_table_asks_everybody_for_a_part() {
 #[test]
 fn after_an_election_only_what_a_silent_session_may_hold_waits_for_it() {
     let ([a, b, c], [ino, other]) = (SESSIONS, INOS);
-    let mut notes = Notes::default();
+    let mut notes = LeaseHints::default();
     notes.add(Kind::Read, bucket_of(ino));
-    let mut leases = Leases::new(1000, [(a, notes), (c, Notes::default())]);
+    let mut leases = LeaseTable::new(1000, [(a, notes), (c, LeaseHints::default())]);
     begin(&mut leases, b);
     leases.assert_session(b, [(other, Kind::Write)], NOW);
     assert_eq!(leases.take_actions().recalls.len(), 1, "it had no such lease");
@@ -264,9 +263,9 @@ fn a_session_that_does_not_give_back_is_overdue_unless_it_is_at_it() {
 #[test]
 fn a_writer_flushes_although_a_silent_session_may_hold_something_near() {
     let ([a, b, c], [ino, _]) = (SESSIONS, INOS);
-    let mut near = Notes::default();
+    let mut near = LeaseHints::default();
     near.add(Kind::Read, bucket_of(ino));
-    let mut leases = Leases::new(1000, [(a, everywhere()), (c, near)]);
+    let mut leases = LeaseTable::new(1000, [(a, everywhere()), (c, near)]);
     leases.assert_session(a, [(ino, Kind::Write)], NOW);
     let (change, passed) = leases.claim(b, What::Change, vec![ino], NOW);
     assert!(!passed && leases.take_actions().recalls.len() == 1);
@@ -336,9 +335,9 @@ fn who_says_after_a_lost_stream_that_it_holds_less_lets_questions_pass() {
 #[test]
 fn a_question_that_is_being_answered_does_not_cost_a_reader_his_lease_after_an_election() {
     let ([a, b, c], [ino, _]) = (SESSIONS, INOS);
-    let mut reads = Notes::default();
+    let mut reads = LeaseHints::default();
     reads.add(Kind::Read, bucket_of(ino));
-    let mut leases = Leases::new(1000, [(a, everywhere()), (b, reads)]);
+    let mut leases = LeaseTable::new(1000, [(a, everywhere()), (b, reads)]);
     begin(&mut leases, c);
     let (question, passed) = leases.claim(c, What::See, vec![ino], NOW);
     assert!(!passed, "somebody may write");
@@ -405,9 +404,9 @@ struct Belief {
 
 /// The master, its clients and the messages between them.
 struct World {
-    leases: Leases,
+    leases: LeaseTable,
     /// What the log has noted of each session.
-    log: Vec<Notes>,
+    log: Vec<LeaseHints>,
     /// How often each inode was changed, and what each session did not see of it.
     versions: BTreeMap<InodeNo, u64>,
     beliefs: Vec<BTreeMap<InodeNo, Belief>>,
@@ -569,7 +568,7 @@ impl World {
                 }
             }
             Step::Elect => {
-                self.leases = Leases::new(1000, SESSIONS.into_iter().zip(self.log.iter().cloned()));
+                self.leases = LeaseTable::new(1000, SESSIONS.into_iter().zip(self.log.iter().cloned()));
                 self.claims.clear();
                 self.attached = vec![false; 3];
             }

@@ -1,7 +1,7 @@
-//! Notes that the log need not keep: of buckets in which their session holds no such lease any more.
+//! Lease hint expiry: finds hints for buckets in which the session no longer holds such a lease.
 //!
-//! Else whoever has made or read many files in its time would hold up everybody nearly everywhere after an election, until it
-//! says what it holds or expires.
+//! Without it, a session that has touched many files would block nearly every inode after an election, until it reclaims or
+//! expires.
 //!
 //! ```text
 //!                           nothing is held there             a lease is wanted there
@@ -9,15 +9,16 @@
 //!  the log has:       noted ──────────────────────────▶ forgotten ───────────────────▶ noted ───┘
 //! ```
 //!
-//! So the log never has too little: before it forgets a note the leader does, and gives no lease there until a later command has
-//! noted the bucket again (`server/leader.rs` has one of them under way at a time).
+//! The log's hints always cover the leases. The leader drops a hint before the log does, and grants no lease in the bucket until
+//! a later command has logged the hint again. `hint_writer.rs` has one such command in flight at a time.
 //!
-//! Only what a session makes under numbers of its own is leased to it without a look at the notes. The log keeps those of a
-//! bucket as long as the session has a number left in it (`state/ops/session.rs`). And while notes of a session are taken
-//! back, nothing of it is born (`server/requests.rs`): else it could use the last number of a bucket between the look and the
-//! command, and lose the note.
+//! Only inodes that a session creates under its reserved numbers are leased without a check of the hints. The log keeps a
+//! bucket's hints while the session has a number left in it (`state/ops/session.rs`). While a session's hints are being removed,
+//! its creates wait (`born` in `namespace/mutations/mod.rs`). Otherwise it could use a bucket's last number between the scan and
+//! the command, and lose the hint.
 
-use super::{Kind, Leases, Notes, SEALING, bucket_of};
+use super::{Kind, LeaseHints, LeaseTable, SEALING};
+use crate::state::lease_hints::bucket_of;
 use dfs_proto::{InodeNo, SessionId};
 
 /// The most notes that one command takes back. The rest follows when the session is looked at again.
@@ -29,12 +30,12 @@ pub(super) struct Look {
     session: SessionId,
     next: InodeNo,
     /// Where it holds leases: those before `next`, and all that it got since the look began.
-    seen: Notes,
+    seen: LeaseHints,
 }
 
 impl Look {
     fn at(session: SessionId) -> Self {
-        Self { session, next: InodeNo(0), seen: Notes::default() }
+        Self { session, next: InodeNo(0), seen: LeaseHints::default() }
     }
 
     /// A session holds a lease.
@@ -45,7 +46,7 @@ impl Look {
     }
 }
 
-impl Notes {
+impl LeaseHints {
     /// Those that say more than what was `seen`. One to write is kept where it stands for read leases, too.
     fn beyond(&self, seen: &Self) -> Vec<(Kind, u32)> {
         let reads = |bucket: u32| seen.read.has(bucket);
@@ -57,9 +58,9 @@ impl Notes {
     }
 }
 
-impl Leases {
+impl LeaseTable {
     /// Looks on, through `most` leases at most. Answers notes of one session that the log is to forget now; until
-    /// [`Leases::noted`] no lease is given there. None: all sessions have been looked at, and the next call begins anew.
+    /// [`LeaseTable::noted`] no lease is given there. None: all sessions have been looked at, and the next call begins anew.
     #[must_use]
     pub fn take_unused(&mut self, most: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
         let before = self.look.take();

@@ -1,26 +1,28 @@
-//! Compaction: extents of half-dead chunks move, with all that uses them, into a chunk that was made of copies of them.
+//! Compaction commands: move the extents of sparse chunks, and the slices that use them, into a chunk made of their copies.
 //!
 //! ```text
 //!   ReserveChunk ──▶ daemons make the chunk, every replica on its disk ──▶ Relocate(new) ──▶ Relocate … ──▶ old chunk idle
 //!                └──▶ it fails, or another master leads ──▶ ReleaseChunks ──▶ what was made is deleted
 //! ```
 //!
-//! A file's bytes stay what they are, so no inode changes, not even its version: caches of slices stay right as long as the old
-//! chunk is there, and whoever finds it gone asks for the slices again. What lost its users since it was copied is left out:
-//! extents of a sealed chunk never change and never come back, so that an extent is there is all that has to be looked at.
+//! A file's content does not change, so neither does its inode or its version. Cached slices stay valid while the old chunk
+//! exists, and a client that finds it gone fetches the slices again. An extent that lost its last user since the copy is skipped.
+//! Extents of a sealed chunk never change or reappear, so it suffices to check that the extent exists.
 
-use super::chunk::{check_nodes, existing};
-use super::slices::{self, note_idle};
-use super::{State, wish};
+use super::lifecycle::{check_nodes, existing};
+use crate::state::context::ApplyContext;
 use crate::state::keys;
+use crate::state::ops::data::replication_factor;
+use crate::state::ops::data::slices::{self, note_idle};
 use crate::state::rows::{OpResult, corrupt, number, refused};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, REAP_ROWS_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{self, ChunkState, ErrorCode, ExtentRow, SliceRow, system_answer::Body};
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, ChunkState, ErrorCode, ExtentRow, SliceRow};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo, NodeId};
 
 /// Sets a number aside for a chunk that is about to be made.
-pub fn reserve(s: &mut State<'_>) -> Body {
+pub fn reserve(s: &mut ApplyContext<'_>) -> Body {
     let id = ChunkId(s.cluster.next_chunk);
     s.cluster.next_chunk += 1;
     s.tx.put(keys::reserved(id), Vec::new());
@@ -28,7 +30,7 @@ pub fn reserve(s: &mut State<'_>) -> Body {
 }
 
 /// These numbers never become chunks. Answers those that might have.
-pub fn release(s: &mut State<'_>, op: &v1::ReleaseChunks) -> OpResult<Body> {
+pub fn release(s: &mut ApplyContext<'_>, op: &v1::ReleaseChunks) -> OpResult<Body> {
     if op.chunks.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
     }
@@ -44,7 +46,7 @@ pub fn release(s: &mut State<'_>, op: &v1::ReleaseChunks) -> OpResult<Body> {
 }
 
 /// Moves extents, at most [`REAP_ROWS_MAX`] users of them together: what did not fit is named again by the leader.
-pub fn relocate(s: &mut State<'_>, op: &v1::Relocate) -> OpResult<Body> {
+pub fn relocate(s: &mut ApplyContext<'_>, op: &v1::Relocate) -> OpResult<Body> {
     if op.moves.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many extents in one command");
     }
@@ -60,7 +62,7 @@ pub fn relocate(s: &mut State<'_>, op: &v1::Relocate) -> OpResult<Body> {
 }
 
 /// The chunk that slices move into; `new`: its number is reserved, and it becomes one now.
-pub fn open_target(s: &mut State<'_>, to: u64, new: Option<&v1::NewChunk>) -> OpResult<ChunkState> {
+pub fn open_target(s: &mut ApplyContext<'_>, to: u64, new: Option<&v1::NewChunk>) -> OpResult<ChunkState> {
     let target = match new {
         Some(new) => make(s, ChunkId(to), new)?,
         None => existing(s, to)?,
@@ -72,7 +74,7 @@ pub fn open_target(s: &mut State<'_>, to: u64, new: Option<&v1::NewChunk>) -> Op
 }
 
 /// Writes a chunk that slices have moved into.
-pub fn put_target(s: &mut State<'_>, target: ChunkState, is_new: bool) -> Body {
+pub fn put_target(s: &mut ApplyContext<'_>, target: ChunkState, is_new: bool) -> Body {
     if target.live > 0 {
         s.tx.delete(keys::idle(ChunkId(target.chunk)));
     } else if is_new {
@@ -83,7 +85,7 @@ pub fn put_target(s: &mut State<'_>, target: ChunkState, is_new: bool) -> Body {
 }
 
 /// A reserved number becomes a sealed chunk that nothing uses yet.
-fn make(s: &mut State<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<ChunkState> {
+fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<ChunkState> {
     let reserved = keys::reserved(id);
     if s.tx.get(&reserved)?.is_none() {
         return refused(ErrorCode::ErrorNoChunk, format!("the number of chunk {id} is not reserved"));
@@ -113,7 +115,12 @@ fn make(s: &mut State<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<ChunkSta
 }
 
 /// Makes an extent of bytes of a chunk that slices move into, unless it is one already.
-pub fn place_in(s: &mut State<'_>, target: &mut ChunkState, at: ByteOffset, length: ByteLen) -> OpResult<()> {
+pub fn place_in(
+    s: &mut ApplyContext<'_>,
+    target: &mut ChunkState,
+    at: ByteOffset,
+    length: ByteLen,
+) -> OpResult<()> {
     let fits = at.get().checked_add(length.get()).is_some_and(|end| end <= target.committed);
     if !fits || slices::extent_for(s, target, at, length)? != at {
         let text = format!("there is no place for {length} bytes at {at} of chunk {}", target.chunk);
@@ -123,7 +130,12 @@ pub fn place_in(s: &mut State<'_>, target: &mut ChunkState, at: ByteOffset, leng
 }
 
 /// Moves up to `budget` users of an extent; answers how many, or one for an extent without any.
-fn move_extent(s: &mut State<'_>, target: &mut ChunkState, op: &v1::Move, budget: usize) -> OpResult<usize> {
+fn move_extent(
+    s: &mut ApplyContext<'_>,
+    target: &mut ChunkState,
+    op: &v1::Move,
+    budget: usize,
+) -> OpResult<usize> {
     let (from, extent) = (ChunkId(op.chunk), ByteOffset(op.extent));
     let key = keys::extent(from, extent);
     let Some(row) = s.tx.row::<ExtentRow>(&key)? else { return Ok(1) };
@@ -135,7 +147,7 @@ fn move_extent(s: &mut State<'_>, target: &mut ChunkState, op: &v1::Move, budget
     let (to, length) = (ByteOffset(op.to_offset), ByteLen(op.length));
     place_in(s, target, to, length)?;
     target.wanted_replicas = target.wanted_replicas.max(source.wanted_replicas);
-    wish::count(s, target);
+    replication_factor::count(s, target);
     let first = row.has_first.then_some((InodeNo(row.first_ino), ByteOffset(row.first_offset)));
     let further =
         s.tx.collect(&keys::users(from, extent), budget - usize::from(first.is_some()), |key, _| {

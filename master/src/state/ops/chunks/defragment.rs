@@ -1,4 +1,4 @@
-//! Defragmentation: neighbouring slices of a file become one, of a chunk that was made of copies of them.
+//! The defragmentation command: replaces adjacent slices of a file with one slice of a chunk made of their copies.
 //!
 //! ```text
 //!   file   |-A-|-B-|-C-|-D-|            |------ E ------|
@@ -6,19 +6,21 @@
 //!   chunks   many extents, anywhere      one extent of a sealed chunk
 //! ```
 //!
-//! As with compaction (`relocate.rs`) the bytes stay what they are and no inode changes. Which slices were copied stands in the command:
-//! where one of them is not what it was, the file was written, cut or moved since, and stays as it is.
+//! As in compaction (`compact.rs`), neither the content nor the inode changes. The command lists the copied slices. If one of
+//! them differs, the file was written, truncated or moved since, and that run stays as it is.
 
-use super::relocate::{open_target, place_in, put_target};
-use super::slices::{self, Placed};
-use super::{State, wish};
+use super::compact::{open_target, place_in, put_target};
+use crate::state::context::ApplyContext;
+use crate::state::ops::data::replication_factor;
+use crate::state::ops::data::slices::{self, Placed};
 use crate::state::rows::{OpResult, refused};
 use dfs_proto::limits::{FILE_SIZE_MAX, REAP_ROWS_MAX, RECORD_MAX};
-use dfs_proto::v1::{self, ChunkState, ErrorCode, SliceRow, system_answer::Body};
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, ChunkState, ErrorCode, SliceRow};
 use dfs_proto::{ByteLen, ByteOffset, InodeNo};
 
 /// Moves runs of files, each of which becomes one slice.
-pub fn defragment(s: &mut State<'_>, op: &v1::Defragment) -> OpResult<Body> {
+pub fn defragment(s: &mut ApplyContext<'_>, op: &v1::Defragment) -> OpResult<Body> {
     if op.runs.iter().map(|run| run.slices.len()).sum::<usize>() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many slices in one command");
     }
@@ -29,7 +31,7 @@ pub fn defragment(s: &mut State<'_>, op: &v1::Defragment) -> OpResult<Body> {
     Ok(put_target(s, target, op.new.is_some()))
 }
 
-fn move_run(s: &mut State<'_>, target: &mut ChunkState, run: &v1::Run) -> OpResult<()> {
+fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) -> OpResult<()> {
     let (from, place) = (ByteOffset(run.file_offset), ByteOffset(run.to_offset));
     let length = run.slices.iter().try_fold(0_u64, |sum, slice| sum.checked_add(slice.length)).unwrap_or(0);
     let ends = from.get().checked_add(length).is_some_and(|end| end <= FILE_SIZE_MAX);
@@ -46,7 +48,7 @@ fn move_run(s: &mut State<'_>, target: &mut ChunkState, run: &v1::Run) -> OpResu
         return Ok(());
     }
     place_in(s, target, place, length)?;
-    wish::join(s, target, &inode);
+    replication_factor::join(s, target, &inode);
     slices::cut(s, &mut inode, from, from + length)?;
     let (chunk, at) = (target.chunk, place.get());
     // The inode is not written: as many of its bytes are mapped as before.

@@ -1,12 +1,13 @@
-//! Chunks: allocated to a session, fenced, sealed, given replicas, dropped.
+//! The chunk lifecycle: allocate to a session, fence, seal, add and drop replicas, drop.
 //!
 //! ```text
 //!   AllocChunks ──▶ OPEN ──FenceChunk──▶ FENCED ──SealedChunk──▶ SEALED ──DropChunks──▶ gone
 //!                  epoch 1               epoch + 1               length = committed, live may fall to 0
 //! ```
 
-use super::slices::note_idle;
-use super::{Caller, State, prepared};
+use crate::state::context::{ApplyContext, Caller};
+use crate::state::ops::data::prepared;
+use crate::state::ops::data::slices::note_idle;
 use crate::state::query::chunk_access;
 use crate::state::rows::{OpResult, refused};
 use crate::state::{keys, retention};
@@ -17,7 +18,7 @@ use dfs_proto::{ByteLen, ChunkId, Epoch, NodeId, SessionId};
 use std::collections::BTreeSet;
 
 /// Chunks for the session to append to, one for each placement.
-pub fn alloc(s: &mut State<'_>, by: &Caller<'_>, op: &v1::AllocChunks) -> OpResult<answer::Body> {
+pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) -> OpResult<answer::Body> {
     let capacity = if op.chunk_size == 0 { s.cluster.chunk_size } else { op.chunk_size };
     let replicas = if op.replicas == 0 { s.cluster.replicas } else { op.replicas };
     let in_range = (CHUNK_SIZE_MIN..=CHUNK_SIZE_MAX).contains(&capacity) && replicas <= REPLICAS_MAX;
@@ -56,7 +57,7 @@ pub fn alloc(s: &mut State<'_>, by: &Caller<'_>, op: &v1::AllocChunks) -> OpResu
 }
 
 /// Replicas are on different nodes that all exist, at least one.
-pub fn check_nodes(s: &State<'_>, nodes: &[u64]) -> OpResult<()> {
+pub fn check_nodes(s: &ApplyContext<'_>, nodes: &[u64]) -> OpResult<()> {
     let different: BTreeSet<u64> = nodes.iter().copied().collect();
     if nodes.is_empty() || different.len() != nodes.len() || nodes.len() > REPLICAS_MAX as usize {
         return refused(
@@ -72,7 +73,7 @@ pub fn check_nodes(s: &State<'_>, nodes: &[u64]) -> OpResult<()> {
     Ok(())
 }
 
-pub fn existing(s: &State<'_>, chunk: u64) -> OpResult<ChunkState> {
+pub fn existing(s: &ApplyContext<'_>, chunk: u64) -> OpResult<ChunkState> {
     match s.tx.find_chunk(ChunkId(chunk))? {
         Some(state) => Ok(state),
         None => refused(ErrorCode::ErrorNoChunk, format!("chunk {chunk} does not exist")),
@@ -80,7 +81,7 @@ pub fn existing(s: &State<'_>, chunk: u64) -> OpResult<ChunkState> {
 }
 
 /// Withdraws the right to append and to commit. Repeating it changes nothing: a new leader goes on from where it stands.
-pub fn fence(s: &mut State<'_>, op: &v1::FenceChunk) -> OpResult<system_answer::Body> {
+pub fn fence(s: &mut ApplyContext<'_>, op: &v1::FenceChunk) -> OpResult<system_answer::Body> {
     let mut state = existing(s, op.chunk)?;
     if state.phase() == Phase::Open {
         state.epoch = Epoch(state.epoch).next().get();
@@ -91,7 +92,7 @@ pub fn fence(s: &mut State<'_>, op: &v1::FenceChunk) -> OpResult<system_answer::
 }
 
 /// Every named node has the chunk at its final length, which holds all that is committed.
-pub fn sealed(s: &mut State<'_>, op: &v1::SealedChunk) -> OpResult<system_answer::Body> {
+pub fn sealed(s: &mut ApplyContext<'_>, op: &v1::SealedChunk) -> OpResult<system_answer::Body> {
     let mut state = existing(s, op.chunk)?;
     match state.phase() {
         Phase::Sealed => return Ok(system_answer::Body::Fenced(state)),
@@ -128,7 +129,7 @@ pub fn sealed(s: &mut State<'_>, op: &v1::SealedChunk) -> OpResult<system_answer
 }
 
 /// One more node holds the sealed chunk.
-pub fn add_replica(s: &mut State<'_>, op: &v1::AddReplica) -> OpResult<system_answer::Body> {
+pub fn add_replica(s: &mut ApplyContext<'_>, op: &v1::AddReplica) -> OpResult<system_answer::Body> {
     let mut state = existing(s, op.chunk)?;
     if state.phase() != Phase::Sealed {
         return refused(ErrorCode::ErrorConflict, "the chunk is not sealed");
@@ -143,7 +144,7 @@ pub fn add_replica(s: &mut State<'_>, op: &v1::AddReplica) -> OpResult<system_an
 }
 
 /// One replica less. Whoever decided that relied on others: they must still be there.
-pub fn drop_replica(s: &mut State<'_>, op: &v1::DropReplica) -> OpResult<system_answer::Body> {
+pub fn drop_replica(s: &mut ApplyContext<'_>, op: &v1::DropReplica) -> OpResult<system_answer::Body> {
     let mut state = existing(s, op.chunk)?;
     if state.phase() != Phase::Sealed {
         return refused(ErrorCode::ErrorConflict, "the chunk is not sealed");
@@ -162,7 +163,7 @@ pub fn drop_replica(s: &mut State<'_>, op: &v1::DropReplica) -> OpResult<system_
 }
 
 /// Forgets sealed chunks that no file uses and no backup holds; answers which it forgot.
-pub fn drop_chunks(s: &mut State<'_>, op: &v1::DropChunks) -> OpResult<system_answer::Body> {
+pub fn drop_chunks(s: &mut ApplyContext<'_>, op: &v1::DropChunks) -> OpResult<system_answer::Body> {
     if op.chunks.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
     }

@@ -1,6 +1,6 @@
-//! Chunk daemons: registered, drained, removed.
+//! Chunk daemon commands: register, drain and remove.
 
-use super::State;
+use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::rows::{OpResult, number, refused};
 use dfs_proto::NodeId;
@@ -8,7 +8,7 @@ use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, ErrorCode, NodeRow};
 
 /// A daemon is new, or has another address or label than before.
-pub fn register(s: &mut State<'_>, op: &v1::RegisterNode) -> OpResult<Body> {
+pub fn register(s: &mut ApplyContext<'_>, op: &v1::RegisterNode) -> OpResult<Body> {
     if op.node == 0 || op.address.is_empty() {
         return refused(ErrorCode::ErrorInvalid, "a chunk daemon without number or address");
     }
@@ -24,7 +24,7 @@ pub fn register(s: &mut State<'_>, op: &v1::RegisterNode) -> OpResult<Body> {
     Ok(Body::Empty(v1::Empty {}))
 }
 
-fn existing(s: &State<'_>, node: NodeId) -> OpResult<NodeRow> {
+fn existing(s: &ApplyContext<'_>, node: NodeId) -> OpResult<NodeRow> {
     match s.tx.find_node(node)? {
         Some(row) => Ok(row),
         None => refused(ErrorCode::ErrorNotFound, format!("there is no chunk daemon {:016x}", node.get())),
@@ -32,7 +32,7 @@ fn existing(s: &State<'_>, node: NodeId) -> OpResult<NodeRow> {
 }
 
 /// A daemon gets no new replicas from here on, or gets some again.
-pub fn drain(s: &mut State<'_>, op: &v1::DrainNode) -> OpResult<Body> {
+pub fn drain(s: &mut ApplyContext<'_>, op: &v1::DrainNode) -> OpResult<Body> {
     let mut row = existing(s, NodeId(op.node))?;
     row.draining = op.drain;
     s.tx.put_row(keys::node(NodeId(op.node)), &row);
@@ -40,7 +40,7 @@ pub fn drain(s: &mut State<'_>, op: &v1::DrainNode) -> OpResult<Body> {
 }
 
 /// Forgets a daemon that no chunk lists.
-pub fn remove(s: &mut State<'_>, op: &v1::RemoveNode) -> OpResult<Body> {
+pub fn remove(s: &mut ApplyContext<'_>, op: &v1::RemoveNode) -> OpResult<Body> {
     let node = NodeId(op.node);
     existing(s, node)?;
     let first = s.tx.collect(&keys::replicas_of(node), 1, |key, _| number(key, 1))?;

@@ -1,18 +1,23 @@
-//! What files hold: commit, truncate, fallocate and copy_file_range, all on the slice map alone.
+//! File data operations: commit, truncate, fallocate and copy_file_range. All of them change only the slice map.
 
-use super::slices::{self, Placed};
-use super::{Caller, State, attr, entry, prepared, wish};
-use crate::quorum;
+pub(crate) mod prepared;
+pub(crate) mod replication_factor;
+pub(crate) mod slices;
+
+use super::attr_rules;
+use crate::state::context::{ApplyContext, Caller, entry};
 use crate::state::rows::{Inode, OpResult, corrupt, decode, refused};
-use crate::state::{keys, past};
+use crate::state::{keys, past, write_quorum};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
+use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{self, ChunkState, CommitSlice, ErrorCode, Kind, SliceRow, Timestamp, answer::Body};
+use dfs_proto::v1::{self, ChunkState, CommitSlice, ErrorCode, Kind, SliceRow, Timestamp};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
+use slices::Placed;
 use std::collections::BTreeSet;
 
-fn file(s: &State<'_>, ino: u64) -> OpResult<Inode> {
+fn file(s: &ApplyContext<'_>, ino: u64) -> OpResult<Inode> {
     let inode = s.tx.inode(InodeNo(ino))?;
     match inode.kind() {
         Kind::File => Ok(inode),
@@ -32,7 +37,7 @@ fn range_end(offset: u64, length: u64) -> OpResult<u64> {
 }
 
 /// Makes written bytes part of the file, or notes that they are to be. Authorised by the open; all of it happens or nothing.
-pub fn commit(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpResult<Body> {
+pub fn commit(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpResult<Body> {
     let mut inode = file(s, op.ino)?;
     let before = inode.prepared.take();
     if let Some(before) = &before {
@@ -59,7 +64,7 @@ pub fn commit(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpResult<B
 }
 
 /// Whether the caller may commit these slices to the file.
-fn check(s: &State<'_>, by: &Caller<'_>, inode: &Inode, slices: &[CommitSlice]) -> OpResult<()> {
+fn check(s: &ApplyContext<'_>, by: &Caller<'_>, inode: &Inode, slices: &[CommitSlice]) -> OpResult<()> {
     if slices.len() > COMMIT_SLICES_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many slices in one commit");
     }
@@ -81,27 +86,32 @@ fn check(s: &State<'_>, by: &Caller<'_>, inode: &Inode, slices: &[CommitSlice]) 
 
 /// Enforces a file's own `min_replicas` where the chunk was allocated without it: by an older client, or before it was set. The client
 /// sends the bytes again, to a new chunk.
-fn check_quorum(s: &State<'_>, inode: &Inode, slice: &CommitSlice) -> OpResult<()> {
+fn check_quorum(s: &ApplyContext<'_>, inode: &Inode, slice: &CommitSlice) -> OpResult<()> {
     let copies = chunk_of(s, slice)?.nodes.len();
-    let required =
-        |registered| quorum::required(inode.attr.min_replicas, wish::of(&s.cluster, &inode.attr), registered);
+    let required = |registered| {
+        write_quorum::required(
+            inode.attr.min_replicas,
+            replication_factor::of(&s.cluster, &inode.attr),
+            registered,
+        )
+    };
     if copies >= required(usize::MAX) {
         return Ok(());
     }
     let nodes: Vec<v1::NodeRow> = s.tx.collect(&keys::table(keys::tag::NODE), usize::MAX, decode)?;
     let required = required(nodes.iter().filter(|node| !node.draining).count());
-    if copies < required { Err(quorum::commit_refusal(copies, required).into()) } else { Ok(()) }
+    if copies < required { Err(write_quorum::commit_refusal(copies, required).into()) } else { Ok(()) }
 }
 
 /// Makes a commit that was prepared; [`done`] is to follow.
-pub fn make_prepared(s: &mut State<'_>, inode: &mut Inode, commit: &v1::Commit) -> OpResult<()> {
+pub fn make_prepared(s: &mut ApplyContext<'_>, inode: &mut Inode, commit: &v1::Commit) -> OpResult<()> {
     make(s, inode, &commit.slices)?;
     inode.attr.mtime = Some(past_or_now(s, commit.mtime));
     Ok(())
 }
 
 /// Puts slices that were checked into the file.
-fn make(s: &mut State<'_>, inode: &mut Inode, slices: &[CommitSlice]) -> OpResult<()> {
+fn make(s: &mut ApplyContext<'_>, inode: &mut Inode, slices: &[CommitSlice]) -> OpResult<()> {
     for slice in slices {
         let end = range_end(slice.file_offset, slice.length)?;
         place(s, inode, slice, ByteOffset(end))?;
@@ -110,36 +120,36 @@ fn make(s: &mut State<'_>, inode: &mut Inode, slices: &[CommitSlice]) -> OpResul
     Ok(())
 }
 
-fn commit_now(s: &mut State<'_>, by: &Caller<'_>, inode: &mut Inode, op: &v1::Commit) -> OpResult<()> {
+fn commit_now(s: &mut ApplyContext<'_>, by: &Caller<'_>, inode: &mut Inode, op: &v1::Commit) -> OpResult<()> {
     check(s, by, inode, &op.slices)?;
     make(s, inode, &op.slices)?;
     if op.kill_priv {
         let writer = op.writer.clone().unwrap_or_else(v1::Cred::nobody);
-        attr::drop_privileges(s, &writer, inode)?;
+        attr_rules::drop_privileges(s, &writer, inode)?;
     }
     if !op.slices.is_empty() || op.set.is_none() {
         inode.attr.mtime = Some(past_or_now(s, op.mtime));
     }
     if let Some(set) = &op.set {
-        attr::set_with_bytes(s, by, inode, set)?;
+        attr_rules::set_with_bytes(s, by, inode, set)?;
     }
     done(s, inode, op.ctime);
     Ok(())
 }
 
 /// A time by a client's idea of the master's clock.
-fn past_or_now(s: &State<'_>, time: Option<Timestamp>) -> Timestamp {
+fn past_or_now(s: &ApplyContext<'_>, time: Option<Timestamp>) -> Timestamp {
     past(time, s.now).unwrap_or(s.now)
 }
 
 /// The inode was changed at a time: programs have seen it changed when they wrote, not when it was committed.
-pub fn done(s: &State<'_>, inode: &mut Inode, at: Option<Timestamp>) {
+pub fn done(s: &ApplyContext<'_>, inode: &mut Inode, at: Option<Timestamp>) {
     let (done, before) = (past_or_now(s, at), inode.attr.ctime.unwrap_or_default());
     inode.changed(if done.key() > before.key() { done } else { before });
 }
 
 /// Puts one slice of a commit into the file, over whatever is there.
-fn place(s: &mut State<'_>, inode: &mut Inode, slice: &CommitSlice, end: ByteOffset) -> OpResult<()> {
+fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: ByteOffset) -> OpResult<()> {
     let from = ByteOffset(slice.file_offset);
     // Cutting comes first: it may free an extent, and changes the chunk's row then.
     slices::cut(s, inode, from, end)?;
@@ -148,7 +158,7 @@ fn place(s: &mut State<'_>, inode: &mut Inode, slice: &CommitSlice, end: ByteOff
     let extended = slices::extend(s, inode, &mut chunk, from, bytes)?;
     let extent = if extended { None } else { Some(slices::extent_for(s, &mut chunk, bytes.0, bytes.1)?) };
     chunk.committed = chunk.committed.max(slice.record_end);
-    wish::join(s, &mut chunk, inode);
+    replication_factor::join(s, &mut chunk, inode);
     s.tx.put_chunk(&chunk);
     if let Some(extent) = extent {
         let row = SliceRow {
@@ -162,7 +172,7 @@ fn place(s: &mut State<'_>, inode: &mut Inode, slice: &CommitSlice, end: ByteOff
     Ok(())
 }
 
-fn chunk_of(s: &State<'_>, slice: &CommitSlice) -> OpResult<ChunkState> {
+fn chunk_of(s: &ApplyContext<'_>, slice: &CommitSlice) -> OpResult<ChunkState> {
     match s.tx.find_chunk(ChunkId(slice.chunk))? {
         Some(chunk) => Ok(chunk),
         None => refused(ErrorCode::ErrorNoChunk, format!("chunk {} does not exist", slice.chunk)),
@@ -170,7 +180,7 @@ fn chunk_of(s: &State<'_>, slice: &CommitSlice) -> OpResult<ChunkState> {
 }
 
 /// The session must still own the slice's chunk at this epoch, and the slice must fit into it.
-fn check_appendable(s: &State<'_>, by: &Caller<'_>, slice: &CommitSlice) -> OpResult<()> {
+fn check_appendable(s: &ApplyContext<'_>, by: &Caller<'_>, slice: &CommitSlice) -> OpResult<()> {
     let chunk = chunk_of(s, slice)?;
     let id = chunk.chunk;
     if chunk.phase() != Phase::Open || chunk.epoch != slice.epoch || chunk.session != by.session.get() {
@@ -185,7 +195,7 @@ fn check_appendable(s: &State<'_>, by: &Caller<'_>, slice: &CommitSlice) -> OpRe
 }
 
 /// Truncates or extends a file to `size`.
-pub fn resize(s: &mut State<'_>, inode: &mut Inode, size: u64) -> OpResult<()> {
+pub fn resize(s: &mut ApplyContext<'_>, inode: &mut Inode, size: u64) -> OpResult<()> {
     if size > FILE_SIZE_MAX {
         return Err(ErrorCode::ErrorFileTooBig.into());
     }
@@ -198,7 +208,7 @@ pub fn resize(s: &mut State<'_>, inode: &mut Inode, size: u64) -> OpResult<()> {
 }
 
 /// fallocate(2). Space is not set aside: chunks are allocated when bytes come.
-pub fn fallocate(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Fallocate) -> OpResult<Body> {
+pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) -> OpResult<Body> {
     if op.length == 0 {
         return refused(ErrorCode::ErrorInvalid, "an empty range");
     }
@@ -221,14 +231,14 @@ pub fn fallocate(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Fallocate) -> OpRe
     if !op.keep_size {
         inode.attr.size = inode.attr.size.max(end);
     }
-    attr::drop_privileges_unless_root(s, by, &mut inode)?;
+    attr_rules::drop_privileges_unless_root(s, by, &mut inode)?;
     inode.modified(s.now);
     s.tx.put_inode(&inode);
     Ok(entry(&inode, false))
 }
 
 /// copy_file_range(2) by reference: the target's slices point to the source's extents. May copy less than asked for.
-pub fn copy_range(s: &mut State<'_>, by: &Caller<'_>, op: &v1::CopyRange) -> OpResult<Body> {
+pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange) -> OpResult<Body> {
     let source = file(s, op.from)?;
     let mut target = file(s, op.to)?;
     if target.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) {
@@ -267,7 +277,7 @@ pub fn copy_range(s: &mut State<'_>, by: &Caller<'_>, op: &v1::CopyRange) -> OpR
     }
     target.attr.size = target.attr.size.max((target_from + copied).get());
     if op.kill_priv {
-        attr::drop_privileges(s, by.cred, &mut target)?;
+        attr_rules::drop_privileges(s, by.cred, &mut target)?;
     }
     target.modified(s.now);
     s.tx.put_inode(&target);
@@ -275,20 +285,20 @@ pub fn copy_range(s: &mut State<'_>, by: &Caller<'_>, op: &v1::CopyRange) -> OpR
 }
 
 /// The target begins to use the chunks that these slices are of.
-fn join_all(s: &mut State<'_>, target: &Inode, found: &[Placed]) -> OpResult<()> {
+fn join_all(s: &mut ApplyContext<'_>, target: &Inode, found: &[Placed]) -> OpResult<()> {
     let chunks: BTreeSet<u64> = found.iter().map(|(_, slice)| slice.chunk).collect();
     for id in chunks.into_iter().map(ChunkId) {
         let mut chunk =
             s.tx.find_chunk(id)?
                 .ok_or_else(|| corrupt(&keys::chunk(id), "used by a slice, but not there"))?;
-        wish::join(s, &mut chunk, target);
+        replication_factor::join(s, &mut chunk, target);
         s.tx.put_chunk(&chunk);
     }
     Ok(())
 }
 
 fn copy_slice(
-    s: &mut State<'_>,
+    s: &mut ApplyContext<'_>,
     target: &mut Inode,
     slice: &Placed,
     (from, to): (ByteOffset, ByteOffset),

@@ -1,7 +1,7 @@
-//! Commits that are noted before their bytes are on the disks.
+//! Prepared commits: commits that are logged before their bytes are durable.
 //!
-//! A write with an fsync waits for the daemons' disks and for the masters' logs. It need not wait for one after the other: the client
-//! sends the commit beside the bytes, and it is kept in the row of its inode, where nobody sees it.
+//! A write with fsync waits for the daemons' disks and for the masters' logs. The two waits can overlap: the client sends the
+//! commit together with the bytes, and the inode's row keeps it invisibly.
 //!
 //! ```text
 //!   Commit{prepare} ──▶ prepared ──Commit{confirms}──▶ made         every disk has the bytes, the client has heard
@@ -9,13 +9,12 @@
 //!                          └───────SealedChunk──────▶ either       the client is gone: made if the chunk has the bytes
 //! ```
 //!
-//! A client whose program was told that its bytes are durable has heard of both: this row is in the logs of a majority, and every
-//! replica has the bytes. So whichever replica is asked when the chunk is sealed has them, and the commit is made. Until then nobody
-//! sees the inode: the session holds the write lease, and when it ends the leader keeps that (`leases/table.rs`).
+//! A client reports the bytes as durable only after both: the row is in a majority of logs, and every replica has the bytes. So
+//! any replica that is asked during sealing has them, and the commit takes effect. Until then no other session sees the inode.
+//! The session holds the write lease, and the leader keeps that lease if the session ends (`namespace/leases/table/`).
 
-use super::data::{done, make_prepared};
-use super::slices;
-use super::{Caller, State};
+use super::{done, make_prepared, slices};
+use crate::state::context::{ApplyContext, Caller};
 use crate::state::keys;
 use crate::state::rows::{Inode, OpResult, corrupt, number, refused};
 use dfs_proto::v1::chunk_state::Phase;
@@ -35,7 +34,7 @@ pub fn is_there(inode: Option<&Inode>, chunk: ChunkId) -> bool {
 }
 
 /// Only the session that has prepared a commit says what becomes of it, and only before its chunk is sealed.
-pub fn check_owner(s: &State<'_>, by: &Caller<'_>, commit: &v1::Commit) -> OpResult<()> {
+pub fn check_owner(s: &ApplyContext<'_>, by: &Caller<'_>, commit: &v1::Commit) -> OpResult<()> {
     let id = place_of(commit).0;
     match s.tx.find_chunk(id)? {
         Some(chunk) if chunk.session != by.session.get() => {
@@ -63,7 +62,7 @@ pub fn of(op: &v1::Commit) -> OpResult<v1::Commit> {
 }
 
 /// Keeps the table in step with the row of an inode, in which this was prepared before.
-pub fn list(s: &mut State<'_>, inode: &Inode, before: Option<&v1::Commit>) {
+pub fn list(s: &mut ApplyContext<'_>, inode: &Inode, before: Option<&v1::Commit>) {
     let chunk_of = |commit: &v1::Commit| place_of(commit).0;
     let (before, now) = (before.map(chunk_of), inode.prepared.as_ref().map(chunk_of));
     if before == now {
@@ -78,7 +77,7 @@ pub fn list(s: &mut State<'_>, inode: &Inode, before: Option<&v1::Commit>) {
 }
 
 /// A chunk is about to be sealed at this length: what was prepared of its bytes is made if they are all there, else dropped.
-pub fn decide(s: &mut State<'_>, chunk: ChunkId, length: ByteLen) -> OpResult<()> {
+pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpResult<()> {
     for ino in s.tx.collect(&keys::prepared_in(chunk), usize::MAX, |key, _| Ok(InodeNo(number(key, 1)?)))? {
         let key = keys::inode(ino);
         let mut inode = s.tx.find_inode(ino)?.ok_or_else(|| corrupt(&key, "prepared for, but not there"))?;
@@ -97,7 +96,7 @@ pub fn decide(s: &mut State<'_>, chunk: ChunkId, length: ByteLen) -> OpResult<()
 
 /// Whether no other commit has named any of the bytes meanwhile. Only a client that is out of its mind does that, and sealing is not to
 /// fail for it.
-fn are_new(s: &State<'_>, commit: &v1::Commit) -> OpResult<bool> {
+fn are_new(s: &ApplyContext<'_>, commit: &v1::Commit) -> OpResult<bool> {
     for slice in &commit.slices {
         let (at, len) = (ByteOffset(slice.chunk_offset), ByteLen(slice.length));
         if slices::extent_before(&s.tx, ChunkId(slice.chunk), at + len)?.is_some_and(|(_, end)| end > at) {

@@ -1,20 +1,22 @@
-//! How many replicas a chunk is to have: as many as the file wants that wants most of those with bytes in it.
+//! Replication factors: a chunk's factor is the highest among the files that have data in it.
 //!
 //! ```text
-//!   a commit, a copy ──▶ raises the chunk's number at once
-//!   SetAttr ──▶ the file is noted ──▶ the leader looks who else uses its chunks ──▶ SetWishes ──▶ Reviewed: noted no more
+//!   a commit, a copy ──▶ raises the chunk's factor at once
+//!   SetAttr ──▶ the change is pending ──▶ the leader reviews the users of the file's chunks ──▶ SetWishes ──▶ Reviewed: done
 //! ```
 //!
-//! So no chunk's number is below what a file wants that uses it, unless the file is noted. It is lowered only if no slice began
-//! to use the chunk since the leader began to look at its users, page by page: [`ChunkState::joined`] counts those. A file that
-//! stops to use a chunk lowers nothing; what is too high then is found when the replicas of a file that still uses it are set.
+//! So no chunk's factor is below that of a file that uses it, unless the file has a pending change. A factor is lowered only if
+//! no slice began to use the chunk since the leader began its paged review; [`ChunkState::joined`] counts those slices. A file
+//! that stops using a chunk lowers nothing. The surplus is found when the factor of a remaining user is set.
 
-use super::{State, slices};
+use super::slices;
+use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::rows::{Inode, OpResult, corrupt, refused};
 use dfs_proto::limits::{REAP_ROWS_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{self, Attr, ChunkState, ClusterRow, ErrorCode, system_answer::Body};
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, Attr, ChunkState, ClusterRow, ErrorCode};
 use dfs_proto::{ByteOffset, ChunkId, InodeNo};
 use std::io;
 
@@ -26,7 +28,7 @@ pub fn of(cluster: &ClusterRow, attr: &Attr) -> u32 {
 }
 
 /// A file begins to use a chunk, which the caller writes.
-pub fn join(s: &State<'_>, chunk: &mut ChunkState, inode: &Inode) {
+pub fn join(s: &ApplyContext<'_>, chunk: &mut ChunkState, inode: &Inode) {
     if s.keeps_wishes {
         chunk.wanted_replicas = chunk.wanted_replicas.max(of(&s.cluster, &inode.attr));
         count(s, chunk);
@@ -34,14 +36,14 @@ pub fn join(s: &State<'_>, chunk: &mut ChunkState, inode: &Inode) {
 }
 
 /// A slice begins to use a chunk, which the caller writes.
-pub fn count(s: &State<'_>, chunk: &mut ChunkState) {
+pub fn count(s: &ApplyContext<'_>, chunk: &mut ChunkState) {
     if s.keeps_wishes {
         chunk.joined += 1;
     }
 }
 
 /// A user of a chunk has another key from now on: who looks at the users page by page may have missed it.
-pub fn moved(s: &mut State<'_>, id: ChunkId) -> OpResult<()> {
+pub fn moved(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<()> {
     if s.keeps_wishes {
         let mut chunk =
             s.tx.find_chunk(id)?
@@ -53,19 +55,19 @@ pub fn moved(s: &mut State<'_>, id: ChunkId) -> OpResult<()> {
 }
 
 /// How many replicas a file wants was set, or may not be what its chunks are to have: they are to be looked at.
-pub fn note(s: &mut State<'_>, inode: &Inode) {
+pub fn note(s: &mut ApplyContext<'_>, inode: &Inode) {
     if s.keeps_wishes && inode.is_file() {
         s.tx.put(keys::review(inode.ino()), inode.attr.version.to_be_bytes().to_vec());
     }
 }
 
 /// Whether a file is noted.
-pub fn is_noted(s: &State<'_>, ino: InodeNo) -> io::Result<bool> {
+pub fn is_noted(s: &ApplyContext<'_>, ino: InodeNo) -> io::Result<bool> {
     Ok(s.tx.get(&keys::review(ino))?.is_some())
 }
 
 /// Whether a file wants more replicas than a chunk that it uses is to have.
-pub fn lacks(s: &State<'_>, inode: &Inode) -> io::Result<bool> {
+pub fn lacks(s: &ApplyContext<'_>, inode: &Inode) -> io::Result<bool> {
     let wish = of(&s.cluster, &inode.attr);
     let all = keys::slices(inode.ino(), ByteOffset(0), ByteOffset(u64::MAX));
     let chunks = s.tx.collect(&all, usize::MAX, |key, value| Ok(slices::read_row(key, value)?.1.chunk))?;
@@ -81,14 +83,14 @@ pub fn lacks(s: &State<'_>, inode: &Inode) -> io::Result<bool> {
 }
 
 /// Of damage: what no chunk can be to have.
-pub fn set_right(s: &State<'_>, chunk: &mut ChunkState) {
+pub fn set_right(s: &ApplyContext<'_>, chunk: &mut ChunkState) {
     if s.keeps_wishes {
         chunk.wanted_replicas = chunk.wanted_replicas.clamp(1, REPLICAS_MAX);
     }
 }
 
 /// A file is gone.
-pub fn forget(s: &mut State<'_>, ino: InodeNo) -> OpResult<()> {
+pub fn forget(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<()> {
     let key = keys::review(ino);
     if s.keeps_wishes && s.tx.get(&key)?.is_some() {
         s.tx.delete(key);
@@ -97,7 +99,7 @@ pub fn forget(s: &mut State<'_>, ino: InodeNo) -> OpResult<()> {
 }
 
 /// Sets what chunks are to have. Answers those that were left as they are: their users may be others than the leader saw.
-pub fn set(s: &mut State<'_>, op: &v1::SetWishes) -> OpResult<Body> {
+pub fn set(s: &mut ApplyContext<'_>, op: &v1::SetWishes) -> OpResult<Body> {
     if op.wishes.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
     }
@@ -119,7 +121,7 @@ pub fn set(s: &mut State<'_>, op: &v1::SetWishes) -> OpResult<Body> {
 }
 
 /// The chunks of these files have got what the files want, unless that was set again since.
-pub fn reviewed(s: &mut State<'_>, op: &v1::Reviewed) -> OpResult<Body> {
+pub fn reviewed(s: &mut ApplyContext<'_>, op: &v1::Reviewed) -> OpResult<Body> {
     if op.files.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many files in one command");
     }

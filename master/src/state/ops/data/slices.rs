@@ -1,4 +1,4 @@
-//! The slice map: which bytes of a file are which bytes of a chunk, and who uses an extent.
+//! The slice map: maps file ranges to chunk ranges, and counts the references to each extent.
 //!
 //! ```text
 //!   file   |---- slice A ----|   hole   |-- slice B --|          rows (ino, file offset): never overlapping, all below size
@@ -9,7 +9,8 @@
 //! A slice lies inside one extent. An extent counts its users, which are slices; it goes, and its bytes stop being live,
 //! with the last of them. Cutting a hole into a slice makes it two users, so an extent is live as a whole or not at all.
 
-use super::{State, wish};
+use super::replication_factor;
+use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::kv::Tx;
 use crate::state::rows::{Inode, OpResult, corrupt, decode, number, refused};
@@ -67,7 +68,7 @@ pub fn next_after(
 }
 
 /// Makes `[from, to)` of the file a hole. Changes the row's byte count, not its size or times.
-pub fn cut(s: &mut State<'_>, inode: &mut Inode, from: ByteOffset, to: ByteOffset) -> OpResult<()> {
+pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: ByteOffset) -> OpResult<()> {
     // Slices lie below the size, so an append has nothing to look for.
     if from.get() >= inode.attr.size {
         return Ok(());
@@ -81,7 +82,7 @@ pub fn cut(s: &mut State<'_>, inode: &mut Inode, from: ByteOffset, to: ByteOffse
             let tail = part(&slice, to, slice_end);
             add_user(s, &tail, ino, to)?;
             s.tx.put_row(keys::slice(ino, to), &tail);
-            wish::moved(s, ChunkId(tail.chunk))?;
+            replication_factor::moved(s, ChunkId(tail.chunk))?;
         }
         if at < from {
             s.tx.put_row(keys::slice(ino, at), &part(&slice, at, from));
@@ -106,7 +107,7 @@ pub fn part(slice: &Placed, from: ByteOffset, to: ByteOffset) -> SliceRow {
 }
 
 /// Puts a slice where the file has a hole, of an extent that exists.
-pub fn insert(s: &mut State<'_>, inode: &mut Inode, at: ByteOffset, row: &SliceRow) -> OpResult<()> {
+pub fn insert(s: &mut ApplyContext<'_>, inode: &mut Inode, at: ByteOffset, row: &SliceRow) -> OpResult<()> {
     add_user(s, row, inode.ino(), at)?;
     s.tx.put_row(keys::slice(inode.ino(), at), row);
     inode.set_mapped(ByteLen(inode.mapped.get() + row.length));
@@ -116,7 +117,7 @@ pub fn insert(s: &mut State<'_>, inode: &mut Inode, at: ByteOffset, row: &SliceR
 /// The extent that holds these bytes of a chunk: one that has them already, or a new one that is as yet without users.
 /// Bytes that lie across the border of an extent belong to no commit.
 pub fn extent_for(
-    s: &mut State<'_>,
+    s: &mut ApplyContext<'_>,
     chunk: &mut ChunkState,
     at: ByteOffset,
     len: ByteLen,
@@ -154,7 +155,7 @@ pub fn extent_before(
 /// the extent: a log of a million small appends is not a million rows. An extent lives as a whole, so it grows only up to
 /// a record's length. Answers whether it did; the place in the file must be a hole, the bytes of the chunk new.
 pub fn extend(
-    s: &mut State<'_>,
+    s: &mut ApplyContext<'_>,
     inode: &mut Inode,
     chunk: &mut ChunkState,
     file_at: ByteOffset,
@@ -193,7 +194,7 @@ fn overlap<T>(chunk: ChunkId, at: ByteOffset) -> OpResult<T> {
     refused(ErrorCode::ErrorInvalid, format!("bytes at {at} of chunk {chunk} lie across an extent's border"))
 }
 
-fn extent_of(s: &State<'_>, slice: &SliceRow) -> io::Result<(Vec<u8>, ExtentRow)> {
+fn extent_of(s: &ApplyContext<'_>, slice: &SliceRow) -> io::Result<(Vec<u8>, ExtentRow)> {
     let key = keys::extent(ChunkId(slice.chunk), ByteOffset(slice.extent));
     match s.tx.row(&key)? {
         Some(extent) => Ok((key, extent)),
@@ -202,7 +203,7 @@ fn extent_of(s: &State<'_>, slice: &SliceRow) -> io::Result<(Vec<u8>, ExtentRow)
 }
 
 /// The slice at this place uses its extent from now on.
-pub fn add_user(s: &mut State<'_>, slice: &SliceRow, ino: InodeNo, at: ByteOffset) -> io::Result<()> {
+pub fn add_user(s: &mut ApplyContext<'_>, slice: &SliceRow, ino: InodeNo, at: ByteOffset) -> io::Result<()> {
     let (key, mut extent) = extent_of(s, slice)?;
     if extent.has_first {
         extent.others += 1;
@@ -215,7 +216,12 @@ pub fn add_user(s: &mut State<'_>, slice: &SliceRow, ino: InodeNo, at: ByteOffse
 }
 
 /// The slice at this place uses its extent no more.
-pub fn remove_user(s: &mut State<'_>, slice: &SliceRow, ino: InodeNo, at: ByteOffset) -> io::Result<()> {
+pub fn remove_user(
+    s: &mut ApplyContext<'_>,
+    slice: &SliceRow,
+    ino: InodeNo,
+    at: ByteOffset,
+) -> io::Result<()> {
     let (key, mut extent) = extent_of(s, slice)?;
     if extent.has_first && (extent.first_ino, extent.first_offset) == (ino.get(), at.get()) {
         (extent.has_first, extent.first_ino, extent.first_offset) = (false, 0, 0);
@@ -241,7 +247,7 @@ pub fn remove_user(s: &mut State<'_>, slice: &SliceRow, ino: InodeNo, at: ByteOf
 }
 
 /// A sealed chunk without live bytes never gets any again: from now on it may be dropped.
-pub fn note_idle(s: &mut State<'_>, chunk: &ChunkState) {
+pub fn note_idle(s: &mut ApplyContext<'_>, chunk: &ChunkState) {
     if chunk.phase() == Phase::Sealed && chunk.live == 0 {
         let now = s.now;
         s.tx.put_row(keys::idle(ChunkId(chunk.chunk)), &now);

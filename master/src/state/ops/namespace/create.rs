@@ -1,20 +1,21 @@
-//! New inodes and new names: create, mknod, mkdir, symlink, O_TMPFILE and link.
+//! Creation of inodes and names: create, mknod, mkdir, symlink, O_TMPFILE and link.
 
 use super::orphan::{self, Orphan};
-use super::session;
-use super::{Caller, State, check_name, directory, entry, is_dots};
-use crate::state::access::{self, EXEC};
-use crate::state::acl::{self, Acl};
+use crate::state::context::{ApplyContext, Caller, check_name, directory, entry, is_dots};
+use crate::state::ops::session;
+use crate::state::permissions::acl::{self, Acl};
+use crate::state::permissions::{self, EXEC};
 use crate::state::rows::{Inode, OpResult, refused};
 use bytes::Bytes;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{LINK_MAX, PATH_MAX};
-use dfs_proto::v1::{self, ErrorCode, Kind, answer::Body};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, ErrorCode, Kind};
 use dfs_proto::{ByteLen, InodeNo};
 
-pub fn create(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Create) -> OpResult<Body> {
+pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpResult<Body> {
     let mut parent = directory(&s.tx, InodeNo(op.parent))?;
-    access::require(&s.tx, by.cred, &parent, EXEC)?;
+    permissions::require(&s.tx, by.cred, &parent, EXEC)?;
     if !op.anonymous {
         check_new_name(&op.name)?;
         if let Some(dentry) = s.find(parent.ino(), &op.name)? {
@@ -23,7 +24,7 @@ pub fn create(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Create) -> OpResult<B
             return existing(s, op, &dentry);
         }
     }
-    access::may_add(&s.tx, by.cred, &parent)?;
+    permissions::may_add(&s.tx, by.cred, &parent)?;
     check_kind(by, op)?;
     let inode = make(s, by, &parent, op)?;
     if op.anonymous {
@@ -43,7 +44,7 @@ fn check_new_name(name: &[u8]) -> OpResult<()> {
 }
 
 /// The name is taken: O_CREAT without O_EXCL takes a file as it is, everything else fails.
-fn existing(s: &State<'_>, op: &v1::Create, dentry: &v1::DentryRow) -> OpResult<Body> {
+fn existing(s: &ApplyContext<'_>, op: &v1::Create, dentry: &v1::DentryRow) -> OpResult<Body> {
     if op.exclusive || op.kind() != Kind::File {
         return Err(ErrorCode::ErrorExists.into());
     }
@@ -68,10 +69,10 @@ fn check_kind(by: &Caller<'_>, op: &v1::Create) -> OpResult<()> {
             return refused(ErrorCode::ErrorInvalid, "a symlink with a zero byte");
         }
         // A character device 0:0 is overlayfs' whiteout: anybody may make it, it opens nothing.
-        Kind::Char if op.rdev != 0 && !access::is_root(by.cred) => {
+        Kind::Char if op.rdev != 0 && !permissions::is_root(by.cred) => {
             return Err(ErrorCode::ErrorNotPermitted.into());
         }
-        Kind::Block if !access::is_root(by.cred) => return Err(ErrorCode::ErrorNotPermitted.into()),
+        Kind::Block if !permissions::is_root(by.cred) => return Err(ErrorCode::ErrorNotPermitted.into()),
         Kind::File | Kind::Dir | Kind::Symlink | Kind::Char | Kind::Block | Kind::Fifo | Kind::Socket => {}
     }
     if op.anonymous && op.kind() != Kind::File {
@@ -81,12 +82,12 @@ fn check_kind(by: &Caller<'_>, op: &v1::Create) -> OpResult<()> {
 }
 
 /// What overlayfs takes for a removed name: a character device 0:0. The caller gives it the name.
-pub fn whiteout(s: &mut State<'_>, by: &Caller<'_>, parent: &Inode) -> OpResult<Inode> {
+pub fn whiteout(s: &mut ApplyContext<'_>, by: &Caller<'_>, parent: &Inode) -> OpResult<Inode> {
     make(s, by, parent, &v1::Create { kind: Kind::Char.into(), ..v1::Create::default() })
 }
 
 /// Makes an inode with its ACLs. It has no name yet.
-fn make(s: &mut State<'_>, by: &Caller<'_>, parent: &Inode, op: &v1::Create) -> OpResult<Inode> {
+fn make(s: &mut ApplyContext<'_>, by: &Caller<'_>, parent: &Inode, op: &v1::Create) -> OpResult<Inode> {
     let (inode, acls) = new_inode(s, by, parent, op)?;
     for (name, list) in &acls {
         s.tx.put_xattr(inode.ino(), name, &list.encode())?;
@@ -100,7 +101,12 @@ fn make(s: &mut State<'_>, by: &Caller<'_>, parent: &Inode, op: &v1::Create) -> 
 type Acls = Vec<(&'static [u8], Acl)>;
 
 /// The new inode and its ACLs; takes a number for it.
-fn new_inode(s: &mut State<'_>, by: &Caller<'_>, parent: &Inode, op: &v1::Create) -> OpResult<(Inode, Acls)> {
+fn new_inode(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    parent: &Inode,
+    op: &v1::Create,
+) -> OpResult<(Inode, Acls)> {
     let ino = session::number_for(s, by)?;
     let mut attr = parent.attr.newborn(by.cred, op, ino.get(), s.now);
     let mut acls = Vec::new();
@@ -121,15 +127,15 @@ fn new_inode(s: &mut State<'_>, by: &Caller<'_>, parent: &Inode, op: &v1::Create
     Ok((Inode { attr, target, mapped: ByteLen(0), prepared: None }, acls))
 }
 
-pub fn link(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResult<Body> {
+pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResult<Body> {
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
     let mut parent = directory(&s.tx, InodeNo(op.new_parent))?;
-    access::require(&s.tx, by.cred, &parent, EXEC)?;
+    permissions::require(&s.tx, by.cred, &parent, EXEC)?;
     check_new_name(&op.new_name)?;
     if s.find(parent.ino(), &op.new_name)?.is_some() {
         return Err(ErrorCode::ErrorExists.into());
     }
-    access::may_add(&s.tx, by.cred, &parent)?;
+    permissions::may_add(&s.tx, by.cred, &parent)?;
     if inode.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) || inode.is_dir() {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }

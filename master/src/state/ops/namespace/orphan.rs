@@ -1,10 +1,12 @@
-//! Inodes without a name: kept while somebody holds them open, freed by Reap in bounded steps.
+//! Orphans: inodes without a name. They are kept while they are open, and `Reap` frees them in bounded steps.
 
-use super::{State, prepared, slices, wish};
+use crate::state::context::ApplyContext;
 use crate::state::keys;
+use crate::state::ops::data::{prepared, replication_factor, slices};
 use crate::state::rows::{OpResult, corrupt, refused};
 use dfs_proto::limits::REAP_ROWS_MAX;
-use dfs_proto::v1::{self, ErrorCode, system_answer::Body};
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ByteLen, ByteOffset, InodeNo};
 use std::io;
 
@@ -34,22 +36,22 @@ impl Orphan {
     }
 }
 
-pub fn put(s: &mut State<'_>, ino: InodeNo, orphan: Orphan) {
+pub fn put(s: &mut ApplyContext<'_>, ino: InodeNo, orphan: Orphan) {
     s.tx.put(keys::orphan(ino), vec![orphan.to_byte()]);
 }
 
-pub fn find(s: &State<'_>, ino: InodeNo) -> io::Result<Option<Orphan>> {
+pub fn find(s: &ApplyContext<'_>, ino: InodeNo) -> io::Result<Option<Orphan>> {
     let key = keys::orphan(ino);
     s.tx.get(&key)?.map(|value| Orphan::from_value(&key, &value)).transpose()
 }
 
-pub fn delete(s: &mut State<'_>, ino: InodeNo) {
+pub fn delete(s: &mut ApplyContext<'_>, ino: InodeNo) {
     s.tx.delete(keys::orphan(ino));
 }
 
 /// Frees orphans, at most as many slices and xattrs of them together as the command says. What did not fit stays an
 /// orphan: the leader names it again.
-pub fn reap(s: &mut State<'_>, op: &v1::Reap) -> OpResult<Body> {
+pub fn reap(s: &mut ApplyContext<'_>, op: &v1::Reap) -> OpResult<Body> {
     if op.inos.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many orphans in one command");
     }
@@ -69,7 +71,7 @@ pub fn reap(s: &mut State<'_>, op: &v1::Reap) -> OpResult<Body> {
 }
 
 /// Answers how many rows it freed, at least one.
-fn reap_one(s: &mut State<'_>, ino: InodeNo, budget: usize) -> OpResult<usize> {
+fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<usize> {
     let mut inode = s.tx.inode(ino)?;
     let mapped = if inode.mapped == ByteLen(0) {
         // A directory, most often: that need not be asked of the disk.
@@ -93,7 +95,7 @@ fn reap_one(s: &mut State<'_>, ino: InodeNo, budget: usize) -> OpResult<usize> {
         let prepared = inode.prepared.take();
         prepared::list(s, &inode, prepared.as_ref());
         s.tx.delete(keys::inode(ino));
-        wish::forget(s, ino)?;
+        replication_factor::forget(s, ino)?;
         delete(s, ino);
         s.cluster.files -= 1;
         freed += 1;
@@ -108,7 +110,7 @@ fn reap_one(s: &mut State<'_>, ino: InodeNo, budget: usize) -> OpResult<usize> {
 
 /// Lazy atime: merged by `Attr::was_read`, never above the time of the command, and no change in the sense of
 /// `version`.
-pub fn touch(s: &mut State<'_>, op: &v1::Touch) -> OpResult<v1::answer::Body> {
+pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::Body> {
     if op.items.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many inodes in one command");
     }

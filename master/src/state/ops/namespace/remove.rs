@@ -1,15 +1,16 @@
-//! Names that go away: unlink and rmdir. An inode that lost its last name becomes an orphan; `orphan` frees it later.
+//! Unlink and rmdir. An inode that loses its last name becomes an orphan, which `orphan.rs` frees later.
 
 use super::orphan::{self, Orphan};
-use super::{Caller, State, check_name, directory};
-use crate::state::access::{self, EXEC};
+use crate::state::context::{ApplyContext, Caller, check_name, directory};
+use crate::state::permissions::{self, EXEC};
 use crate::state::rows::{Inode, OpResult};
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{self, ErrorCode, answer::Body};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
 
-pub fn unlink(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpResult<Body> {
+pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpResult<Body> {
     let mut parent = directory(&s.tx, InodeNo(op.parent))?;
-    access::require(&s.tx, by.cred, &parent, EXEC)?;
+    permissions::require(&s.tx, by.cred, &parent, EXEC)?;
     check_name(&op.name)?;
     match (op.name.as_ref(), op.directory) {
         (b"." | b"..", false) => return Err(ErrorCode::ErrorIsDir.into()),
@@ -22,7 +23,7 @@ pub fn unlink(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpResult<B
     let Some(dentry) = dentry else { return Err(ErrorCode::ErrorNotFound.into()) };
     let mut victim = s.named(&dentry)?;
     by.expects_unchanged(&victim)?;
-    access::may_remove(&s.tx, by.cred, &parent, &victim)?;
+    permissions::may_remove(&s.tx, by.cred, &parent, &victim)?;
     match (op.directory, victim.is_dir()) {
         (true, false) => return Err(ErrorCode::ErrorNotDir.into()),
         (false, true) => return Err(ErrorCode::ErrorIsDir.into()),
@@ -39,7 +40,7 @@ pub fn unlink(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpResult<B
 }
 
 /// One name of the inode is gone. The caller writes the inode.
-pub fn lose_name(s: &mut State<'_>, inode: &mut Inode) {
+pub fn lose_name(s: &mut ApplyContext<'_>, inode: &mut Inode) {
     inode.attr.loses_name(s.now);
     if inode.attr.nlink == 0 {
         orphan::put(s, inode.ino(), Orphan::Unlinked);

@@ -1,13 +1,15 @@
 //! rename(2) with RENAME_NOREPLACE, RENAME_EXCHANGE and RENAME_WHITEOUT, in the order of do_renameat2() and vfs_rename() of
 //! the kernel.
 
+use super::create;
 use super::remove::lose_name;
-use super::{Caller, State, check_name, create, directory, is_dots};
-use crate::state::access::{self, EXEC, WRITE};
+use crate::state::context::{ApplyContext, Caller, check_name, directory, is_dots};
 use crate::state::kv::Tx;
+use crate::state::permissions::{self, EXEC, WRITE};
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{self, ErrorCode, answer::Body};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
 
 /// The deepest directory tree a rename walks up. Far above what PATH_MAX lets anybody reach; a bound on the walk.
 const DEPTH_MAX: usize = 1 << 20;
@@ -21,7 +23,7 @@ struct Ends {
     target: Option<Inode>,
 }
 
-pub fn rename(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpResult<Body> {
+pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpResult<Body> {
     if op.no_replace && op.exchange {
         return refused(ErrorCode::ErrorInvalid, "RENAME_NOREPLACE with RENAME_EXCHANGE");
     }
@@ -29,10 +31,10 @@ pub fn rename(s: &mut State<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpResult<B
         return refused(ErrorCode::ErrorInvalid, "RENAME_WHITEOUT with RENAME_EXCHANGE");
     }
     let from = directory(&s.tx, InodeNo(op.parent))?;
-    access::require(&s.tx, by.cred, &from, EXEC)?;
+    permissions::require(&s.tx, by.cred, &from, EXEC)?;
     let to =
         if op.new_parent == op.parent { from.clone() } else { directory(&s.tx, InodeNo(op.new_parent))? };
-    access::require(&s.tx, by.cred, &to, EXEC)?;
+    permissions::require(&s.tx, by.cred, &to, EXEC)?;
     check_name(&op.name)?;
     check_name(&op.new_name)?;
     if is_dots(&op.name) || is_dots(&op.new_name) {
@@ -106,18 +108,18 @@ fn is_at_or_above(tx: &Tx<'_>, dir: InodeNo, below: InodeNo) -> OpResult<bool> {
 }
 
 fn check_permissions(
-    s: &State<'_>,
+    s: &ApplyContext<'_>,
     by: &Caller<'_>,
     from: &Inode,
     to: &Inode,
     ends: &Ends,
     exchange: bool,
 ) -> OpResult<()> {
-    access::may_remove(&s.tx, by.cred, from, &ends.moved)?;
+    permissions::may_remove(&s.tx, by.cred, from, &ends.moved)?;
     match &ends.target {
-        None => access::may_add(&s.tx, by.cred, to)?,
+        None => permissions::may_add(&s.tx, by.cred, to)?,
         Some(target) => {
-            access::may_remove(&s.tx, by.cred, to, target)?;
+            permissions::may_remove(&s.tx, by.cred, to, target)?;
             match (ends.moved.is_dir(), target.is_dir()) {
                 (true, false) if !exchange => return Err(ErrorCode::ErrorNotDir.into()),
                 (false, true) if !exchange => return Err(ErrorCode::ErrorIsDir.into()),
@@ -129,7 +131,7 @@ fn check_permissions(
         // A directory that changes its parent changes its "..".
         let exchanged = ends.target.as_ref().filter(|_| exchange);
         for dir in [Some(&ends.moved), exchanged].into_iter().flatten().filter(|inode| inode.is_dir()) {
-            access::require(&s.tx, by.cred, dir, WRITE)?;
+            permissions::require(&s.tx, by.cred, dir, WRITE)?;
         }
     }
     match &ends.target {
@@ -140,7 +142,7 @@ fn check_permissions(
     }
 }
 
-fn exchange(s: &mut State<'_>, op: &v1::Rename, ends: Ends) -> OpResult<Body> {
+fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<Body> {
     let Ends { from, to, mut moved, target } = ends;
     let Some(mut target) = target else { return Err(ErrorCode::ErrorNotFound.into()) };
     s.put_dentry(from, &op.name, &target);
@@ -171,7 +173,12 @@ fn exchange(s: &mut State<'_>, op: &v1::Rename, ends: Ends) -> OpResult<Body> {
 }
 
 /// `whiteout`: what takes the old name.
-fn replace(s: &mut State<'_>, op: &v1::Rename, ends: Ends, whiteout: Option<&Inode>) -> OpResult<Body> {
+fn replace(
+    s: &mut ApplyContext<'_>,
+    op: &v1::Rename,
+    ends: Ends,
+    whiteout: Option<&Inode>,
+) -> OpResult<Body> {
     let Ends { from, to, mut moved, target } = ends;
     if let Some(whiteout) = whiteout {
         s.put_dentry(from, &op.name, whiteout);

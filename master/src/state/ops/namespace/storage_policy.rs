@@ -1,14 +1,16 @@
-//! How many replicas and how large chunks: a property of each file and directory, seen as the extended attributes
-//! `user.dfs.replication` and `user.dfs.chunk_size`. What is made in a directory takes over the directory's.
+//! Storage policy: the replication factor and chunk size of a file or directory, exposed as the xattrs `user.dfs.replication` and
+//! `user.dfs.chunk_size`. A new inode inherits its directory's policy.
 //!
-//! They are not listed: tools that copy attributes would bring them where they mean nothing, or take them away.
+//! listxattr omits them. Tools that copy xattrs would otherwise carry them to where they mean nothing, or remove them.
 
-use super::{Caller, State, attr};
+use super::attr;
+use crate::state::context::{ApplyContext, Caller};
 use crate::state::rows::{OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::attr::POLICY_PREFIX;
 use dfs_proto::units::parse_bytes;
-use dfs_proto::v1::{self, Attr, ErrorCode, SetAttr, answer::Body};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, Attr, ErrorCode, SetAttr};
 
 /// One of these attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +54,7 @@ impl Policy {
     }
 
     /// Sets it from text: a number, or for the chunk size one with a unit.
-    pub fn set(self, s: &mut State<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpResult<Body> {
+    pub fn set(self, s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpResult<Body> {
         let exists = self.value(&s.tx.inode(InodeNo(op.ino))?.attr).is_some();
         if op.create && exists {
             return Err(ErrorCode::ErrorExists.into());
@@ -72,7 +74,7 @@ impl Policy {
     }
 
     /// Back to the cluster's default.
-    pub fn remove(self, s: &mut State<'_>, by: &Caller<'_>, ino: InodeNo) -> OpResult<Body> {
+    pub fn remove(self, s: &mut ApplyContext<'_>, by: &Caller<'_>, ino: InodeNo) -> OpResult<Body> {
         if self.value(&s.tx.inode(ino)?.attr).is_none() {
             return Err(ErrorCode::ErrorNoData.into());
         }

@@ -1,16 +1,18 @@
-//! Extended attributes: namespaces and permissions as xattr_permission() of the kernel has them, ACLs kept with the mode.
+//! Extended attributes (xattrs): namespaces and permissions follow the kernel's xattr_permission(), and ACLs stay in step with
+//! the mode.
 
-use super::policy::Policy;
-use super::{Caller, State, entry};
-use crate::state::access::{self, READ, SET_GID, STICKY, WRITE};
-use crate::state::acl::{self, Acl};
+use super::storage_policy::Policy;
+use crate::state::context::{ApplyContext, Caller, entry};
 use crate::state::keys;
 use crate::state::kv::Tx;
+use crate::state::permissions::acl::{self, Acl};
+use crate::state::permissions::{self, READ, SET_GID, STICKY, WRITE};
 use crate::state::rows::{Inode, OpResult, corrupt, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{XATTR_LIST_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX};
-use dfs_proto::v1::{self, Cred, ErrorCode, Kind, answer::Body};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
 use std::io;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,8 +54,8 @@ fn carries_user_attributes(inode: &Inode) -> bool {
 pub fn may_read(tx: &Tx<'_>, cred: &Cred, inode: &Inode, name: &[u8]) -> OpResult<()> {
     match space_of(name)? {
         Space::User if !carries_user_attributes(inode) => Err(ErrorCode::ErrorNoData.into()),
-        Space::User => access::require(tx, cred, inode, READ),
-        Space::Trusted if !access::is_root(cred) => Err(ErrorCode::ErrorNoData.into()),
+        Space::User => permissions::require(tx, cred, inode, READ),
+        Space::Trusted if !permissions::is_root(cred) => Err(ErrorCode::ErrorNoData.into()),
         Space::Trusted | Space::Security | Space::AccessAcl | Space::DefaultAcl => Ok(()),
     }
 }
@@ -66,21 +68,21 @@ fn may_write(tx: &Tx<'_>, cred: &Cred, inode: &Inode, space: Space) -> OpResult<
         Space::User if !carries_user_attributes(inode) => true,
         Space::User => {
             let sticky_dir = inode.is_dir() && inode.attr.mode & STICKY != 0;
-            if sticky_dir && !access::owns(cred, &inode.attr) {
+            if sticky_dir && !permissions::owns(cred, &inode.attr) {
                 return Err(ErrorCode::ErrorNotPermitted.into());
             }
-            return access::require(tx, cred, inode, WRITE);
+            return permissions::require(tx, cred, inode, WRITE);
         }
-        Space::Trusted | Space::Security => !access::is_root(cred),
+        Space::Trusted | Space::Security => !permissions::is_root(cred),
         Space::AccessAcl | Space::DefaultAcl if inode.kind() == Kind::Symlink => {
             return refused(ErrorCode::ErrorNotSupported, "symlinks have no ACL");
         }
-        Space::AccessAcl | Space::DefaultAcl => !access::owns(cred, &inode.attr),
+        Space::AccessAcl | Space::DefaultAcl => !permissions::owns(cred, &inode.attr),
     };
     if forbidden { Err(ErrorCode::ErrorNotPermitted.into()) } else { Ok(()) }
 }
 
-pub fn set(s: &mut State<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpResult<Body> {
+pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpResult<Body> {
     let space = space_of(&op.name)?;
     if op.value.len() > XATTR_VALUE_MAX {
         return Err(ErrorCode::ErrorTooBig.into());
@@ -101,7 +103,7 @@ pub fn set(s: &mut State<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpResult<Bo
     Ok(entry(&inode, false))
 }
 
-fn set_plain(s: &mut State<'_>, inode: &mut Inode, op: &v1::SetXattr) -> OpResult<()> {
+fn set_plain(s: &mut ApplyContext<'_>, inode: &mut Inode, op: &v1::SetXattr) -> OpResult<()> {
     let exists = s.tx.get(&keys::xattr(inode.ino(), &op.name, 0))?.is_some();
     if op.create && exists {
         return Err(ErrorCode::ErrorExists.into());
@@ -122,10 +124,15 @@ fn set_plain(s: &mut State<'_>, inode: &mut Inode, op: &v1::SetXattr) -> OpResul
 }
 
 /// An access ACL sets the mode; one that says no more than the mode is not kept. (posix_acl_update_mode() of the kernel.)
-fn set_access_acl(s: &mut State<'_>, by: &Caller<'_>, inode: &mut Inode, list: Option<Acl>) -> OpResult<()> {
+fn set_access_acl(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    inode: &mut Inode,
+    list: Option<Acl>,
+) -> OpResult<()> {
     if let Some(list) = &list {
         inode.attr.mode = inode.attr.mode & !0o777 | list.mode();
-        if !access::is_root(by.cred) && !access::in_group(by.cred, inode.attr.gid) {
+        if !permissions::is_root(by.cred) && !permissions::in_group(by.cred, inode.attr.gid) {
             inode.attr.mode &= !SET_GID;
         }
     }
@@ -134,7 +141,7 @@ fn set_access_acl(s: &mut State<'_>, by: &Caller<'_>, inode: &mut Inode, list: O
     put_acl(s, inode.ino(), acl::ACCESS, kept)
 }
 
-fn set_default_acl(s: &mut State<'_>, inode: &mut Inode, list: Option<Acl>) -> OpResult<()> {
+fn set_default_acl(s: &mut ApplyContext<'_>, inode: &mut Inode, list: Option<Acl>) -> OpResult<()> {
     if !inode.is_dir() && list.is_some() {
         return refused(ErrorCode::ErrorAccess, "only directories have a default ACL");
     }
@@ -142,7 +149,7 @@ fn set_default_acl(s: &mut State<'_>, inode: &mut Inode, list: Option<Acl>) -> O
     put_acl(s, inode.ino(), acl::DEFAULT, list)
 }
 
-fn put_acl(s: &mut State<'_>, ino: InodeNo, name: &[u8], list: Option<Acl>) -> OpResult<()> {
+fn put_acl(s: &mut ApplyContext<'_>, ino: InodeNo, name: &[u8], list: Option<Acl>) -> OpResult<()> {
     match list {
         Some(list) => s.tx.put_xattr(ino, name, &list.encode())?,
         None => {
@@ -152,13 +159,13 @@ fn put_acl(s: &mut State<'_>, ino: InodeNo, name: &[u8], list: Option<Acl>) -> O
     Ok(())
 }
 
-pub fn remove(s: &mut State<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -> OpResult<Body> {
+pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -> OpResult<Body> {
     let space = space_of(&op.name)?;
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
     by.expects_unchanged(&inode)?;
     if op.name.as_ref() == CAPABILITY && !inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND) {
         // Whoever may write ends it by writing.
-        access::require(&s.tx, by.cred, &inode, WRITE)?;
+        permissions::require(&s.tx, by.cred, &inode, WRITE)?;
     } else {
         may_write(&s.tx, by.cred, &inode, space)?;
     }
@@ -200,6 +207,6 @@ pub fn names(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Vec<Vec<u8>>> {
 /// The names that the caller may see.
 pub fn visible_names(tx: &Tx<'_>, cred: &Cred, ino: InodeNo) -> io::Result<Vec<Vec<u8>>> {
     let mut names = names(tx, ino)?;
-    names.retain(|name| access::is_root(cred) || !name.starts_with(b"trusted."));
+    names.retain(|name| permissions::is_root(cred) || !name.starts_with(b"trusted."));
     Ok(names)
 }

@@ -1,0 +1,96 @@
+//! Chunk allocation: chooses the daemons for a client's new chunks and enforces the write quorum.
+
+use super::manager::ChunkManager;
+use super::placement::{Candidate, NoPlace, least_room};
+use super::write_quorum;
+use crate::state;
+use dfs_env::defect::{self, Defect};
+use dfs_proto::limits::{ALLOC_CHUNKS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
+use dfs_proto::v1::{self, ErrorCode};
+use dfs_proto::{ByteLen, FsError};
+use std::time::Duration;
+
+/// Chooses daemons for the chunks that are to be allocated.
+pub(crate) async fn place(manager: &ChunkManager, alloc: &mut v1::AllocChunks) -> Result<(), FsError> {
+    alloc.count = alloc.count.clamp(1, ALLOC_CHUNKS_MAX);
+    let replicas =
+        if alloc.replicas == 0 { manager.leader.replicas } else { alloc.replicas.min(REPLICAS_MAX) };
+    // Not logged: a master of level 1 does not know the field.
+    let own = std::mem::take(&mut alloc.min_replicas);
+    let capacity = ByteLen(if alloc.chunk_size == 0 { manager.leader.chunk_size } else { alloc.chunk_size });
+    let mut candidates = arrived(manager, replicas as usize, capacity).await;
+    let quorum = write_quorum::required(manager, own, replicas);
+    let replicas = replicas as usize;
+    alloc.placements.clear();
+    for _ in 0..alloc.count {
+        let mut random = || manager.leader.master.env.random();
+        let places = manager.placement.place(&candidates, &[], replicas, capacity, &mut random);
+        let places = match (places, alloc.placements.first()) {
+            // Chunks allocated ahead of need must neither make the cluster look full nor have fewer replicas than the first.
+            (Ok(places), Some(first)) if places.len() < first.nodes.len() => break,
+            (Err(_), Some(_)) => break,
+            (Ok(places), _) if places.len() >= quorum || defect::has(Defect::QuorumIgnored) => places,
+            (Ok(places), _) => return Err(no_quorum(manager, &candidates, places.len(), quorum, capacity)),
+            (Err(error), None) => return Err(no_place(manager, error, 1, capacity)),
+        };
+        for candidate in candidates.iter_mut().filter(|candidate| places.contains(&candidate.node)) {
+            candidate.free = ByteLen(candidate.free.get().saturating_sub(capacity.get()));
+        }
+        alloc.placements.push(v1::Placement { nodes: places.iter().map(|node| node.get()).collect() });
+    }
+    alloc.count = u32::try_from(alloc.placements.len()).unwrap_or(1);
+    Ok(())
+}
+
+/// Why only `possible` replicas can be placed: for lack of space if enough daemons are up, else for lack of daemons.
+fn no_quorum(
+    manager: &ChunkManager,
+    candidates: &[Candidate],
+    possible: usize,
+    quorum: usize,
+    capacity: ByteLen,
+) -> FsError {
+    let error = state::write_quorum::unreachable(possible, quorum, manager.nodes.registered());
+    if candidates.iter().filter(|candidate| candidate.is_open()).count() < quorum {
+        return error;
+    }
+    FsError::new(
+        no_place(manager, NoPlace::Full, quorum, capacity).code,
+        format!("{}; the others are full", error.message),
+    )
+}
+
+/// Why there is no chunk. ERROR_NO_SPACE says that waiting does not help, and programs are told soon: so no daemon is away that
+/// may have room, and none is about to delete what files have given up. Of those that were removed before an election that is
+/// known once it is settled who has them open.
+fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
+    let are_full = manager.nodes.are_full(least_room(capacity), quorum);
+    if are_full && manager.sessions.is_reclaimed() && !manager.coming.is_near(manager.now()) {
+        FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
+    } else {
+        // Whoever waits in vain is told that there was no room only if somebody said so.
+        let code = match error {
+            NoPlace::NoNodes => ErrorCode::ErrorIo,
+            NoPlace::Full => ErrorCode::ErrorNoNodes,
+        };
+        FsError::new(code, error.to_string())
+    }
+}
+
+/// The daemons to choose from. Right after an election they are only coming back: a chunk should not be born with too
+/// few replicas because of that.
+async fn arrived(manager: &ChunkManager, replicas: usize, capacity: ByteLen) -> Vec<Candidate> {
+    let mut links = manager.nodes.links();
+    loop {
+        links.borrow_and_update();
+        let candidates = manager.nodes.candidates_for(least_room(capacity));
+        let up = candidates.iter().filter(|candidate| candidate.is_open()).count();
+        let waited = manager.now().saturating_sub(manager.leader.elected);
+        let left = Duration::from_millis(NODE_SUSPECT_MS).saturating_sub(waited);
+        if up >= replicas || left.is_zero() {
+            return candidates;
+        }
+        let step = left.min(Duration::from_millis(100));
+        let _changed_or_not = tokio::time::timeout(step, links.changed()).await;
+    }
+}

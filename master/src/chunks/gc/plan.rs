@@ -1,0 +1,98 @@
+//! Garbage collection policy: when an idle chunk's grace period is over, and how much space can be reclaimed.
+
+use crate::chunks::compact;
+use dfs_proto::ChunkId;
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{self, ChunkState, Timestamp};
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+/// Which idle chunks have been so for long enough.
+#[derive(Default)]
+pub(super) struct Grace {
+    /// Chunks that are idle since a time to come: a master whose clock was ahead said so, and the state's time does not run
+    /// backwards. They have been idle at least since this master first saw them: in time since boot. Of this walk and the last.
+    ahead: BTreeMap<ChunkId, Duration>,
+    before: BTreeMap<ChunkId, Duration>,
+}
+
+impl Grace {
+    /// A walk over all idle chunks begins.
+    pub fn begin(&mut self) {
+        self.before = std::mem::take(&mut self.ahead);
+    }
+
+    /// Whether a chunk has been idle for `grace`; `now`: by the clock, and since boot.
+    pub fn is_over(
+        &mut self,
+        chunk: ChunkId,
+        since: Timestamp,
+        grace: Duration,
+        (clock, boot): (SystemTime, Duration),
+    ) -> bool {
+        if since.key() <= Timestamp::from_system(clock).key() {
+            return since.key() < Timestamp::from_system(clock - grace).key();
+        }
+        let seen = self.before.get(&chunk).copied().unwrap_or(boot);
+        self.ahead.insert(chunk, seen);
+        seen + grace < boot
+    }
+}
+
+/// Counts a chunk, with all its replicas.
+pub(super) fn add(reply: &mut v1::GcReply, chunk: &ChunkState) {
+    let replicas = chunk.nodes.len() as u64;
+    if chunk.phase() == Phase::Sealed && chunk.live == 0 {
+        reply.dead_chunks += 1;
+        reply.dead_bytes += chunk.committed * replicas;
+    } else if compact::plan::is_half_dead(chunk) {
+        reply.half_dead_chunks += 1;
+        reply.half_dead_bytes += compact::plan::gain(chunk).get() * replicas;
+        reply.copied_bytes += chunk.live * replicas;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_that_is_idle_since_a_time_to_come_is_dropped_after_the_grace_all_the_same() {
+        let (mut idle, grace) = (Grace::default(), Duration::from_secs(20));
+        let start = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000);
+        let mut is_over = |chunk: u64, since: SystemTime, seconds: u64| {
+            let passed = Duration::from_secs(seconds);
+            idle.begin();
+            idle.is_over(ChunkId(chunk), Timestamp::from_system(since), grace, (start + passed, passed))
+        };
+        assert_eq!([10, 20, 21].map(|now| is_over(1, start, now)), [false, false, true]);
+        let next_year = start + Duration::from_secs(365 * 86_400);
+        assert_eq!([100, 110, 120, 121].map(|now| is_over(2, next_year, now)), [false, false, false, true]);
+        assert!(!is_over(3, next_year, 200), "it was not seen before");
+    }
+
+    #[test]
+    fn what_is_dead_counts_with_all_replicas_and_what_is_open_not_at_all() {
+        let mut reply = v1::GcReply::default();
+        let chunk = |live, phase: Phase| ChunkState {
+            committed: 100,
+            live,
+            phase: phase.into(),
+            nodes: vec![1, 2, 3],
+            ..ChunkState::default()
+        };
+        for (live, phase) in [(0, Phase::Sealed), (10, Phase::Sealed), (50, Phase::Sealed), (0, Phase::Open)]
+        {
+            add(&mut reply, &chunk(live, phase));
+        }
+        let expected = v1::GcReply {
+            dead_chunks: 1,
+            dead_bytes: 300,
+            half_dead_chunks: 1,
+            half_dead_bytes: 270,
+            copied_bytes: 30,
+            orphans: 0,
+        };
+        assert_eq!(reply, expected);
+    }
+}

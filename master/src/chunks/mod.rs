@@ -1,0 +1,23 @@
+//! Chunk management: the leader's view of the chunk daemons, replica placement, and the background jobs that maintain chunks.
+//!
+//! `manager.rs` holds the state. Each job has a folder, in which `plan.rs` decides and `run.rs` proposes commands and sends
+//! orders to the daemons. The folder reaches client sessions only through the trait `SessionView`.
+
+pub(crate) mod allocate;
+pub mod compact;
+pub mod defragment;
+pub(crate) mod gc;
+pub(crate) mod locations;
+pub(crate) mod manager;
+pub(crate) mod nodes;
+pub mod placement;
+pub(crate) mod queue;
+pub(crate) mod reconcile;
+pub mod repair;
+pub(crate) mod replicas;
+pub mod replication_factor;
+mod rewrite;
+pub(crate) mod scanner;
+pub mod seal;
+pub(crate) mod worker;
+pub(crate) mod write_quorum;

@@ -1,0 +1,8 @@
+//! Repair and rebalancing: re-replicates chunks with missing or corrupt replicas, drops surplus replicas, and evens out the
+//! daemons.
+
+pub mod plan;
+pub(crate) mod queue;
+mod run;
+
+pub(crate) use run::{Repairer, bytes_wait, consider, consider_state, copy, is_disk_fault, order_within};

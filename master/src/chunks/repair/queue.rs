@@ -1,0 +1,403 @@
+//! The repair queue: chunks by urgency, replicas known to be corrupt or missing, and the copies in flight.
+//!
+//! A job *claims* a sealed chunk before it changes the replica list or deletes a replica. So no daemon is ordered to delete a
+//! replica that another job has just added.
+
+use super::plan::{Flaw, Urgency};
+use dfs_proto::limits::COPIES_PER_NODE;
+use dfs_proto::{ChunkId, NodeId};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// The most chunks that wait. The least urgent ones that do not fit are found again by the census.
+const WAITING_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
+/// Of how many chunks the next step is worked out before it is seen that no daemon can take a copy now.
+const TRIES: usize = 32;
+/// How long a chunk is left alone that could not be copied.
+const REST: Duration = Duration::from_secs(10);
+/// After how long a daemon that could not make its replica anew is asked again: its disk may have room by now.
+const HOPELESS: Duration = Duration::from_secs(60);
+/// How often a chunk is asked for that somebody else has claimed.
+const CLAIM_RETRY: Duration = Duration::from_millis(50);
+/// Over how long the rate is measured.
+const RATE_OVER: Duration = Duration::from_secs(10);
+
+/// The repair queue and the known replica faults, behind one leaf lock. A new leader rebuilds them from the daemons' reports and
+/// the chunk scanner.
+#[derive(Default)]
+pub struct Repairs {
+    inner: Mutex<RepairQueue>,
+    pub(super) wake: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct RepairQueue {
+    pub(super) waiting: BTreeSet<(Urgency, ChunkId)>,
+    urgency: BTreeMap<ChunkId, Urgency>,
+    claimed: BTreeSet<ChunkId>,
+    /// Chunks that could not be copied, and until when they are left alone.
+    resting: BTreeMap<ChunkId, Duration>,
+    flaws: BTreeMap<ChunkId, BTreeMap<NodeId, Flaw>>,
+    /// Replicas that were found hopeless, and until when they are taken to be: the oldest first.
+    hopeless: VecDeque<(Duration, ChunkId, NodeId)>,
+    /// Copies that each daemon makes now.
+    busy: BTreeMap<NodeId, usize>,
+    copied: u64,
+    copied_bytes: u64,
+    failed: u64,
+    /// When lately how many bytes were copied.
+    lately: VecDeque<(Duration, u64)>,
+    pub(super) closed: bool,
+}
+
+/// How far repair is.
+#[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
+pub struct Progress {
+    pub waiting: u64,
+    pub copying: u64,
+    /// Since this master was elected.
+    pub copied: u64,
+    pub copied_bytes: u64,
+    pub failed: u64,
+    pub bytes_per_second: u64,
+    /// Replicas that are known to be damaged or missing.
+    pub flaws: u64,
+}
+
+/// Nobody else changes the chunk's replicas while this lives.
+pub struct Claim<'a> {
+    repairs: &'a Repairs,
+    chunk: ChunkId,
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.repairs.inner().claimed.remove(&self.chunk);
+        self.repairs.wake.notify_one();
+    }
+}
+
+impl RepairQueue {
+    pub(super) fn is_hopeless(&self, chunk: ChunkId, node: NodeId) -> bool {
+        self.flaws.get(&chunk).and_then(|flaws| flaws.get(&node)).is_some_and(|flaw| flaw.hopeless)
+    }
+}
+
+impl Repairs {
+    pub(super) fn inner(&self) -> MutexGuard<'_, RepairQueue> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Claims a chunk once nobody else does; None when that takes too long.
+    pub async fn claimed(&self, chunk: ChunkId, deadline: Instant) -> Option<Claim<'_>> {
+        loop {
+            if let Some(claim) = self.claim(chunk) {
+                return Some(claim);
+            }
+            let soon = deadline.min(Instant::now() + CLAIM_RETRY);
+            if soon == deadline {
+                return None;
+            }
+            tokio::time::sleep_until(soon).await;
+        }
+    }
+
+    /// Claims a chunk; None while somebody else does.
+    pub fn claim(&self, chunk: ChunkId) -> Option<Claim<'_>> {
+        // Not `then_some`: a claim that is made in vain would end the other one.
+        let free = self.inner().claimed.insert(chunk);
+        free.then(|| Claim { repairs: self, chunk })
+    }
+
+    /// A chunk is to be looked at.
+    pub fn add(&self, chunk: ChunkId, urgency: Urgency, now: Duration) {
+        let mut inner = self.inner();
+        match inner.resting.get(&chunk) {
+            Some(until) if now < *until => return,
+            Some(_) => drop(inner.resting.remove(&chunk)),
+            None => {}
+        }
+        if let Some(old) = inner.urgency.insert(chunk, urgency) {
+            inner.waiting.remove(&(old, chunk));
+        }
+        inner.waiting.insert((urgency, chunk));
+        if inner.waiting.len() > WAITING_MAX
+            && let Some((_, last)) = inner.waiting.pop_last()
+        {
+            inner.urgency.remove(&last);
+            if last == chunk {
+                return;
+            }
+        }
+        drop(inner);
+        self.wake.notify_one();
+    }
+
+    /// A replica is damaged or not there. True: that is news.
+    pub fn flawed(&self, chunk: ChunkId, node: NodeId, missing: bool) -> bool {
+        let mut inner = self.inner();
+        let flaws = inner.flaws.entry(chunk).or_default();
+        let hopeless = flaws.get(&node).is_some_and(|flaw| flaw.hopeless);
+        let flaw = Flaw { missing, away: false, hopeless };
+        flaws.insert(node, flaw) != Some(flaw)
+    }
+
+    /// The disk of a replica hangs. What was known against it stays known.
+    pub fn hangs(&self, chunk: ChunkId, node: NodeId) {
+        let away = Flaw { missing: false, away: true, hopeless: false };
+        self.inner().flaws.entry(chunk).or_default().entry(node).or_insert(away);
+    }
+
+    /// All that is known against a replica is that its disk hung.
+    pub fn is_away(&self, chunk: ChunkId, node: NodeId) -> bool {
+        let inner = self.inner();
+        inner.flaws.get(&chunk).and_then(|flaws| flaws.get(&node)).is_some_and(|flaw| flaw.away)
+    }
+
+    /// What is known against a chunk's replicas.
+    pub fn flaws(&self, chunk: ChunkId) -> BTreeMap<NodeId, Flaw> {
+        self.inner().flaws.get(&chunk).cloned().unwrap_or_default()
+    }
+
+    /// How many replicas of each daemon something is known against.
+    pub fn flaws_by_node(&self) -> BTreeMap<NodeId, u64> {
+        let mut count = BTreeMap::new();
+        for node in self.inner().flaws.values().flat_map(BTreeMap::keys) {
+            *count.entry(*node).or_default() += 1;
+        }
+        count
+    }
+
+    /// A daemon has a replica that was thought to be missing, or whose disk hung.
+    pub fn is_there(&self, chunk: ChunkId, node: NodeId) {
+        if self.flaws(chunk).get(&node).is_some_and(|flaw| flaw.missing || flaw.away) {
+            self.mended(chunk, node);
+        }
+    }
+
+    /// Nothing is known against a replica any more: it was made anew, dropped, or found good.
+    pub fn mended(&self, chunk: ChunkId, node: NodeId) {
+        let mut inner = self.inner();
+        if let Some(flaws) = inner.flaws.get_mut(&chunk) {
+            flaws.remove(&node);
+            if flaws.is_empty() {
+                inner.flaws.remove(&chunk);
+            }
+        }
+    }
+
+    /// A daemon could not make its replica anew: for a while another one is asked.
+    pub(super) fn hopeless(&self, chunk: ChunkId, node: NodeId, now: Duration) {
+        let mut inner = self.inner();
+        if let Some(flaw) = inner.flaws.get_mut(&chunk).and_then(|flaws| flaws.get_mut(&node)) {
+            flaw.hopeless = true;
+            inner.hopeless.push_back((now + HOPELESS, chunk, node));
+        }
+    }
+
+    /// A daemon is back: what it could not do before it may be able to do now.
+    pub fn returned(&self, node: NodeId) {
+        let mut inner = self.inner();
+        inner.resting.clear();
+        for flaws in inner.flaws.values_mut() {
+            if let Some(flaw) = flaws.get_mut(&node) {
+                flaw.hopeless = false;
+            }
+        }
+    }
+
+    /// The most urgent chunks that nobody has claimed.
+    pub(super) fn first(&self) -> Vec<ChunkId> {
+        let inner = self.inner();
+        let free = inner.waiting.iter().filter(|(_, chunk)| !inner.claimed.contains(chunk));
+        free.take(TRIES).map(|(_, chunk)| *chunk).collect()
+    }
+
+    /// Nothing can be done for a chunk: it is left alone for a while.
+    pub(super) fn rest(&self, chunk: ChunkId, now: Duration) {
+        self.forget(chunk);
+        self.inner().resting.insert(chunk, now + REST);
+    }
+
+    /// A chunk was dropped: nothing about it matters any more.
+    pub fn dropped(&self, chunk: ChunkId) {
+        self.forget(chunk);
+        let mut inner = self.inner();
+        inner.flaws.remove(&chunk);
+        inner.resting.remove(&chunk);
+    }
+
+    /// Once in a while: what was left alone long enough is not remembered for ever, and what was hopeless is tried again.
+    pub fn tidy(&self, now: Duration) {
+        let mut inner = self.inner();
+        inner.resting.retain(|_, until| *until > now);
+        while let Some((_, chunk, node)) = inner.hopeless.pop_front_if(|(until, ..)| *until <= now) {
+            if let Some(flaw) = inner.flaws.get_mut(&chunk).and_then(|flaws| flaws.get_mut(&node)) {
+                flaw.hopeless = false;
+            }
+        }
+    }
+
+    pub(super) fn forget(&self, chunk: ChunkId) {
+        let mut inner = self.inner();
+        if let Some(urgency) = inner.urgency.remove(&chunk) {
+            inner.waiting.remove(&(urgency, chunk));
+        }
+    }
+
+    pub(super) fn has_slot(&self, node: NodeId) -> bool {
+        self.inner().busy.get(&node).is_none_or(|copies| *copies < COPIES_PER_NODE)
+    }
+
+    pub(super) fn begin(&self, node: NodeId) {
+        *self.inner().busy.entry(node).or_default() += 1;
+    }
+
+    /// A copy ended; of how many bytes, if it was made.
+    pub(super) fn end(&self, chunk: ChunkId, node: NodeId, now: Duration, bytes: Option<u64>) {
+        let mut inner = self.inner();
+        if let Some(copies) = inner.busy.get_mut(&node) {
+            *copies -= 1;
+            if *copies == 0 {
+                inner.busy.remove(&node);
+            }
+        }
+        match bytes {
+            Some(bytes) => {
+                inner.copied += 1;
+                inner.copied_bytes += bytes;
+                inner.lately.push_back((now, bytes));
+                while inner.lately.front().is_some_and(|(then, _)| *then + RATE_OVER < now) {
+                    inner.lately.pop_front();
+                }
+            }
+            None => {
+                inner.failed += 1;
+                // Where it is hopeless another daemon is asked at once, while that is known.
+                if !inner.is_hopeless(chunk, node) {
+                    inner.resting.insert(chunk, now + REST);
+                }
+            }
+        }
+    }
+
+    /// How far repair is.
+    pub fn progress(&self, now: Duration) -> Progress {
+        let inner = self.inner();
+        let lately = inner.lately.iter().filter(|(then, _)| *then + RATE_OVER >= now);
+        Progress {
+            waiting: inner.waiting.len() as u64,
+            copying: inner.busy.values().map(|copies| *copies as u64).sum(),
+            copied: inner.copied,
+            copied_bytes: inner.copied_bytes,
+            failed: inner.failed,
+            bytes_per_second: lately.map(|(_, bytes)| bytes).sum::<u64>() / RATE_OVER.as_secs(),
+            flaws: inner.flaws.values().map(|flaws| flaws.len() as u64).sum(),
+        }
+    }
+
+    /// The term is over.
+    pub fn close(&self) {
+        self.inner().closed = true;
+        self.wake.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_chunk_is_claimed_by_one_at_a_time() {
+        let repairs = Repairs::default();
+        let first = repairs.claim(ChunkId(1)).expect("free");
+        assert!(repairs.claim(ChunkId(1)).is_none());
+        assert!(repairs.claim(ChunkId(1)).is_none(), "a claim in vain ends nobody's");
+        assert!(repairs.claim(ChunkId(2)).is_some());
+        let second = repairs.claimed(ChunkId(1), Instant::now() + Duration::from_secs(60));
+        let (second, ()) = tokio::join!(second, async {
+            tokio::time::sleep(CLAIM_RETRY).await;
+            drop(first);
+        });
+        assert!(second.is_some());
+        assert!(repairs.claimed(ChunkId(1), Instant::now() + CLAIM_RETRY).await.is_none());
+    }
+
+    #[test]
+    fn a_daemon_that_could_not_mend_its_replica_is_asked_again_after_a_while() {
+        let (repairs, now) = (Repairs::default(), Duration::from_secs(100));
+        let (chunk, node) = (ChunkId(1), NodeId(7));
+        let flaw = |hopeless| BTreeMap::from([(node, Flaw { missing: false, away: false, hopeless })]);
+        repairs.flawed(chunk, node, false);
+        repairs.hopeless(chunk, node, now);
+        repairs.tidy(now + HOPELESS / 2);
+        assert_eq!(repairs.flaws(chunk), flaw(true));
+        repairs.flawed(chunk, node, false);
+        assert_eq!(repairs.flaws(chunk), flaw(true), "it was only reported again");
+        repairs.tidy(now + HOPELESS);
+        assert_eq!(repairs.flaws(chunk), flaw(false));
+    }
+
+    #[test]
+    fn a_replica_whose_disk_hung_counts_again_unless_more_is_known_against_it() {
+        let (repairs, chunk, node) = (Repairs::default(), ChunkId(1), NodeId(7));
+        repairs.hangs(chunk, node);
+        assert!(repairs.is_away(chunk, node));
+        repairs.is_there(chunk, node);
+        assert!(repairs.flaws(chunk).is_empty());
+        let damaged = BTreeMap::from([(node, Flaw { missing: false, away: false, hopeless: false })]);
+        for hangs_first in [false, true] {
+            if hangs_first {
+                repairs.hangs(chunk, node);
+            }
+            repairs.flawed(chunk, node, false);
+            repairs.hangs(chunk, node);
+            repairs.is_there(chunk, node);
+            assert_eq!(repairs.flaws(chunk), damaged);
+            repairs.mended(chunk, node);
+        }
+    }
+
+    #[test]
+    fn a_chunk_with_a_single_replica_waits_for_none_of_those_with_two() {
+        let (repairs, now) = (Repairs::default(), Duration::from_secs(100));
+        for (chunk, _) in (1..).zip(0..WAITING_MAX) {
+            repairs.add(ChunkId(chunk), Urgency::Lacking(2), now);
+        }
+        let single = ChunkId(u64::MAX);
+        repairs.add(single, Urgency::Lacking(1), now);
+        assert_eq!(repairs.first().first(), Some(&single));
+        repairs.add(ChunkId(u64::MAX - 1), Urgency::Lacking(2), now);
+        assert_eq!(repairs.progress(now).waiting, WAITING_MAX as u64);
+        assert_eq!(repairs.inner().urgency.len(), WAITING_MAX);
+    }
+
+    #[test]
+    fn the_most_urgent_go_first_and_failures_rest() {
+        let repairs = Repairs::default();
+        let now = Duration::from_secs(100);
+        repairs.add(ChunkId(1), Urgency::Untidy, now);
+        repairs.add(ChunkId(2), Urgency::Lacking(2), now);
+        repairs.add(ChunkId(3), Urgency::Lacking(1), now);
+        repairs.add(ChunkId(1), Urgency::Lacking(0), now);
+        assert_eq!(repairs.first(), [ChunkId(1), ChunkId(3), ChunkId(2)]);
+        let _claim = repairs.claim(ChunkId(3));
+        repairs.forget(ChunkId(1));
+        assert_eq!(repairs.first(), [ChunkId(2)]);
+        repairs.begin(NodeId(7));
+        assert!(repairs.has_slot(NodeId(7)));
+        repairs.begin(NodeId(7));
+        assert!(!repairs.has_slot(NodeId(7)));
+        repairs.end(ChunkId(1), NodeId(7), now, None);
+        repairs.end(ChunkId(2), NodeId(7), now, Some(100));
+        repairs.add(ChunkId(1), Urgency::Lacking(0), now);
+        assert_eq!(repairs.first(), [ChunkId(2)], "it rests");
+        repairs.add(ChunkId(1), Urgency::Lacking(0), now + REST);
+        assert_eq!(repairs.first(), [ChunkId(1), ChunkId(2)]);
+        let progress = repairs.progress(now);
+        assert_eq!((progress.copied_bytes, progress.failed, progress.copying), (100, 1, 0));
+    }
+}

@@ -1,0 +1,122 @@
+//! Replica checks that the chunk jobs share: whether a chunk is still needed, and whether a daemon has an intact replica of it.
+
+use super::manager::ChunkManager;
+use super::nodes::{self, OrderError};
+use super::placement::Health;
+use crate::leader::store_failed;
+use crate::state::{self, restored, retention};
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{self, ChunkState, order};
+use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, NodeId};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a daemon may take over an order that nobody waits for.
+pub(super) const ORDER_WAIT: Duration = Duration::from_secs(30);
+
+pub(super) async fn cut_one(
+    manager: &ChunkManager,
+    chunk: ChunkId,
+    epoch: Epoch,
+    length: ByteLen,
+    node: NodeId,
+) -> Result<v1::OrderDone, OrderError> {
+    let seal = v1::SealOrder { chunk: chunk.get(), epoch: epoch.get(), length: length.get() };
+    manager
+        .nodes
+        .order(manager.leader.number, node, &order::Op::Seal(seal), Instant::now() + ORDER_WAIT)
+        .await
+}
+
+/// A daemon that should have a whole replica says why it has none.
+pub(super) fn note_flaw(manager: &ChunkManager, id: ChunkId, node: NodeId, error: &FsError) {
+    // While its disk hangs an error is no news, and says nothing about what is on it.
+    if error.code == v1::ErrorCode::ErrorIo && manager.repairs.is_away(id, node) {
+        return;
+    }
+    // It may count no more: then nothing is wrong.
+    let listed = |chunk: &v1::ChunkState| {
+        chunk.phase() == Phase::Sealed && is_needed(manager, chunk) && chunk.nodes.contains(&node.get())
+    };
+    if read(manager, id).is_some_and(|chunk| listed(&chunk))
+        && manager.repairs.flawed(id, node, error.code == v1::ErrorCode::ErrorNoChunk)
+    {
+        tracing::error!(chunk = %id, node = nodes::hex(node), %error, "a replica is damaged or missing");
+    }
+}
+
+/// Whether a daemon has a whole replica of a sealed chunk; what it says against it is noted.
+pub async fn is_there(manager: &ChunkManager, id: ChunkId, node: NodeId) -> bool {
+    let Some(chunk) = read(manager, id).filter(|chunk| chunk.phase() == Phase::Sealed) else { return false };
+    let asked = cut_one(manager, id, Epoch(chunk.epoch), ByteLen(chunk.committed), node).await;
+    judge_answer(manager, id, node, asked.map(drop))
+}
+
+/// Whether a daemon says that its replica is whole; what it says against it is noted.
+pub fn judge_answer(
+    manager: &ChunkManager,
+    id: ChunkId,
+    node: NodeId,
+    answer: Result<(), OrderError>,
+) -> bool {
+    match answer {
+        Ok(()) => true,
+        Err(OrderError::Refused(error)) => {
+            note_flaw(manager, id, node, &error);
+            false
+        }
+        Err(error @ (OrderError::Away | OrderError::TimedOut | OrderError::Slow(_))) => {
+            tracing::info!(chunk = %id, node = nodes::hex(node), %error, "not asked");
+            false
+        }
+    }
+}
+
+/// A chunk as applied; None when it is gone, or when the store fails (which is logged).
+pub fn read(manager: &ChunkManager, chunk: ChunkId) -> Option<v1::ChunkState> {
+    match state::chunk_state(&*manager.kv(), chunk) {
+        Ok(state) => state,
+        Err(error) => {
+            store_failed("reading a chunk", &error);
+            None
+        }
+    }
+}
+
+/// Whether a replica counts as there.
+pub fn is_alive(health: Health) -> bool {
+    health != Health::Dead
+}
+
+/// Whether a chunk is idle and a backup holds it.
+pub fn is_held(manager: &ChunkManager, id: ChunkId) -> bool {
+    retention::is_held(&*manager.kv(), id).unwrap_or_else(|error| {
+        store_failed("reading the holds of backups", &error);
+        true
+    })
+}
+
+/// Whether a chunk is kept though no file uses it, because a newer backup than the one that was restored may need it.
+pub fn is_kept(manager: &ChunkManager, id: ChunkId) -> bool {
+    let kv = manager.kv();
+    match state::cluster_row(&*kv).and_then(|cluster| Ok((cluster, state::chunk_state(&*kv, id)?))) {
+        Ok((Some(cluster), Some(chunk))) => chunk.live == 0 && restored::may_have_more(&cluster, &chunk),
+        Ok(_) => false,
+        Err(error) => {
+            store_failed("reading a chunk", &error);
+            true
+        }
+    }
+}
+
+/// Whether a chunk's replicas are to be made up for and moved: a file has bytes of it, or it is kept for a backup.
+///
+/// Not one that [`is_kept`] for a newer backup than the one that was restored: its replicas may be longer than
+/// this state knows. A copy would be too short, and closing them for it would cut them.
+pub fn is_needed(manager: &ChunkManager, chunk: &ChunkState) -> bool {
+    let settings = &manager.leader.master.settings;
+    let keeps = || settings.keep_deleted > settings.session_ttl || is_held(manager, ChunkId(chunk.chunk));
+    let has_bytes = chunk.phase() == Phase::Sealed && chunk.committed > 0;
+    let may_be_longer = || restored::was_open(chunk) && is_kept(manager, ChunkId(chunk.chunk));
+    chunk.live > 0 || (has_bytes && keeps() && !may_be_longer())
+}

@@ -1,0 +1,6 @@
+//! Replication factor changes: propagates a file's new replication factor to its chunks. Repair then adds or drops the replicas.
+
+pub mod plan;
+mod run;
+
+pub(crate) use run::ReplicationUpdater;

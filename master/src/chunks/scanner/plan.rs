@@ -1,0 +1,105 @@
+//! Scanner policy: how a chunk is counted, and when an open chunk must be sealed to get another replica.
+
+use crate::chunks::nodes::Nodes;
+use crate::chunks::placement::{Candidate, Health, Holder};
+use crate::chunks::replicas;
+use crate::state::write_quorum;
+use dfs_proto::NodeId;
+use dfs_proto::v1::ChunkState;
+use dfs_proto::v1::chunk_state::Phase;
+
+/// The counts of one complete scan.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ScanSummary {
+    /// Chunks with bytes that are needed, and that have fewer replicas on daemons that are not dead than they should.
+    pub under_replicated: u64,
+    /// Those with no replica on a daemon that was there lately, dead or not yet.
+    pub unavailable: u64,
+    /// Sealed chunks with such bytes that have more replicas than they should.
+    pub surplus: u64,
+    /// Chunks that are fenced and not sealed yet.
+    pub fenced: u64,
+    /// Sealed chunks with live bytes that repair has no source for.
+    pub lost: u64,
+    /// Bytes of all replicas of the chunks that only backups hold.
+    pub held_bytes: u64,
+}
+
+pub(super) fn count(census: &mut ScanSummary, nodes: &Nodes, chunk: &ChunkState, needed: bool) {
+    if chunk.phase() == Phase::Fenced {
+        census.fenced += 1;
+    }
+    if !needed {
+        return;
+    }
+    let alive = chunk.nodes.iter().filter(|node| replicas::is_alive(nodes.health(NodeId(**node)))).count();
+    let wanted = usize::try_from(chunk.wanted_replicas).unwrap_or(usize::MAX);
+    if alive < wanted {
+        census.under_replicated += 1;
+    }
+    census.surplus += u64::from(chunk.phase() == Phase::Sealed && chunk.nodes.len() > wanted);
+    census.unavailable += u64::from(chunk.nodes.iter().all(|node| nodes.is_gone(NodeId(*node))));
+}
+
+/// Whether a daemon that has a replica is dead or is to be emptied, or there are fewer replicas than there could be: it was allocated
+/// while too few daemons were up or had room.
+pub(super) fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: &[Candidate]) -> bool {
+    let leaves = |holder: &Holder| holder.health == Health::Dead || holder.draining;
+    let could = |candidate: &Candidate| {
+        let holds = chunk.nodes.contains(&candidate.node.get());
+        candidate.is_open() && !holds && candidate.free.get() >= chunk.capacity
+    };
+    let too_few = chunk.nodes.len() < usize::try_from(chunk.wanted_replicas).unwrap_or(usize::MAX);
+    // A spare chunk from a time when fewer daemons were registered must not take writes below today's quorum.
+    let below_quorum = chunk.nodes.len() < write_quorum::default_for(chunk.wanted_replicas) as usize;
+    let could_grow = too_few && candidates.iter().any(could);
+    // A backup may refer to committed bytes that no file uses any more.
+    let has_bytes = chunk.live > 0 || chunk.committed > 0;
+    (has_bytes && holders.iter().any(leaves)) || (could_grow && (has_bytes || below_quorum))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chunks::placement::Domain;
+    use dfs_proto::ByteLen;
+    use dfs_proto::v1::NodeRow;
+    use std::time::Duration;
+
+    #[test]
+    fn a_chunk_is_unavailable_before_its_daemons_are_dead() {
+        let clock = dfs_env::Env::real().clock;
+        let silent = clock.boot().saturating_sub(Duration::from_secs(11));
+        let row = NodeRow { node: 1, ..NodeRow::default() };
+        let nodes = Nodes::new(clock, vec![row], silent, Duration::from_secs(3600));
+        let chunk = ChunkState { nodes: vec![1], live: 7, wanted_replicas: 1, ..Default::default() };
+        let mut census = ScanSummary::default();
+        count(&mut census, &nodes, &chunk, true);
+        assert_eq!((census.under_replicated, census.unavailable), (0, 1));
+    }
+
+    #[test]
+    fn an_open_chunk_is_sealed_once_it_could_have_another_replica() {
+        let candidate = |node, free| Candidate {
+            node: NodeId(node),
+            domain: Domain { host: format!("host{node}"), rack: String::new() },
+            free: ByteLen(free),
+            total: ByteLen(1 << 30),
+            health: Health::Up,
+            draining: false,
+        };
+        let chunk = |nodes: &[u64], live| ChunkState {
+            nodes: nodes.to_vec(),
+            live,
+            capacity: 100,
+            wanted_replicas: 3,
+            ..Default::default()
+        };
+        let daemons = [candidate(1, 0), candidate(2, 500), candidate(3, 99), candidate(4, 100)];
+        assert!(needs_another(&chunk(&[1, 2], 7), &[], &daemons));
+        assert!(!needs_another(&chunk(&[1, 2], 0), &[], &daemons), "nobody has a byte there");
+        assert!(needs_another(&chunk(&[1], 0), &[], &daemons), "it is below the write quorum");
+        assert!(!needs_another(&chunk(&[2, 4], 7), &[], &daemons), "the others have no room");
+        assert!(!needs_another(&chunk(&[1, 2, 3], 7), &[], &daemons), "as many as are wanted");
+    }
+}

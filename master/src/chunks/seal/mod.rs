@@ -1,0 +1,7 @@
+//! Sealing: fixes the final length and replica list of a chunk, after which its bytes never change.
+
+pub mod plan;
+mod run;
+pub(crate) mod strays;
+
+pub(crate) use run::{seal, show};

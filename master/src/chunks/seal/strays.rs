@@ -1,0 +1,29 @@
+//! Stray replicas: sealed replicas on daemons that an unsealed chunk does not list. Sealing takes them into account.
+
+use dfs_proto::{ChunkId, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Daemons that have sealed replicas of chunks that are not sealed here and do not list them: after a restore from a backup
+/// that is older than the seal, or as the listed ones had no room. At most one entry for each such replica.
+#[derive(Default)]
+pub struct StrayReplicas(Mutex<BTreeMap<ChunkId, BTreeSet<NodeId>>>);
+
+impl StrayReplicas {
+    fn map(&self) -> MutexGuard<'_, BTreeMap<ChunkId, BTreeSet<NodeId>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, chunk: ChunkId, node: NodeId) {
+        self.map().entry(chunk).or_default().insert(node);
+    }
+
+    pub fn of(&self, chunk: ChunkId) -> Vec<NodeId> {
+        self.map().get(&chunk).map(|nodes| nodes.iter().copied().collect()).unwrap_or_default()
+    }
+
+    /// The chunk is sealed: those that were known.
+    pub fn forget(&self, chunk: ChunkId) -> BTreeSet<NodeId> {
+        self.map().remove(&chunk).unwrap_or_default()
+    }
+}

@@ -1,0 +1,67 @@
+//! The queue worker: runs the seals, replica checks and deletions of the chunk queue, a bounded number at a time.
+
+use super::manager::ChunkManager;
+use super::queue::{After, Job, Lane};
+use super::reconcile::{delete, mend};
+use super::seal::{seal, show};
+use crate::leader::NotLeading;
+use crate::leader::supervisor::BackgroundJob;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Jobs carried out at once.
+const JOBS_AT_ONCE: usize = 32;
+/// How often chunks are tried again for which no replica was long enough.
+const PARKED_RETRY: Duration = Duration::from_secs(10);
+
+/// The job that works through one lane of the chunk queue.
+pub struct QueueWorker(pub Arc<ChunkManager>, pub Lane);
+
+impl BackgroundJob for QueueWorker {
+    async fn run(self) {
+        let Self(manager, lane) = self;
+        let mut running = FuturesUnordered::new();
+        let mut retry = tokio::time::interval(PARKED_RETRY);
+        retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                job = manager.jobs.next(lane), if running.len() < JOBS_AT_ONCE => {
+                    let Some(job) = job else { return };
+                    running.push(carry_out(Arc::clone(&manager), job));
+                }
+                Some(result) = running.next(), if !running.is_empty() => {
+                    if result.is_err() {
+                        return;
+                    }
+                }
+                _ = retry.tick(), if lane == Lane::Seals => manager.jobs.unpark(),
+            }
+        }
+    }
+}
+
+async fn carry_out(manager: Arc<ChunkManager>, job: Job) -> Result<(), NotLeading> {
+    let after = match job {
+        Job::Seal(chunk) if seal(&manager, chunk).await? => After::Park(chunk),
+        Job::Seal(chunk) => {
+            // Before the job is done: another one may park it again.
+            manager.jobs.leave(chunk);
+            After::Done
+        }
+        Job::Mend { node, chunk } => mend(&manager, node, chunk).await?,
+        Job::Delete { node, chunk } => delete(&manager, node, chunk).await,
+    };
+    manager.jobs.done(job);
+    match after {
+        // Looked at when the job is done: whoever hides something from here on adds another one.
+        After::Done => match job {
+            Job::Seal(chunk) if !show(&manager, chunk) => manager.jobs.park(chunk),
+            Job::Seal(_) | Job::Mend { .. } | Job::Delete { .. } => {}
+        },
+        After::Park(chunk) => manager.jobs.park(chunk),
+        After::Another(job) => manager.jobs.add(job, false),
+    }
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! Claims: guards that recall conflicting leases on inodes and keep new ones from being granted while they live.
+
+use super::leases::table::{ClaimId, Kind, What};
+use super::link::SessionLink;
+use super::state::Namespace;
+use crate::leader::NotLeading;
+use dfs_proto::{InodeNo, SessionId};
+use std::sync::Arc;
+
+/// A claim that has passed; it ends when it is dropped.
+pub struct Claim {
+    namespace: Arc<Namespace>,
+    id: ClaimId,
+}
+
+impl Claim {
+    /// The cluster's own: waits until nobody caches anything of these inodes.
+    pub async fn of_the_cluster(namespace: &Arc<Namespace>, inos: &[InodeNo]) -> Result<Self, NotLeading> {
+        Self::of(namespace, SessionId(0), What::Change, inos.to_vec()).await
+    }
+
+    /// The cluster's own, to free inodes without a name.
+    pub async fn to_free(namespace: &Arc<Namespace>, inos: &[InodeNo]) -> Result<Self, NotLeading> {
+        Self::of(namespace, SessionId(0), What::Names, inos.to_vec()).await
+    }
+
+    async fn of(
+        namespace: &Arc<Namespace>,
+        session: SessionId,
+        what: What,
+        inos: Vec<InodeNo>,
+    ) -> Result<Self, NotLeading> {
+        let (id, waiting) = namespace.tables().claim(session, what, inos, namespace.now());
+        // Given up, too, by whoever stops waiting.
+        let claim = Self { namespace: Arc::clone(namespace), id };
+        if let Some(waiting) = waiting {
+            waiting.await.map_err(|_| NotLeading::default())?;
+        }
+        Ok(claim)
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.namespace.tables().end_claim(self.id, self.namespace.now());
+    }
+}
+
+/// Waits until no other session buffers changes of an inode; none begins to while what is answered lives.
+pub async fn see(link: &SessionLink, ino: InodeNo) -> Result<Claim, NotLeading> {
+    Claim::of(&link.namespace, link.session, What::See, vec![ino]).await
+}
+
+/// Waits for a lease, which is to be sent with the answer.
+pub async fn take(link: &SessionLink, ino: InodeNo, kind: Kind) -> Result<(), NotLeading> {
+    Claim::of(&link.namespace, link.session, What::Take(kind), vec![ino]).await.map(drop)
+}

@@ -1,0 +1,41 @@
+//! The lease hint queue: hints that wait to be added to the log or removed from it.
+
+use super::table::Kind;
+use dfs_proto::SessionId;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::sync::{Notify, watch};
+
+/// Changes of lease hints on their way into the log.
+#[derive(Default)]
+pub struct HintQueue {
+    /// Hints that wait for the next command.
+    pub notes: BTreeSet<(SessionId, Kind, u32)>,
+    /// Hints that the command in flight adds.
+    pub noting: BTreeSet<(SessionId, Kind, u32)>,
+    /// Hints that the command in flight removes.
+    pub forgetting: Vec<(SessionId, Kind, u32)>,
+    /// Wakes the hint writer.
+    pub notes_wanted: Arc<Notify>,
+    /// Counts the commands that have ended.
+    pub noted: watch::Sender<u64>,
+}
+
+impl HintQueue {
+    /// The buckets that the log is to note; `SessionTables::noted` follows.
+    pub fn take_notes(&mut self) -> BTreeSet<(SessionId, Kind, u32)> {
+        self.noting = std::mem::take(&mut self.notes);
+        self.noting.clone()
+    }
+
+    /// Whether the log is forgetting notes of a session.
+    #[must_use]
+    pub fn forgets_notes_of(&self, session: SessionId) -> bool {
+        self.forgetting.iter().any(|(of, ..)| *of == session)
+    }
+
+    /// Changes when the log has noted buckets, perhaps those that are wanted now, or has forgotten some.
+    pub fn tell_when_noted(&self) -> watch::Receiver<u64> {
+        self.noted.subscribe()
+    }
+}

@@ -1,0 +1,89 @@
+//! The lease hint writer: the job that proposes the queued changes of lease hints.
+
+use super::table::Kind;
+use crate::leader::store_failed;
+use crate::leader::supervisor::BackgroundJob;
+use crate::namespace::state::Namespace;
+use crate::state;
+use crate::state::lease_hints::HintBuckets;
+use dfs_proto::SessionId;
+use dfs_proto::v1::{self, system};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long to wait before what the log has refused to note is tried again: full disks stay so for a while.
+const NOTE_RETRY: Duration = Duration::from_secs(1);
+/// So many leases are looked through at a time for notes that the log need not keep; how long the pause is in between, and
+/// when all have been looked at.
+const LOOK_LEASES: usize = 1024;
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const LOOK_REST: Duration = Duration::from_secs(5);
+
+/// The job that logs new lease hints in batches and removes unused ones. One command is in flight at a time, so a hint that is
+/// needed again during its removal is logged after the removal.
+pub struct HintWriter(pub Arc<Namespace>);
+
+impl BackgroundJob for HintWriter {
+    async fn run(self) {
+        let Self(namespace) = self;
+        let wanted = Arc::clone(&namespace.tables().hints.notes_wanted);
+        let mut next_look = Instant::now() + LOOK_REST;
+        loop {
+            tokio::select! {
+                biased;
+                () = wanted.notified() => {}
+                () = tokio::time::sleep_until(next_look) => {}
+            }
+            let mut unused = Vec::new();
+            if Instant::now() >= next_look {
+                let found = namespace.tables().take_unused_notes(LOOK_LEASES);
+                next_look = Instant::now() + if found.is_some() { LOOK_PAUSE } else { LOOK_REST };
+                unused = found.unwrap_or_default();
+                if let Some((session, ..)) = unused.first().copied() {
+                    let reserved =
+                        state::reserved_buckets(&*namespace.kv(), session).unwrap_or_else(|error| {
+                            store_failed("reading a session", &error);
+                            HintBuckets::default()
+                        });
+                    let now = namespace.now();
+                    unused = namespace.tables().keep_notes(&reserved, now);
+                }
+            }
+            let mut notes: BTreeMap<SessionId, v1::LeaseNote> = BTreeMap::new();
+            for (session, kind, bucket) in namespace.tables().hints.take_notes() {
+                let note = note_of(&mut notes, session);
+                match kind {
+                    Kind::Read => note.read_buckets.push(bucket),
+                    Kind::Write => note.write_buckets.push(bucket),
+                }
+            }
+            for (session, kind, bucket) in unused {
+                let note = note_of(&mut notes, session);
+                match kind {
+                    Kind::Read => note.read_unused.push(bucket),
+                    Kind::Write => note.write_unused.push(bucket),
+                }
+            }
+            if notes.is_empty() {
+                continue;
+            }
+            let note = v1::NoteLeases { notes: notes.into_values().collect() };
+            let Ok(noted) = namespace.leader.master.system(system::Op::NoteLeases(note)).await else {
+                return;
+            };
+            if let Err(error) = &noted {
+                tracing::error!(%error, "noting where leases are");
+                tokio::time::sleep(NOTE_RETRY).await;
+                next_look = Instant::now() + LOOK_REST;
+            }
+            let now = namespace.now();
+            namespace.tables().noted(noted.is_ok(), now);
+        }
+    }
+}
+
+fn note_of(notes: &mut BTreeMap<SessionId, v1::LeaseNote>, session: SessionId) -> &mut v1::LeaseNote {
+    notes.entry(session).or_insert_with(|| v1::LeaseNote { session: session.get(), ..Default::default() })
+}

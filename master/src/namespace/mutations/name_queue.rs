@@ -1,0 +1,41 @@
+//! The name lock queue: wakes a mutation when the name lock table gives it its turn.
+
+use super::name_locks::{Name, NameLockTable, Turn};
+use dfs_proto::SessionId;
+use std::collections::BTreeMap;
+use tokio::sync::oneshot;
+
+/// The name locks, and the mutations that wait for them.
+#[derive(Default)]
+pub struct NameQueue {
+    names: NameLockTable,
+    turns: BTreeMap<Turn, oneshot::Sender<()>>,
+}
+
+impl NameQueue {
+    /// Lines up for names; `told`: the session whose programs were told of the change. None: it is its turn already.
+    pub fn take_names(
+        &mut self,
+        names: Vec<Name>,
+        told: Option<SessionId>,
+    ) -> (Turn, Option<oneshot::Receiver<()>>) {
+        let (turn, first) = self.names.take(names, told);
+        let waiting = (!first).then(|| {
+            let (sender, waiting) = oneshot::channel();
+            self.turns.insert(turn, sender);
+            waiting
+        });
+        (turn, waiting)
+    }
+
+    /// Gives names back, or stops waiting for them.
+    pub fn give_back_names(&mut self, turn: Turn) {
+        self.turns.remove(&turn);
+        for next in self.names.give_back(turn) {
+            if let Some(sender) = self.turns.remove(&next) {
+                // Whoever has gone gives it back by himself.
+                let _gone = sender.send(());
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The orphan reaper: the job that frees inodes that have no name and are not open.
+
+use super::claim;
+use super::state::Namespace;
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{NotLeading, store_failed};
+use crate::state;
+use dfs_proto::InodeNo;
+use dfs_proto::v1::{self, system};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often unused orphans are freed, and how many with one command.
+const REAP_TICK: Duration = Duration::from_millis(50);
+const REAP_BATCH: usize = 256;
+/// So many rows are freed in one command: others wait for some milliseconds at most.
+const REAP_ROWS: u32 = 512;
+const REAP_REST_MAX: Duration = Duration::from_millis(100);
+/// How often the orphan table itself is looked through, for orphans whose answer was lost on the way.
+const ORPHAN_SCAN: Duration = Duration::from_secs(60);
+const ORPHAN_PAGE: usize = 1024;
+
+/// The job that frees orphans that no session holds open.
+pub struct OrphanReaper(pub Arc<Namespace>);
+
+impl BackgroundJob for OrphanReaper {
+    async fn run(self) {
+        let Self(namespace) = self;
+        if namespace.reclaimed().await.is_err() {
+            return;
+        }
+        let mut next_scan = namespace.now();
+        loop {
+            let now = namespace.now();
+            if now >= next_scan {
+                next_scan = now + ORPHAN_SCAN;
+                scan_orphans(&namespace).await;
+            }
+            let batch = {
+                let mut tables = namespace.tables();
+                tables.release_abandoned(now.saturating_sub(namespace.leader.master.settings.session_ttl));
+                tables.opens.take_unused(REAP_BATCH)
+            };
+            if reap(&namespace, &batch).await.is_err() {
+                return;
+            }
+            if batch.len() < REAP_BATCH {
+                tokio::time::sleep(REAP_TICK).await;
+            }
+        }
+    }
+}
+
+/// Frees inodes, large ones in steps: while it is going on nobody can open them.
+async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLeading> {
+    let mut left = batch.to_vec();
+    // Whoever still caches what he saw of one is to find that it is gone.
+    let _claim = if left.is_empty() { None } else { Some(claim::Claim::to_free(namespace, &left).await?) };
+    while !left.is_empty() {
+        let began = namespace.now();
+        let reap = v1::Reap { inos: left.iter().map(|ino| ino.get()).collect(), rows: REAP_ROWS };
+        if let Err(error) = namespace.leader.master.system(system::Op::Reap(reap)).await? {
+            tracing::error!(%error, "freeing unnamed inodes");
+            break;
+        }
+        let kv = namespace.kv();
+        left.retain(|ino| match state::attr(&*kv, *ino) {
+            // One that was given a name again in between is no orphan any more.
+            Ok(attr) => attr.is_some_and(|attr| attr.nlink == 0),
+            Err(error) => {
+                store_failed("reading an inode", &error);
+                false
+            }
+        });
+        if !left.is_empty() {
+            // Half of the time belongs to everybody else.
+            tokio::time::sleep((namespace.now() - began).min(REAP_REST_MAX)).await;
+        }
+    }
+    namespace.tables().opens.reaped(batch);
+    Ok(())
+}
+
+/// Tells the open table of every orphan there is.
+async fn scan_orphans(namespace: &Namespace) {
+    let mut after = InodeNo(0);
+    loop {
+        let page = match state::orphans(&*namespace.kv(), after, ORPHAN_PAGE) {
+            Ok(page) => page,
+            Err(error) => {
+                store_failed("reading the orphans", &error);
+                return;
+            }
+        };
+        {
+            let mut tables = namespace.tables();
+            for ino in &page {
+                tables.opens.orphaned(*ino);
+            }
+        }
+        let Some(last) = page.last().filter(|_| page.len() == ORPHAN_PAGE) else { return };
+        after = *last;
+        tokio::task::yield_now().await;
+    }
+}

@@ -1,0 +1,132 @@
+//! Session expiry: the job that closes silent sessions and fences those that do not return a recalled lease.
+
+use super::Session;
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{NotLeading, store_failed};
+use crate::namespace::state::Namespace;
+use crate::state;
+use dfs_proto::{SessionId, limits};
+use futures::future::{BoxFuture, Fuse, FusedFuture};
+use futures::{FutureExt, StreamExt};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::MissedTickBehavior;
+
+/// How often silent sessions are looked for.
+const EXPIRY_TICK: Duration = Duration::from_millis(250);
+/// How often sessions are looked for that nobody watches.
+const STRAYS_SCAN: Duration = Duration::from_secs(10);
+/// A leader that was not running for this long cannot tell who was silent meanwhile.
+const STALL: Duration = Duration::from_secs(2);
+/// What a session gets on top of its time to live: clients give up before the master does.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
+/// Sessions closed side by side: a network may take thousands along at once, and others wait for what each of them held.
+const CLOSED_AT_ONCE: usize = 64;
+/// How long a session may take to give a lease back without any sign of being at it.
+const RECALL_WAIT: Duration = Duration::from_millis(limits::RECALL_MS);
+
+/// The job that closes silent sessions and fences those that do not return a recalled lease.
+pub struct SessionExpiry(pub Arc<Namespace>);
+
+impl BackgroundJob for SessionExpiry {
+    async fn run(self) {
+        let Self(namespace) = self;
+        let ttl = namespace.leader.master.settings.session_ttl;
+        let mut not_before = namespace.leader.elected + ttl;
+        let mut last = namespace.now();
+        let mut next_scan = last + STRAYS_SCAN;
+        let mut tick = tokio::time::interval(EXPIRY_TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The log may take its time with these: that is no standstill.
+        let mut closing: Fuse<BoxFuture<'static, Result<(), NotLeading>>> = Fuse::terminated();
+        loop {
+            tokio::select! {
+                closed = &mut closing => {
+                    if closed.is_err() {
+                        return;
+                    }
+                    continue;
+                }
+                _ = tick.tick() => {}
+            }
+            let now = namespace.now();
+            if now >= next_scan {
+                next_scan = now + STRAYS_SCAN;
+                watch_strays(&namespace, now);
+            }
+            if now.saturating_sub(last) > EXPIRY_TICK + STALL {
+                tracing::warn!(
+                    stalled_ms = (now - last).as_millis(),
+                    "this master stood still: no session expires yet"
+                );
+                not_before = now + ttl;
+            }
+            last = now;
+            namespace.tables().make_room();
+            if now < not_before {
+                continue;
+            }
+            {
+                let mut tables = namespace.tables();
+                let before = now.saturating_sub(RECALL_WAIT);
+                tables.leases.end_untold(before, now);
+                tables.dispatch();
+                for id in tables.leases.overdue(before) {
+                    tables.fence(id);
+                }
+            }
+            if closing.is_terminated() {
+                closing = close_silent(Arc::clone(&namespace), now.saturating_sub(ttl + EXPIRY_MARGIN))
+                    .boxed()
+                    .fuse();
+            }
+        }
+    }
+}
+
+/// Closes the sessions that were not heard since before `before`.
+async fn close_silent(namespace: Arc<Namespace>, before: Duration) -> Result<(), NotLeading> {
+    let namespace = &*namespace;
+    let mut closings = futures::stream::iter(silent(namespace, before))
+        .map(|id| namespace.expire_session(id, before))
+        .buffer_unordered(CLOSED_AT_ONCE);
+    while let Some(closed) = closings.next().await {
+        closed?;
+    }
+    Ok(())
+}
+
+/// Has sessions expire like others that the state knows and the leader does not: whoever opened one was gone when it was applied.
+/// Else each would live until the next election, and hold up everybody then who waits for what it may hold.
+fn watch_strays(namespace: &Namespace, now: Duration) {
+    let kv = namespace.kv();
+    let rows = match state::sessions(&*kv) {
+        Ok(rows) => rows,
+        Err(error) => {
+            store_failed("reading the sessions", &error);
+            return;
+        }
+    };
+    let mut strays: Vec<SessionId> = rows.into_iter().map(|(id, _)| id).collect();
+    {
+        let tables = namespace.tables();
+        strays.retain(|id| !tables.sessions.contains_key(id));
+    }
+    for id in strays {
+        // Read again: one that was closed in between is gone from the state before it is gone from memory.
+        match state::session(&*kv, id) {
+            Ok(Some(row)) => {
+                namespace.tables().sessions.entry(id).or_insert_with(|| Session::new(row, now));
+            }
+            Ok(None) => {}
+            Err(error) => {
+                store_failed("reading a session", &error);
+            }
+        }
+    }
+}
+
+fn silent(namespace: &Namespace, since: Duration) -> Vec<SessionId> {
+    let tables = namespace.tables();
+    tables.sessions.iter().filter(|(_, session)| session.seen < since).map(|(id, _)| *id).collect()
+}

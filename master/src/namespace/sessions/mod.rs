@@ -1,0 +1,59 @@
+//! Client sessions as the leader tracks them: liveness, the attached stream, and pending recalls.
+
+pub(crate) mod expiry;
+
+use super::leases::table::Recall;
+use dfs_proto::FeatureLevel;
+use dfs_proto::v1::{self, SessionRow};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// A session as the leader sees it.
+pub(crate) struct Session {
+    pub row: SessionRow,
+    /// Time since boot at its last sign of life, or at the election.
+    pub seen: Duration,
+    /// Counts the streams that attached it; only the newest one serves.
+    pub generation: watch::Sender<u64>,
+    /// It is being closed: nobody attaches it any more.
+    pub closing: bool,
+    pub attached: bool,
+    /// It did not give back a lease in time, or is evicted: it is not listened to any more, and expires when it cannot believe
+    /// any longer that it holds one.
+    pub fenced: bool,
+    /// Leases to ask it for, and inodes to ask it about, when its stream sends next.
+    pub(crate) recalls: Vec<Recall>,
+    pub(crate) asks: Vec<v1::Ask>,
+    /// How many leases it is to give back, whichever it needs least.
+    pub(crate) surplus: usize,
+    /// How many requests it has made of this leader.
+    pub requests: u64,
+    /// The newest feature level that its client supports; None until the client attaches.
+    pub max_level: Option<FeatureLevel>,
+    /// How far its client's clock was ahead at the last keep-alive.
+    pub clock_offset_ms: Option<i64>,
+    /// Wakes its stream.
+    pub wake: Arc<Notify>,
+}
+
+impl Session {
+    /// A session that nothing serves yet.
+    pub fn new(row: SessionRow, now: Duration) -> Self {
+        Self {
+            row,
+            seen: now,
+            generation: watch::Sender::new(0),
+            closing: false,
+            attached: false,
+            fenced: false,
+            recalls: Vec::new(),
+            asks: Vec::new(),
+            surplus: 0,
+            requests: 0,
+            max_level: None,
+            clock_offset_ms: None,
+            wake: Arc::default(),
+        }
+    }
+}

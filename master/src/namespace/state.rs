@@ -1,0 +1,217 @@
+//! The leader's namespace state: the session tables, the reclaim gate, and the opening and closing of sessions.
+
+use super::leases::table::{Kind, LeaseHints};
+use super::sessions::Session;
+use super::tables::SessionTables;
+use crate::chunks::manager::{ChunkManager, SessionView};
+use crate::leader::state::LeaderState;
+use crate::leader::{NotLeading, store_failed};
+use crate::state;
+use dfs_proto::v1::{self, ErrorCode, SessionRow, system, system_answer};
+use dfs_proto::{ChunkId, FsError, FsResult, SessionId};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The most sessions at a time.
+const SESSIONS_MAX: usize = 65_536;
+
+/// What is to become of the answers of a session that ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answers {
+    /// Its client has them all.
+    Forget,
+    /// Its client may ask for them in its next session.
+    Keep,
+}
+
+/// The session tables behind their lock, and the reclaim gate. Chunk management sees it as a [`SessionView`].
+pub struct SessionState {
+    tables: Mutex<SessionTables>,
+    /// The reclaim gate: true once every session from before the election has reclaimed its state or has ended.
+    reclaimed: watch::Sender<bool>,
+}
+
+impl SessionState {
+    /// The state at an election, from the session rows and lease hints in the applied state.
+    pub fn new(
+        sessions: Vec<(SessionId, SessionRow)>,
+        hints: Vec<(SessionId, v1::LeaseKind, u32)>,
+        elected: Duration,
+    ) -> Self {
+        let reclaimed = watch::Sender::new(sessions.is_empty());
+        Self { tables: Mutex::new(SessionTables::new(sessions, notes_of(hints), elected)), reclaimed }
+    }
+
+    fn tables(&self) -> MutexGuard<'_, SessionTables> {
+        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SessionView for SessionState {
+    fn exists(&self, session: SessionId) -> bool {
+        self.tables().sessions.contains_key(&session)
+    }
+
+    fn hides(&self, chunk: ChunkId) -> bool {
+        self.tables().hides(chunk)
+    }
+
+    fn show(&self, chunk: ChunkId, now: &dyn Fn() -> Duration) {
+        self.tables().show(chunk, now());
+    }
+
+    fn is_reclaimed(&self) -> bool {
+        *self.reclaimed.borrow()
+    }
+}
+
+/// The leader's state for serving clients.
+///
+/// The term owns it. Each client stream and each namespace job holds a reference.
+///
+/// Lock order: the session tables come first and are never held across an await. The only lock taken under them is that of the
+/// chunk queue, when a session is closed. Chunk management holds none of its locks when it calls [`SessionView`].
+pub struct Namespace {
+    pub leader: Arc<LeaderState>,
+    /// Places and locates chunks, and seals those of ended sessions.
+    pub chunks: Arc<ChunkManager>,
+    sessions: Arc<SessionState>,
+}
+
+impl Namespace {
+    pub fn new(leader: Arc<LeaderState>, chunks: Arc<ChunkManager>, sessions: Arc<SessionState>) -> Self {
+        Self { leader, chunks, sessions }
+    }
+
+    /// Locks the session tables.
+    pub fn tables(&self) -> MutexGuard<'_, SessionTables> {
+        self.sessions.tables()
+    }
+
+    /// The applied state.
+    pub fn kv(&self) -> Arc<dyn state::Kv> {
+        self.leader.kv()
+    }
+
+    /// Time since boot.
+    pub fn now(&self) -> Duration {
+        self.leader.now()
+    }
+
+    /// Opens the reclaim gate if `last` says that nobody is waited for any more.
+    pub fn reclaim(&self, last: bool) {
+        if last {
+            self.sessions.reclaimed.send_if_modified(|open| !std::mem::replace(open, true));
+        }
+    }
+
+    /// Waits for the reclaim gate. Bounded: whoever does not attach expires.
+    pub async fn reclaimed(&self) -> Result<(), NotLeading> {
+        let mut gate = self.sessions.reclaimed.subscribe();
+        let mut ended = self.leader.ended();
+        tokio::select! {
+            opened = gate.wait_for(|open| *open) => opened.map(|_| ()).map_err(|_| NotLeading::default()),
+            _ = ended.wait_for(|ended| *ended) => Err(NotLeading::default()),
+        }
+    }
+
+    /// Opens a new session.
+    pub async fn open_session(
+        &self,
+        nonce: u64,
+        client: &str,
+        host: &str,
+    ) -> Result<FsResult<SessionId>, NotLeading> {
+        if self.tables().sessions.len() >= SESSIONS_MAX {
+            let text = format!("{SESSIONS_MAX} sessions are open");
+            return Ok(Err(FsError::new(ErrorCode::ErrorBusy, text)));
+        }
+        let open = v1::OpenSession { nonce, client: client.to_owned(), host: host.to_owned() };
+        let id = match self.leader.master.system(system::Op::OpenSession(open)).await? {
+            Ok(system_answer::Body::Session(id)) => SessionId(id),
+            Ok(other) => {
+                let text = format!("opening a session was answered {other:?}");
+                return Ok(Err(FsError::new(ErrorCode::ErrorIo, text)));
+            }
+            Err(error) => return Ok(Err(error)),
+        };
+        let row =
+            SessionRow { nonce, client: client.to_owned(), host: host.to_owned(), ..SessionRow::default() };
+        let now = self.now();
+        self.tables().sessions.entry(id).or_insert_with(|| Session::new(row, now));
+        Ok(Ok(id))
+    }
+
+    /// Hides the inodes for which commits are prepared in chunks of sessions that have ended.
+    pub fn hide_undecided(&self, chunks: &[ChunkId]) -> std::io::Result<()> {
+        for chunk in chunks {
+            let prepared = state::prepared_in(&*self.kv(), *chunk)?;
+            if !prepared.is_empty() {
+                self.tables().hide(*chunk, prepared.into_iter().map(|(ino, _)| ino).collect());
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a session for good: opens and locks are free, its open chunks will be sealed. If that is refused (the masters' disks are
+    /// full), the session stays, nobody attaches it any more, and it is tried again when it has been silent long enough.
+    pub async fn close_session(&self, id: SessionId, answers: Answers) -> Result<(), NotLeading> {
+        let begins = self.tables().begin_closing(id);
+        self.finish_closing(id, answers, begins).await
+    }
+
+    /// The same for a session that was not heard since before `before`. One that has come back while others were closed lives on.
+    pub async fn expire_session(&self, id: SessionId, before: Duration) -> Result<(), NotLeading> {
+        let begins = self.tables().begin_expiring(id, before);
+        let Some(begins) = begins else { return Ok(()) };
+        if begins {
+            tracing::info!(session = %id, "a session expired");
+        }
+        self.finish_closing(id, Answers::Keep, begins).await
+    }
+
+    /// `begins`: it is tried for the first time.
+    async fn finish_closing(&self, id: SessionId, answers: Answers, begins: bool) -> Result<(), NotLeading> {
+        let close = v1::CloseSession { target: id.get(), keep_answers: answers == Answers::Keep };
+        match self.leader.master.system(system::Op::CloseSession(close)).await? {
+            Ok(system_answer::Body::Chunks(list)) => {
+                let chunks: Vec<ChunkId> = list.chunks.into_iter().map(ChunkId).collect();
+                // Before its leases end.
+                if let Err(error) = self.hide_undecided(&chunks) {
+                    store_failed("looking for prepared commits", &error);
+                    return Ok(());
+                }
+                for chunk in chunks {
+                    self.chunks.jobs.seal(chunk, self.tables().hides(chunk));
+                }
+            }
+            Ok(_) => {}
+            Err(error) => {
+                if begins {
+                    tracing::warn!(session = %id, %error, "a session could not be closed yet");
+                }
+                return Ok(());
+            }
+        }
+        let now = self.now();
+        let last = self.tables().end_session(id, now);
+        self.reclaim(last);
+        Ok(())
+    }
+}
+
+/// Where each session may hold leases.
+fn notes_of(leased: Vec<(SessionId, v1::LeaseKind, u32)>) -> BTreeMap<SessionId, LeaseHints> {
+    let mut notes: BTreeMap<SessionId, LeaseHints> = BTreeMap::new();
+    for (session, kind, bucket) in leased {
+        let notes = notes.entry(session).or_default();
+        match kind {
+            v1::LeaseKind::LeaseRead => notes.add(Kind::Read, bucket),
+            v1::LeaseKind::LeaseWrite => notes.add(Kind::Write, bucket),
+            v1::LeaseKind::LeaseNone => {}
+        }
+    }
+    notes
+}

@@ -1,0 +1,187 @@
+//! Checkpointing: writes a checkpoint when one is due, while entries continue to be applied, and then purges the log.
+
+use super::log::LogStore;
+use super::replica::ReplicaState;
+use super::types::{Raft, StorageError, StorageIOError, TypeConfig};
+use crate::state::Kv;
+use crate::storage::checkpoint::{CheckpointData, CheckpointWriter, Kept};
+use crate::storage::disk_reserve::is_full;
+use crate::storage::raft_meta::{AppliedRow, SnapshotMeta};
+use openraft::{AnyError, RaftSnapshotBuilder, Snapshot};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How often it is looked whether there is room for a snapshot by now.
+const ROOM_AGAIN: Duration = Duration::from_secs(10);
+
+/// A log that lost its end while the state kept it would begin after the newest snapshot, as does one whose newest snapshot was
+/// damaged, if a leader had sent that: followers could not be brought up to date. So the state is made a snapshot before
+/// anything else.
+pub(super) async fn snapshot_what_the_log_lacks(
+    log: &LogStore,
+    shared: &Arc<ReplicaState>,
+) -> std::io::Result<()> {
+    let (applied, _) = shared.applied();
+    let (purged, last) = log.ends()?;
+    let newest = shared.snapshots.list()?.first().and_then(|(meta, _)| meta.last_log_id);
+    if applied <= newest {
+        return Ok(());
+    }
+    if applied > last {
+        tracing::warn!(
+            ?applied,
+            ?last,
+            "the log ends before the state does: its last entries were lost, the state has them"
+        );
+    }
+    if applied > last || newest < purged {
+        shared.begin_snapshot().build().await?;
+    }
+    Ok(())
+}
+
+/// Has a snapshot made whenever one is due and there is room for it.
+pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
+    let (mut due, mut room) = (shared.snapshots_due(), shared.room.changes());
+    let mut metrics = raft.metrics();
+    loop {
+        let newest = metrics.borrow().snapshot;
+        if *due.borrow_and_update() <= newest.map_or(0, |id| id.index) {
+            let Ok(()) = due.changed().await else { return };
+            continue;
+        }
+        room.borrow_and_update();
+        while !shared.has_room_for_a_snapshot() {
+            tracing::warn!("no snapshot is made: there is no room on the disk");
+            if timeout(ROOM_AGAIN, room.changed()).await.is_ok_and(|changed| changed.is_err()) {
+                return;
+            }
+        }
+        if let Err(error) = raft.trigger().snapshot().await {
+            tracing::debug!(%error, "no snapshot was made");
+            return;
+        }
+        // Raft passes over a trigger while it writes a snapshot, so the next one may be too old. One that fails is not tried again until
+        // another is due.
+        tokio::select! {
+            biased;
+            _ = due.changed() => {}
+            _ = metrics.wait_for(|now| now.snapshot != newest) => {}
+        }
+    }
+}
+
+/// Purges the log up to where two snapshots make it superfluous.
+pub(super) async fn purge(raft: Raft, mut upto: watch::Receiver<Option<u64>>) {
+    while upto.changed().await.is_ok() {
+        let index = *upto.borrow_and_update();
+        if let Some(index) = index
+            && let Err(error) = raft.trigger().purge_log(index).await
+        {
+            tracing::debug!(%error, "the log was not purged");
+            return;
+        }
+    }
+}
+
+/// No entry is applied while a piece of a snapshot is read. So while entries come, it pauses after each piece for so many times as long as
+/// that took, but no longer than [`LONGEST_PAUSE`].
+const PAUSE_FACTOR: u32 = 3;
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+
+/// What follows a piece of a snapshot.
+pub(crate) enum Next {
+    GoOn,
+    /// The next piece, after a pause in which entries are applied.
+    GiveWay,
+    Finish,
+    /// A leader's snapshot has replaced the state.
+    GiveUp,
+}
+
+/// Builds one checkpoint while entries continue to be applied.
+pub struct CheckpointBuilder {
+    pub(crate) shared: Arc<ReplicaState>,
+    pub(crate) number: u64,
+    pub(crate) meta: SnapshotMeta,
+}
+
+impl Drop for CheckpointBuilder {
+    fn drop(&mut self) {
+        self.shared.exports.end(self.number);
+    }
+}
+
+impl CheckpointBuilder {
+    /// Writes the snapshot and puts it in place. None: a leader's snapshot replaced the state meanwhile.
+    ///
+    /// # Errors
+    /// When the store cannot be read or the snapshot cannot be written.
+    pub async fn build(&mut self) -> io::Result<Option<Kept>> {
+        let (shared, number) = (Arc::clone(&self.shared), self.number);
+        let begun = shared.env.clock.boot();
+        let header = AppliedRow::of_snapshot(&self.meta, &shared.cluster);
+        tracing::info!(snapshot = %self.meta.snapshot_id, "a snapshot is begun");
+        let name = format!("build-{number}");
+        let env = shared.env.clone();
+        let mut writer = {
+            let shared = Arc::clone(&shared);
+            env.blocking(move || CheckpointWriter::new(shared.snapshots.draft(&name)?, &header)).await?
+        };
+        loop {
+            let (from, asked) = (Arc::clone(&shared), env.clock.boot());
+            let piece = move || from.write_piece(number, &mut writer).map(|next| (writer, next));
+            let next;
+            (writer, next) = env.blocking(piece).await?;
+            match next {
+                Next::GoOn => tokio::task::yield_now().await,
+                Next::GiveWay => {
+                    let took = env.clock.boot() - asked;
+                    tokio::time::sleep((took * PAUSE_FACTOR).min(LONGEST_PAUSE)).await;
+                }
+                Next::Finish => break,
+                Next::GiveUp => return Ok(None),
+            }
+        }
+        shared.exports.end(number);
+        let keeper = Arc::clone(&shared);
+        let keep = move || {
+            // A store older than the newest snapshot would be built again at the next start.
+            keeper.store.flush()?;
+            keeper.snapshots.keep(writer.finish()?, &keeper.cluster)
+        };
+        let (kept, older) = env.blocking(keep).await?;
+        shared.note_snapshot(&kept)?;
+        let took_ms = (shared.env.clock.boot() - begun).as_millis();
+        tracing::info!(snapshot = %kept.0.snapshot_id, bytes = kept.1.length()?, %took_ms, "a snapshot was written");
+        shared.purge.send_replace(older);
+        Ok(Some(kept))
+    }
+}
+
+pub(super) fn raft_snapshot((meta, data): Kept) -> Snapshot<TypeConfig> {
+    Snapshot { meta, snapshot: Box::new(data) }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+        let built = match self.build().await {
+            Ok(Some(kept)) => Ok(Some(kept)),
+            Ok(None) => self.shared.newest(),
+            // Somebody else has filled the disk meanwhile. The log is whole: a snapshot may be made later.
+            Err(error) if is_full(&error) => {
+                tracing::error!(%error, "no snapshot is made: there is no room on the disk");
+                self.shared.newest()
+            }
+            Err(error) => Err(error),
+        };
+        built
+            // One of nothing is older than whatever Raft knows.
+            .map(|kept| kept.unwrap_or_else(|| (SnapshotMeta::default(), CheckpointData::empty())))
+            .map(raft_snapshot)
+            .map_err(|error| StorageIOError::write_snapshot(None, AnyError::new(&error)).into())
+    }
+}

@@ -1,0 +1,112 @@
+//! Torn write detection: truncates a last record that a power loss left incomplete, and refuses any other damage.
+//!
+//! A record is torn if one of its 512-byte sectors was never written, and so reads as zeroes, and no complete record follows.
+
+use super::disk::LogTypes;
+use crate::raft::startup::REMEDY;
+use crate::storage::files::invalid;
+use crate::storage::log_record::MAGIC;
+use raft_log::codeq::Decode;
+use raft_log::{RaftLogAction, RaftLogRecord, WALRecord};
+use std::path::Path;
+use std::{fs, io};
+
+/// Record type, log id, payload header: what stands before a payload's bytes.
+const BEFORE_MAGIC: usize = 4 + 24;
+pub(super) const SECTOR: usize = 512;
+/// In so many bytes of a record is everything that its length depends on.
+const LENGTHS_WITHIN: usize = 256;
+
+/// Cuts a torn last record off the last log file. What raft-log repairs itself (a record that the file's end cuts off,
+/// zeroes to the end) is left to it.
+pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
+    let bytes = fs::read(path)?;
+    let mut at = 0;
+    let error = loop {
+        if at == bytes.len() {
+            return Ok(());
+        }
+        let mut rest = &bytes[at..];
+        match RaftLogRecord::<LogTypes>::decode(&mut rest) {
+            Ok(_) => at = bytes.len() - rest.len(),
+            Err(error) => break error,
+        }
+    };
+    let tail = &bytes[at..];
+    let changed = || {
+        invalid(format!(
+            "the Raft log is damaged at byte {at} of {} ({error}): it was written whole and has changed since; {REMEDY}",
+            path.display(),
+        ))
+    };
+    if is_one_bit_from_whole(tail) {
+        return Err(changed());
+    }
+    if error.kind() == io::ErrorKind::UnexpectedEof && find_record(&tail[1..]).is_none()
+        || tail.iter().all(|byte| *byte == 0)
+    {
+        return Ok(());
+    }
+    if let Some(behind) = find_record(&tail[1..]) {
+        return Err(invalid(format!(
+            "the Raft log is damaged at byte {at} of {} ({error}) and whole entries follow at byte {}: refusing to drop \
+             them; {REMEDY}",
+            path.display(),
+            at + 1 + behind,
+        )));
+    }
+    if !has_unwritten_sector(at, tail) {
+        return Err(changed());
+    }
+    tracing::warn!(file = %path.display(), at, bytes = tail.len(), "cut off the last write of the Raft log, torn by a power loss");
+    let file = fs::OpenOptions::new().write(true).open(path)?;
+    file.set_len(at as u64)?;
+    file.sync_all()
+}
+
+/// Whether the tail is a whole record but for a bit in what says how long it is. Such a record may seem to be cut off by the
+/// file's end, as if it had never been written whole.
+fn is_one_bit_from_whole(tail: &[u8]) -> bool {
+    let mut bytes = tail.to_vec();
+    // Type, log id, payload header; small records have nothing else.
+    (0..tail.len().min(LENGTHS_WITHIN) * 8).any(|bit| {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        let mut rest = bytes.as_slice();
+        let whole = RaftLogRecord::<LogTypes>::decode(&mut rest).is_ok() && has_no_entry(rest);
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        whole
+    })
+}
+
+/// Whether nothing is left but whole notes of what is committed, which stand behind entries.
+fn has_no_entry(mut rest: &[u8]) -> bool {
+    while !rest.is_empty() {
+        let record = RaftLogRecord::<LogTypes>::decode(&mut rest);
+        if !matches!(record, Ok(WALRecord::Action(RaftLogAction::Commit(_)))) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Where the next whole entry begins.
+fn find_record(bytes: &[u8]) -> Option<usize> {
+    let magic = MAGIC.to_be_bytes();
+    (BEFORE_MAGIC..bytes.len().saturating_sub(4)).find_map(|at| {
+        if bytes[at..at + 4] != magic {
+            return None;
+        }
+        let start = at - BEFORE_MAGIC;
+        match RaftLogRecord::<LogTypes>::decode(&bytes[start..]) {
+            Ok(WALRecord::Action(RaftLogAction::Append(..))) => Some(start),
+            _ => None,
+        }
+    })
+}
+
+/// Whether some disk sector that belongs to the bytes was never written. They stand at `at` in their file.
+fn has_unwritten_sector(at: usize, bytes: &[u8]) -> bool {
+    let first = (SECTOR - at % SECTOR).min(bytes.len());
+    let (head, rest) = bytes.split_at(first);
+    std::iter::once(head).chain(rest.chunks(SECTOR)).any(|sector| sector.iter().all(|byte| *byte == 0))
+}

@@ -1,0 +1,6 @@
+//! The Raft transport: authenticated connections to the other masters, and the messages sent over them.
+
+pub(crate) mod auth;
+pub(crate) mod log_position;
+pub(crate) mod network;
+mod replication;

@@ -1,0 +1,42 @@
+//! The gRPC services for clients, chunk daemons and operators. Each decodes a request, calls a subsystem of the current term, and
+//! encodes the response.
+
+mod admin;
+mod control;
+mod session;
+mod session_stream;
+mod status;
+
+use crate::leader::supervisor::Supervisor;
+use crate::subsystems::Subsystems;
+use dfs_proto::v1;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a peer may take to introduce itself.
+const HELLO_WAIT: Duration = Duration::from_secs(10);
+
+/// The service for clients.
+pub fn session_service(
+    supervisor: &Arc<Supervisor<Subsystems>>,
+) -> v1::session_server::SessionServer<session::SessionService> {
+    v1::session_server::SessionServer::new(session::SessionService::new(Arc::clone(supervisor)))
+        .max_decoding_message_size(dfs_proto::limits::SESSION_MESSAGE_MAX)
+        .max_encoding_message_size(dfs_proto::limits::MESSAGE_MAX)
+}
+
+/// The service for chunk daemons.
+pub fn control_service(
+    supervisor: &Arc<Supervisor<Subsystems>>,
+) -> v1::control_server::ControlServer<control::ControlService> {
+    v1::control_server::ControlServer::new(control::ControlService::new(Arc::clone(supervisor)))
+        .max_decoding_message_size(dfs_proto::limits::MESSAGE_MAX)
+        .max_encoding_message_size(dfs_proto::limits::MESSAGE_MAX)
+}
+
+/// The service for operators.
+pub fn admin_service(
+    supervisor: &Arc<Supervisor<Subsystems>>,
+) -> v1::admin_server::AdminServer<admin::AdminService> {
+    v1::admin_server::AdminServer::new(admin::AdminService::new(Arc::clone(supervisor)))
+}

@@ -1,0 +1,234 @@
+//! Cluster status: collects the figures and warnings that `dfs status` shows.
+
+use crate::chunks::nodes::{admission, millis};
+use crate::chunks::repair::queue::Progress;
+use crate::chunks::scanner::plan::ScanSummary;
+use crate::chunks::{compact, write_quorum};
+use crate::leader::{clock_skew, membership, store_failed, upgrade};
+use crate::namespace::sessions::Session;
+use crate::state;
+use crate::subsystems::Subsystems;
+use dfs_proto::v1::{
+    CompactionStatus, MasterStatus, NodeStatus, RepairStatus, SessionStatus, StateCacheStatus, StatusReply,
+};
+use dfs_proto::{FeatureLevel, InodeNo, NodeId};
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+use tonic::Status;
+
+/// Orphans are counted up to here.
+const ORPHANS_MAX: usize = 100_000;
+/// Up to where files are counted whose chunks have not all got what was set.
+const REVIEWS_MAX: usize = 100_000;
+
+pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
+    let master = &term.leader.master;
+    let kv = master.node.kv();
+    let failed = |what: &str, error: std::io::Error| Status::internal(store_failed(what, &error).to_string());
+    let cluster = state::cluster_row(&*kv)
+        .map_err(|error| failed("reading the cluster's counters", error))?
+        .unwrap_or_default();
+    let orphans = state::orphans(&*kv, InodeNo(0), ORPHANS_MAX)
+        .map_err(|error| failed("reading the orphans", error))?
+        .len();
+    let reviews = state::reviews(&*kv, InodeNo(0), REVIEWS_MAX)
+        .map_err(|error| failed("reading which files' replicas were set", error))?
+        .len();
+    let (raft, cache) = (master.node.status(), master.node.cache_hits());
+    let census = *term.chunks.census.lock().unwrap_or_else(PoisonError::into_inner);
+    let flawed = term.chunks.repairs.flaws_by_node();
+    let mut nodes = term.chunks.nodes.status();
+    for (node, ..) in &mut nodes {
+        node.flawed = flawed.get(&NodeId(node.node)).copied().unwrap_or(0);
+    }
+    let space = term.chunks.nodes.space();
+    let (parked, _) = term.chunks.jobs.sealing();
+    let backups =
+        state::retention::holds(&*kv).map_err(|error| failed("reading the holds of backups", error))?;
+    let min_replicas = write_quorum::required(&term.chunks, 0, term.leader.replicas);
+    let replicas = u64::from(term.leader.replicas.max(1));
+    let masters: Vec<MasterStatus> = raft
+        .members
+        .iter()
+        .map(|member| MasterStatus {
+            id: member.id,
+            address: member.address.clone(),
+            leader: member.leader,
+            voter: member.voter,
+            matched: member.matched,
+            ..MasterStatus::default()
+        })
+        .collect();
+    Ok(StatusReply {
+        leader: String::new(),
+        cluster_id: master.cluster_id.clone(),
+        term: raft.term,
+        applied: raft.applied,
+        snapshot: raft.snapshot,
+        warnings: [
+            membership::warnings(&masters, |id| master.node.is_silent(id)),
+            warnings(term, &nodes, &census, parked, min_replicas),
+        ]
+        .concat(),
+        masters,
+        nodes: nodes.into_iter().map(|(status, ..)| status).collect(),
+        sessions: Vec::new(),
+        files: cluster.files,
+        chunks: cluster.chunks,
+        live_bytes: cluster.live_bytes,
+        under_replicated: census.under_replicated,
+        waiting_seal: census.fenced,
+        surplus: census.surplus,
+        reviews: reviews as u64,
+        replicas: term.leader.replicas,
+        chunk_size: term.leader.chunk_size,
+        total_bytes: space.total / replicas,
+        free_bytes: space.free / replicas,
+        orphans: orphans as u64,
+        repair: Some(repair(&term.chunks.repairs.progress(term.leader.now()))),
+        compaction: Some(compaction(&term.chunks.compactions.progress())),
+        backup_held_bytes: if backups.is_empty() { 0 } else { census.held_bytes },
+        backups,
+        min_replicas: u32::try_from(min_replicas).unwrap_or(u32::MAX),
+        lost_chunks: census.lost,
+        challenge: term.leader.challenge,
+        state_cache: Some(StateCacheStatus { watched: cache.watched, hits: cache.hits }),
+        ..StatusReply::default()
+    })
+}
+
+/// Adds what the leader knows of feature levels, refused chunk daemons and clocks.
+pub(super) fn add_levels_and_clocks(term: &Subsystems, reply: &mut StatusReply) -> Result<(), Status> {
+    let level = term.leader.master.level().map_err(|error| Status::internal(error.to_string()))?;
+    (reply.level, reply.max_level) = (level.get(), FeatureLevel::NEWEST.get());
+    if level < FeatureLevel::NEWEST {
+        reply.upgrade_blockers = upgrade::blockers(&term.leader, || term.chunks.daemons());
+    }
+    reply.history.clone_from(&term.leader.history);
+    reply.masters.iter_mut().for_each(|master| term.leader.upgrades.annotate(master));
+    reply.warnings.extend(term.chunks.refusals.warnings(term.leader.now()));
+    reply.warnings.extend(admission::shared_addresses(&reply.nodes));
+    let skewed = sessions(term, |session| clock_skew::is_skewed(session.clock_offset_ms));
+    reply.warnings.extend(clock_skew::warnings(&reply.masters, &reply.nodes, &skewed));
+    reply.now_ms = term.leader.master.env.clock.system_ms();
+    Ok(())
+}
+
+fn repair(progress: &Progress) -> RepairStatus {
+    RepairStatus {
+        waiting: progress.waiting,
+        copying: progress.copying,
+        copied: progress.copied,
+        copied_bytes: progress.copied_bytes,
+        failed: progress.failed,
+        bytes_per_second: progress.bytes_per_second,
+        flawed: progress.flaws,
+    }
+}
+
+fn compaction(progress: &compact::Progress) -> CompactionStatus {
+    CompactionStatus {
+        waiting: progress.waiting,
+        waiting_bytes: progress.waiting_bytes,
+        running: progress.running,
+        compacted: progress.compacted,
+        moved_bytes: progress.moved_bytes,
+        failed: progress.failed,
+        defragmented: progress.defragmented,
+    }
+}
+
+fn warnings(
+    term: &Subsystems,
+    nodes: &[(NodeStatus, u64, Vec<String>)],
+    census: &ScanSummary,
+    parked: usize,
+    min_replicas: usize,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let wanted = usize::try_from(term.leader.replicas).unwrap_or(1);
+    let up: Vec<&NodeStatus> =
+        nodes.iter().map(|(node, ..)| node).filter(|node| node.state == "up").collect();
+    let hosts: BTreeSet<&str> = up.iter().map(|node| node.host.as_str()).collect();
+    if up.is_empty() {
+        warnings.push("no chunk daemon is up: nothing can be written, and files cannot be read".to_owned());
+    } else if up.len() < min_replicas {
+        warnings.push(format!(
+            "a write needs {min_replicas} replicas (min_replicas), but only {} of {} chunk daemons are up: writes wait, then fail",
+            up.len(),
+            nodes.len()
+        ));
+    } else if up.len() < wanted {
+        warnings.push(format!(
+            "{} of the {wanted} chunk daemons needed for {wanted} replicas are up: new chunks have fewer replicas",
+            up.len()
+        ));
+    } else if hosts.len() < wanted {
+        warnings.push(format!(
+            "the chunk daemons are on {} host{}: some of {wanted} replicas share a host",
+            hosts.len(),
+            if hosts.len() == 1 { "" } else { "s" }
+        ));
+    }
+    for (node, unknown, failed) in nodes {
+        if node.state != "up" {
+            warnings.push(format!(
+                "chunk daemon {:016x} at {} is {}, last seen {} s ago",
+                node.node,
+                node.address,
+                node.state,
+                node.last_seen_ms / 1000
+            ));
+        }
+        if node.flawed > 0 {
+            warnings.push(format!(
+                "chunk daemon {:016x} has {} damaged or missing replicas",
+                node.node, node.flawed
+            ));
+        }
+        if *unknown > 0 {
+            warnings.push(format!(
+                "chunk daemon {:016x} has {} chunks that this cluster does not know; they are left alone",
+                node.node, unknown
+            ));
+        }
+        for path in failed {
+            warnings.push(format!(
+                "chunk daemon {:016x}: the directory {path} has failed, or its disk is not mounted",
+                node.node
+            ));
+        }
+    }
+    if census.unavailable > 0 {
+        warnings.push(format!("{} chunks have no replica on a living daemon", census.unavailable));
+    }
+    if census.lost > 0 {
+        warnings.push(format!(
+            "{} chunks cannot be repaired: no live chunk daemon has a replica; `dfs fsck` names the files",
+            census.lost
+        ));
+    }
+    if parked > 0 {
+        warnings.push(format!("{parked} chunks wait for a daemon that has all their bytes, or for room"));
+    }
+    warnings
+}
+
+pub(super) fn sessions(term: &Subsystems, wanted: impl Fn(&Session) -> bool) -> Vec<SessionStatus> {
+    let now = term.leader.now();
+    let tables = term.namespace.tables();
+    let status =
+        tables.sessions.iter().filter(|(_, session)| wanted(session)).map(|(id, session)| SessionStatus {
+            session: id.get(),
+            client: session.row.client.clone(),
+            host: session.row.host.clone(),
+            last_seen_ms: millis(now.saturating_sub(session.seen)),
+            opens: tables.opens.count(*id) as u64,
+            locks: tables.locks.table.count(*id) as u64,
+            leases: tables.leases.count(*id) as u64,
+            requests: session.requests,
+            max_level: session.max_level.map_or(0, FeatureLevel::get),
+            clock_offset_ms: session.clock_offset_ms,
+        });
+    status.collect()
+}

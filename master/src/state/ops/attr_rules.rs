@@ -1,0 +1,159 @@
+//! Attribute rules that setattr and commit share: who may change mode, owner and times, and which privileges a write clears.
+
+use crate::state::context::{ApplyContext, Caller};
+use crate::state::kv::Tx;
+use crate::state::permissions::{self, SET_GID, WRITE, acl};
+use crate::state::rows::{Inode, OpResult, refused};
+use dfs_proto::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
+use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
+
+/// What a client kept with the bytes of a file, to be set when they are committed: mode, owner and times.
+pub fn set_with_bytes(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    inode: &mut Inode,
+    op: &v1::SetAttr,
+) -> OpResult<()> {
+    if op.by_handle || op.size.is_some() || op.flags.is_some() || op.sets_policy() {
+        return refused(ErrorCode::ErrorInvalid, "only mode, owner and times are set together with bytes");
+    }
+    check_flags(inode, op)?;
+    check_owner(by.cred, inode, op)?;
+    check_times(&s.tx, by.cred, inode, op)?;
+    set_mode_and_owner(s, by, inode, op)?;
+    set_times(s, inode, op);
+    Ok(())
+}
+
+pub(super) fn chowns(op: &v1::SetAttr) -> bool {
+    op.uid.is_some() || op.gid.is_some()
+}
+
+pub(super) fn set_mode_and_owner(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    inode: &mut Inode,
+    op: &v1::SetAttr,
+) -> OpResult<()> {
+    if (op.kill_priv || chowns(op)) && !inode.is_dir() {
+        drop_privileges(s, by.cred, inode)?;
+    }
+    inode.attr.uid = op.uid.unwrap_or(inode.attr.uid);
+    inode.attr.gid = op.gid.unwrap_or(inode.attr.gid);
+    match op.mode {
+        Some(mode) => chmod(s, by.cred, inode, mode),
+        None => Ok(()),
+    }
+}
+
+/// Sets the permission bits, the ACL with them.
+fn chmod(s: &mut ApplyContext<'_>, cred: &Cred, inode: &mut Inode, mode: u32) -> OpResult<()> {
+    let foreign = !permissions::is_root(cred) && !permissions::in_group(cred, inode.attr.gid);
+    inode.attr.mode = mode & 0o7777 & if foreign { !SET_GID } else { !0 };
+    if let Some(mut list) = acl::access_acl(&s.tx, inode)? {
+        list.chmod(mode);
+        s.tx.put_xattr(inode.ino(), acl::ACCESS, &list.encode())?;
+    }
+    Ok(())
+}
+
+pub(super) fn set_times(s: &ApplyContext<'_>, inode: &mut Inode, op: &v1::SetAttr) {
+    if op.atime_now {
+        inode.attr.atime = Some(s.now);
+    } else if op.atime.is_some() {
+        inode.attr.atime = op.atime;
+    }
+    if op.mtime_now {
+        inode.attr.mtime = Some(s.now);
+    } else if op.mtime.is_some() {
+        inode.attr.mtime = op.mtime;
+    }
+}
+
+/// setuid and setgid end when somebody else's bytes or owner come in: setattr_should_drop_suidgid() of the kernel.
+pub fn drop_privileges(s: &mut ApplyContext<'_>, writer: &Cred, inode: &mut Inode) -> OpResult<()> {
+    drop_capability(s, inode)?;
+    inode.attr.mode = writer.end_privileges(inode.attr.mode, inode.attr.gid);
+    Ok(())
+}
+
+/// The same after a write or a truncate, which leave root's bits alone but not capabilities.
+pub fn drop_privileges_unless_root(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    inode: &mut Inode,
+) -> OpResult<()> {
+    if permissions::is_root(by.cred) { drop_capability(s, inode) } else { drop_privileges(s, by.cred, inode) }
+}
+
+fn drop_capability(s: &mut ApplyContext<'_>, inode: &mut Inode) -> OpResult<()> {
+    if inode.attr.has_capability {
+        s.tx.delete_xattr(inode.ino(), CAPABILITY)?;
+        inode.attr.has_capability = false;
+    }
+    Ok(())
+}
+
+fn times_set(op: &v1::SetAttr) -> bool {
+    let atime = op.atime.is_some() && !op.atime_now;
+    let mtime = op.mtime.is_some() && !op.mtime_now;
+    // utimensat(2): with one time left as it is, "now" is a time like any other. A truncate says "now" for mtime alone.
+    let one_now = op.atime_now != op.mtime_now && op.size.is_none();
+    atime || mtime || one_now
+}
+
+pub(super) fn check_flags(inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
+    let changes =
+        op.mode.is_some() || op.uid.is_some() || op.gid.is_some() || op.sets_policy() || times_set(op);
+    let touches = op.atime_now || op.mtime_now;
+    if (changes && inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND))
+        || (touches && inode.has_flag(FLAG_IMMUTABLE))
+        || (op.size.is_some() && inode.has_flag(FLAG_APPEND))
+    {
+        return refused(ErrorCode::ErrorNotPermitted, "the immutable or append-only flag is set");
+    }
+    Ok(())
+}
+
+pub(super) fn check_owner(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
+    let attr = &inode.attr;
+    let owner = cred.uid == attr.uid;
+    let may_uid = op.uid.is_none_or(|uid| owner && uid == attr.uid);
+    let may_gid = op.gid.is_none_or(|gid| owner && (gid == attr.gid || permissions::in_group(cred, gid)));
+    if !permissions::is_root(cred) && (!may_uid || !may_gid) {
+        return refused(ErrorCode::ErrorNotPermitted, "chown is not allowed");
+    }
+    if op.uid == Some(u32::MAX) || op.gid == Some(u32::MAX) {
+        return refused(ErrorCode::ErrorInvalid, "-1 is nobody's number");
+    }
+    // A chown that names nobody, which chown(2) allows to anyone, ends privileges nevertheless.
+    let drops = op.kill_priv
+        && op.size.is_none()
+        && !inode.is_dir()
+        && cred.end_privileges(attr.mode, attr.gid) != attr.mode;
+    if (op.mode.is_some() || drops) && !permissions::owns(cred, attr) {
+        return refused(ErrorCode::ErrorNotPermitted, "the mode is the owner's to change");
+    }
+    if op.mode.is_some() && inode.kind() == Kind::Symlink {
+        return refused(ErrorCode::ErrorNotSupported, "symlinks have no mode of their own");
+    }
+    Ok(())
+}
+
+pub(super) fn check_times(tx: &Tx<'_>, cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
+    let mut given = [op.atime, op.mtime].into_iter().flatten();
+    if given.any(|time| time.nanos >= 1_000_000_000) {
+        return refused(ErrorCode::ErrorInvalid, "nanoseconds of a second or more");
+    }
+    if permissions::owns(cred, &inode.attr) {
+        return Ok(());
+    }
+    if times_set(op) {
+        return refused(ErrorCode::ErrorNotPermitted, "setting times is for the owner");
+    }
+    let authorised = op.size.is_some() || op.by_handle || op.uid.is_some() || op.gid.is_some();
+    if (op.atime_now || op.mtime_now) && !authorised {
+        return permissions::require(tx, cred, inode, WRITE);
+    }
+    Ok(())
+}

@@ -1,0 +1,6 @@
+//! Chunk operations: the chunk lifecycle, the daemon registry, compaction and defragmentation.
+
+pub(crate) mod compact;
+pub(crate) mod defragment;
+pub(crate) mod lifecycle;
+pub(crate) mod nodes;

@@ -1,0 +1,7 @@
+//! Operations: what each command does to the state, grouped by what it changes.
+
+mod attr_rules;
+pub(crate) mod chunks;
+pub(crate) mod data;
+pub(crate) mod namespace;
+pub(crate) mod session;

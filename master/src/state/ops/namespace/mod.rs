@@ -1,0 +1,9 @@
+//! Namespace operations: create, remove, rename, attributes and orphans.
+
+pub(crate) mod attr;
+pub(crate) mod create;
+pub(crate) mod orphan;
+pub(crate) mod remove;
+pub(crate) mod rename;
+mod storage_policy;
+pub(crate) mod xattr;
