@@ -1,0 +1,140 @@
+//! Recovery from quorum loss: turns the log and state of the last surviving master into a group of one.
+//!
+//! ```text
+//!   IDENTITY, log/, snapshots/, state-N/ ──> RECOVERY: all of it as a backup file, synced and checked
+//!        ──> IDENTITY first, then the rest, moved into before-recovery/ ──> RECOVERY restored (`restore`) ──> served
+//! ```
+//!
+//! Every log entry is applied, even one that may not have been committed: its proposer was never told that it failed. Entries
+//! that only the lost masters had are lost. Recovery therefore works like a restore and has the same effects: it skips every
+//! number that those entries may have assigned, ends all sessions, and shows chunk daemons and other masters a later group. A
+//! crash at any point leaves a directory that no master uses and that a repeated recovery resumes.
+
+use super::file::{self, Backup};
+use super::restore::{Restore, Restored};
+use crate::error::StartError;
+use crate::raft::replay::replay;
+use crate::raft::replica::ReplicaState;
+use crate::raft::startup;
+use crate::storage::files::sync_dir;
+use crate::storage::identity::{self, BEFORE, RECOVERY, RESTORING};
+use dfs_env::Env;
+use std::fs;
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+/// Makes a stopped master's data directory that of a group of one; `restore` says whose, its file is not used.
+///
+/// # Errors
+/// `Usage` when the directory is no master's of this cluster, or its master had not caught up with the others; `Failed` when
+/// another process uses it, or it cannot be read or written.
+pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Restored, StartError> {
+    let dir = restore.dir.clone();
+    let failed = |error: io::Error| {
+        StartError::Failed(format!("data directory {}: {error}", dir.display()).replace('\n', " "))
+    };
+    let before = dir.join(BEFORE);
+    // Once it is not there any more everything needed is in RECOVERY.
+    if dir.join("IDENTITY").exists() {
+        if before.exists() && !dir.join(RECOVERY).exists() {
+            let text = format!(
+                "data directory {}: {BEFORE} is there from an earlier recovery: move it away",
+                dir.display()
+            );
+            return Err(StartError::Usage(text));
+        }
+        write_recovery(env, &restore, cache_bytes).await?;
+        let lock = identity::lock(&dir)?;
+        let (from, to) = (dir.clone(), before.clone());
+        env.blocking(move || {
+            fs::create_dir_all(&to)?;
+            fs::rename(from.join("IDENTITY"), to.join("IDENTITY"))?;
+            sync_dir(&to)?;
+            sync_dir(&from)
+        })
+        .await
+        .map_err(failed)?;
+        drop(lock);
+    } else if !dir.join(RECOVERY).exists() {
+        return Err(StartError::Usage(format!(
+            "data directory {}: there is no master's data in it",
+            dir.display()
+        )));
+    }
+    if !dir.join(RESTORING).exists() {
+        move_away(&dir, &before).map_err(failed)?;
+    }
+    let file = dir.join(RECOVERY);
+    let restored = Restore { file: file.clone(), ..restore }.run(env).await?;
+    fs::remove_file(&file).and_then(|()| sync_dir(&dir)).map_err(failed)?;
+    Ok(restored)
+}
+
+/// Applies what the log has, and writes the state to RECOVERY.
+async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Result<(), StartError> {
+    let (dir, cluster, id) = (restore.dir.clone(), restore.cluster.clone(), restore.id);
+    let failed = |error: &dyn std::fmt::Display| {
+        StartError::Failed(format!("data directory {}: {error}", restore.dir.display()).replace('\n', " "))
+    };
+    let disk = env.clone();
+    let opened =
+        env.blocking(move || Ok(startup::open_disk(&disk, &dir, &cluster, id, false, cache_bytes, 0))).await;
+    let opened = opened.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))?;
+    if opened.joining.active() {
+        return Err(StartError::Usage(format!(
+            "data directory {}: its master had not caught up with the others: it has not what they had",
+            restore.dir.display()
+        )));
+    }
+    let (store, log, lock) = (Arc::clone(&opened.store), opened.log.clone(), opened.lock);
+    let shared = ReplicaState::new(
+        env.clone(),
+        restore.cluster.clone(),
+        opened.store,
+        opened.snapshots,
+        opened.joining,
+        opened.room,
+        u64::MAX,
+    );
+    let shared = Arc::new(shared.map_err(|error| failed(&error))?);
+    let (_, last) = log.ends().map_err(|error| failed(&error))?;
+    replay(log.clone(), &shared, last).await.map_err(|error| failed(&error))?;
+    let path = restore.dir.join(RECOVERY);
+    let written = env
+        .blocking(move || {
+            write(&shared, &path)?;
+            drop(shared);
+            log.close();
+            store.close()
+        })
+        .await;
+    drop(lock);
+    written.map_err(|error| failed(&error))
+}
+
+fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
+    let draft = path.with_extension("tmp");
+    let mut file = fs::File::create(&draft)?;
+    let mut backup = Backup::begin(shared)?;
+    while let Some(bytes) = backup.piece()? {
+        file.write_all(&bytes)?;
+    }
+    file.sync_all()?;
+    file::check(&draft)?;
+    fs::rename(&draft, path)?;
+    sync_dir(path.parent().unwrap_or(path))
+}
+
+/// Moves what the lost group had out of the way. It is kept: nobody else has it.
+fn move_away(dir: &Path, before: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        let stays = name == "LOCK" || name == "lost+found" || name == RECOVERY || name == BEFORE;
+        if !stays {
+            fs::rename(dir.join(&name), before.join(&name))?;
+        }
+    }
+    sync_dir(before)?;
+    sync_dir(dir)
+}

@@ -1,0 +1,124 @@
+//! Backup streaming: the leader sends a consistent copy of the state, in signed parts, to a caller that has the cluster key.
+
+use super::file::Backup;
+use super::retention;
+use super::state::Backups;
+use dfs_proto::limits::BACKUP_PROGRESS_MS;
+use dfs_proto::token::ClusterKey;
+use dfs_proto::v1::{BackupHold, BackupPart};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+/// What the proof of a part is made of.
+pub const PART: &str = "backup part";
+
+/// The bytes whose MAC proves that a part is of this backup, in its place.
+#[must_use]
+pub fn part_bytes(call_ms: u64, offset: u64, last: bool, data: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(17 + data.len());
+    bytes.extend(call_ms.to_le_bytes());
+    bytes.extend(offset.to_le_bytes());
+    bytes.push(u8::from(last));
+    bytes.extend(data);
+    bytes
+}
+
+/// Begins a backup whose chunks are kept for `keep_s` seconds. One runs at a time, as rows that change meanwhile are kept in memory.
+pub fn start(
+    backups: Arc<Backups>,
+    call_ms: u64,
+    keep_s: u64,
+) -> Result<ReceiverStream<Result<BackupPart, Status>>, Status> {
+    let alone = Arc::clone(&backups.permit).try_acquire_owned();
+    let alone = alone.map_err(|_| Status::resource_exhausted("another backup is being taken"))?;
+    let (parts, outgoing) = mpsc::channel(1);
+    // In a task of its own: a caller that goes away must not leave a hold behind.
+    tokio::spawn(async move {
+        match retention::begin(&backups, keep_s).await {
+            Ok(hold) => run(&backups, call_ms, hold, &parts).await,
+            Err(status) => drop(parts.try_send(Err(status))),
+        }
+        drop(alone);
+    });
+    Ok(ReceiverStream::new(outgoing))
+}
+
+/// Sends a backup, until it is complete, nobody listens or takes anything, or this master leads no more.
+async fn run(
+    backups: &Arc<Backups>,
+    call_ms: u64,
+    hold: Option<BackupHold>,
+    parts: &mpsc::Sender<Result<BackupPart, Status>>,
+) {
+    let mut ended = backups.leader.ended();
+    let result = tokio::select! {
+        result = send(backups, call_ms, hold, parts) => result,
+        _ = ended.wait_for(|ended| *ended) => Err(Status::unavailable("this master does not lead any more")),
+    };
+    match result {
+        Ok(bytes) => tracing::info!(bytes, backup = hold.map(|hold| hold.id), "a backup was taken"),
+        Err(status) => {
+            tracing::warn!(error = status.message(), "a backup was not completed");
+            if let Some(hold) = hold {
+                // After a change of leader this fails, and the hold stays until it expires or is released.
+                drop(retention::release(backups, hold.id, "the backup was not completed").await);
+            }
+            // The caller may have gone, or may have stopped reading.
+            drop(parts.try_send(Err(status)));
+        }
+    }
+}
+
+async fn send(
+    backups: &Arc<Backups>,
+    call_ms: u64,
+    hold: Option<BackupHold>,
+    parts: &mpsc::Sender<Result<BackupPart, Status>>,
+) -> Result<u64, Status> {
+    backups
+        .leader
+        .master
+        .confirm()
+        .await
+        .map_err(|_| Status::unavailable("this master does not lead any more"))?;
+    let env = &backups.leader.master.env;
+    let failed = |error: std::io::Error| Status::internal(format!("reading the state: {error}"));
+    let node = Arc::clone(&backups.leader.master.node);
+    let mut backup = env.blocking(move || Backup::begin(node.replica())).await.map_err(failed)?;
+    let mut offset = 0;
+    loop {
+        let step = env.blocking(move || next(backup)).await.map_err(failed)?;
+        let (back, bytes) = step;
+        backup = back;
+        let last = bytes.is_none();
+        let data = bytes.unwrap_or_default();
+        if data.is_empty() && !last {
+            continue;
+        }
+        let length = data.len() as u64;
+        let proof = prove(&backups.leader.master.key, call_ms, offset, last, &data);
+        let part = BackupPart { data, last, proof, hold: hold.filter(|_| last) };
+        let bound = Duration::from_millis(BACKUP_PROGRESS_MS);
+        match tokio::time::timeout(bound, parts.send(Ok(part))).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return Err(Status::cancelled("nobody listens any more")),
+            Err(_) => return Err(Status::deadline_exceeded(format!("nothing was taken for {bound:?}"))),
+        }
+        if last {
+            return Ok(offset);
+        }
+        offset += length;
+    }
+}
+
+fn next(mut backup: Backup) -> std::io::Result<(Backup, Option<bytes::Bytes>)> {
+    let bytes = backup.piece()?;
+    Ok((backup, bytes))
+}
+
+fn prove(key: &ClusterKey, call_ms: u64, offset: u64, last: bool, data: &[u8]) -> bytes::Bytes {
+    key.mac(PART, &part_bytes(call_ms, offset, last, data)).to_vec().into()
+}

@@ -1,0 +1,352 @@
+//! The compaction job: rewrites the live extents of sparse chunks into a new chunk and points the files at it.
+//!
+//! It deletes nothing. The garbage collector drops the old chunks after the grace period, like any unused chunk.
+
+use super::plan::{self, Recipe, Waiting};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::replicas;
+use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::leader::context::MasterContext;
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{NotLeading, store_failed};
+use crate::state;
+use dfs_proto::limits::{COMPACTIONS_AT_ONCE, GATHER_SOURCES_MAX, MOVES_PER_COMMAND};
+use dfs_proto::v1::{self, ChunkState, Move, system};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// How often it is looked whether a chunk's turn has come.
+const TICK: Duration = Duration::from_secs(1);
+/// How long chunks are left alone that could not be compacted.
+const REST: Duration = Duration::from_secs(10);
+/// Extents read at once.
+const PAGE: usize = 1024;
+/// The pause between two commands that move extents: other commands go first.
+const PAUSE: Duration = Duration::from_millis(5);
+/// How many times an extent's users are moved in part. Only one of millions of clones needs many.
+const PASSES: usize = 4096;
+
+/// The compaction queue, behind one leaf lock. After a failover the chunk scanner refills it.
+#[derive(Default)]
+pub struct Compactions {
+    inner: Mutex<CompactionQueue>,
+    wake: Notify,
+}
+
+#[derive(Default)]
+struct CompactionQueue {
+    waiting: Waiting,
+    /// Chunks that are being compacted.
+    busy: BTreeSet<ChunkId>,
+    /// Their live bytes: each daemon may have to take all of them.
+    copied: u64,
+    progress: Progress,
+    /// Until when no chunk is waited for that is still losing bytes.
+    hurry: Duration,
+    closed: bool,
+}
+
+/// How a compaction ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    Made,
+    /// There are not enough daemons with space.
+    NoPlace,
+    /// A source or a target failed; `blamed`: a source, as far as is known.
+    Failed {
+        blamed: bool,
+    },
+}
+
+/// How far compaction is.
+#[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
+pub struct Progress {
+    pub waiting: u64,
+    /// What their replicas would give back, of each one.
+    pub waiting_bytes: u64,
+    pub running: u64,
+    /// Since this master was elected: old chunks, bytes that were moved, and what failed.
+    pub compacted: u64,
+    pub moved_bytes: u64,
+    pub failed: u64,
+    /// And pieces of fragmented files that were made parts of longer ones.
+    pub defragmented: u64,
+}
+
+impl Compactions {
+    fn inner(&self) -> MutexGuard<'_, CompactionQueue> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A sealed chunk as the census found it.
+    pub fn note(&self, chunk: &ChunkState, now: Duration) {
+        self.inner().waiting.note(chunk, now);
+    }
+
+    /// A chunk that is being made is not compacted.
+    pub fn hold(&self, chunk: ChunkId) {
+        self.inner().busy.insert(chunk);
+    }
+
+    /// Whether it is being made, or is compacted.
+    pub fn is_busy(&self, chunk: ChunkId) -> bool {
+        self.inner().busy.contains(&chunk)
+    }
+
+    /// It is like any other.
+    pub fn release(&self, chunk: ChunkId) {
+        self.inner().busy.remove(&chunk);
+    }
+
+    /// Pieces of fragmented files have become parts of longer ones.
+    pub fn defragmented(&self, pieces: usize) {
+        self.inner().progress.defragmented += pieces as u64;
+    }
+
+    /// For how long something must have been left alone now, if `after` is what is usual.
+    pub fn patience(&self, now: Duration, after: Duration) -> Duration {
+        if now < self.inner().hurry { Duration::ZERO } else { after }
+    }
+
+    /// For a while, nothing is waited for.
+    pub fn hurry(&self, until: Duration) {
+        self.inner().hurry = until;
+        self.wake.notify_one();
+    }
+
+    pub fn progress(&self) -> Progress {
+        let inner = self.inner();
+        let (waiting, waiting_bytes) = inner.waiting.total();
+        Progress { waiting, waiting_bytes, running: inner.busy.len() as u64, ..inner.progress }
+    }
+
+    /// The term is over.
+    pub fn close(&self) {
+        self.inner().closed = true;
+        self.wake.notify_one();
+    }
+
+    /// The chunks whose turn it is and that nobody compacts.
+    fn ripe(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
+        let after = self.patience(now, after);
+        let inner = self.inner();
+        let mut ripe = inner.waiting.ripe(now, after);
+        ripe.retain(|chunk| !inner.busy.contains(chunk));
+        ripe
+    }
+
+    fn ended(&self, sources: &[ChunkState], end: End, now: Duration) {
+        let mut inner = self.inner();
+        inner.copied -= live_bytes(sources);
+        for id in sources.iter().map(|chunk| ChunkId(chunk.chunk)) {
+            inner.busy.remove(&id);
+            match end {
+                End::Made => inner.waiting.forget(id),
+                End::NoPlace => inner.waiting.rest(id, now, REST, false),
+                End::Failed { blamed } => inner.waiting.rest(id, now, REST, blamed),
+            }
+        }
+        match end {
+            End::Made => {
+                inner.progress.compacted += sources.len() as u64;
+                inner.progress.moved_bytes += live_bytes(sources);
+            }
+            End::NoPlace => {}
+            End::Failed { .. } => inner.progress.failed += 1,
+        }
+        drop(inner);
+        self.wake.notify_one();
+    }
+}
+
+fn live_bytes(chunks: &[ChunkState]) -> u64 {
+    chunks.iter().map(|chunk| chunk.live).sum()
+}
+
+/// The job that compacts sparse chunks.
+pub struct Compactor(pub Arc<ChunkManager>);
+
+impl BackgroundJob for Compactor {
+    async fn run(self) {
+        let Self(manager) = self;
+        let compactions = &manager.compactions;
+        let mut running = FuturesUnordered::new();
+        let mut tick = tokio::time::interval(TICK);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            if compactions.inner().closed {
+                return;
+            }
+            while running.len() < COMPACTIONS_AT_ONCE
+                && let Some(sources) = next(&manager)
+            {
+                running.push(compact(&manager, sources));
+            }
+            tokio::select! {
+                Some(result) = running.next(), if !running.is_empty() => {
+                    if result.is_err() {
+                        return;
+                    }
+                }
+                () = compactions.wake.notified() => {}
+                _ = tick.tick() => {}
+            }
+        }
+    }
+}
+
+/// Chunks to be made one of next.
+fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
+    let (compactions, now) = (&manager.compactions, manager.now());
+    let mut chunks = Vec::new();
+    for id in compactions.ripe(now, manager.leader.master.settings.compact_after) {
+        match replicas::read(manager, id).filter(plan::is_half_dead) {
+            Some(chunk) => chunks.push(chunk),
+            None => compactions.inner().waiting.forget(id),
+        }
+        if chunks.len() == 2 * GATHER_SOURCES_MAX {
+            break;
+        }
+    }
+    let candidates = manager.nodes.candidates();
+    let mut inner = compactions.inner();
+    let is_blamed = |chunk: &ChunkState| inner.waiting.is_blamed(ChunkId(chunk.chunk));
+    if chunks.first().is_some_and(is_blamed) {
+        chunks.truncate(1);
+    } else {
+        // One that has a byte which nobody has must not stop the others for ever.
+        chunks.retain(|chunk| !is_blamed(chunk));
+    }
+    // What was chosen before may not have taken its room yet: daemons would run out of it in the middle of all of them.
+    let copied = ByteLen(inner.copied);
+    let sources = plan::together(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
+    inner.busy.extend(sources.iter().map(|chunk| ChunkId(chunk.chunk)));
+    inner.copied += live_bytes(&sources);
+    (!sources.is_empty()).then_some(sources)
+}
+
+async fn compact(manager: &ChunkManager, sources: Vec<ChunkState>) -> Result<(), NotLeading> {
+    let end = match recipe(manager, &sources).await {
+        Ok(recipe) => make(manager, &sources, &recipe).await?,
+        Err(error) => {
+            store_failed("reading a chunk's extents", &error);
+            End::Failed { blamed: false }
+        }
+    };
+    manager.compactions.ended(&sources, end, manager.now());
+    Ok(())
+}
+
+/// What of the sources is live now. What does not fit stays: such a chunk is found again.
+async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Result<Recipe> {
+    let (mut recipe, kv) = (Recipe::default(), manager.kv());
+    let limit = ByteLen(sources.first().map_or(0, |first| first.live).max(manager.leader.chunk_size));
+    for (source, chunk) in (0..).zip(sources) {
+        let (id, mut from) = (ChunkId(chunk.chunk), ByteOffset(0));
+        loop {
+            let page = state::extents(&*kv, id, from, PAGE)?;
+            for (at, extent) in &page {
+                if !recipe.add(source, id, *at, extent, limit) {
+                    return Ok(recipe);
+                }
+            }
+            let Some((at, last)) = page.last().filter(|_| page.len() == PAGE) else { break };
+            from = *at + ByteLen(last.length);
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(recipe)
+}
+
+/// Has the new chunk made and moves the extents. If it could not be made, nothing is left of it.
+async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -> Result<End, NotLeading> {
+    let wanted = sources.iter().map(|chunk| chunk.wanted_replicas.max(1)).max().unwrap_or(1);
+    let what = Rewrite { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
+    let made = match rewrite::make(manager, &what).await? {
+        Ok(made) => made,
+        Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
+        Err(RewriteError::Failed) => return Ok(End::Failed { blamed: false }),
+        Err(RewriteError::Lacking) => return Ok(End::Failed { blamed: true }),
+    };
+    let (id, first) = (made.id, recipe.moves.len().min(MOVES_PER_COMMAND));
+    if !relocate(manager, id, Some(made.new.clone()), &recipe.moves[..first]).await? {
+        return made.give_up().await.map(|()| End::Failed { blamed: false });
+    }
+    tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "half-dead chunks were made one");
+    move_rest(manager, id, &recipe.moves).await?;
+    made.settle();
+    Ok(End::Made)
+}
+
+/// One step; whether it was taken.
+async fn relocate(
+    manager: &ChunkManager,
+    to: ChunkId,
+    new: Option<v1::NewChunk>,
+    moves: &[Move],
+) -> Result<bool, NotLeading> {
+    let op = v1::Relocate { to: to.get(), new, moves: moves.to_vec() };
+    let answer: FsResult<_> = manager.leader.master.system(system::Op::Relocate(op)).await?;
+    if let Err(error) = &answer {
+        tracing::warn!(chunk = %to, %error, "extents were not moved");
+    }
+    Ok(answer.is_ok())
+}
+
+/// Names extents until all are where they should be, or gone.
+async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Result<(), NotLeading> {
+    for _ in 0..PASSES {
+        let kv = manager.kv();
+        let there = |extent: &&Move| match state::has_extent(
+            &*kv,
+            ChunkId(extent.chunk),
+            ByteOffset(extent.extent),
+        ) {
+            Ok(there) => there,
+            Err(error) => {
+                store_failed("reading an extent", &error);
+                false
+            }
+        };
+        let mut left: Vec<Move> = Vec::new();
+        for some in moves.chunks(PAGE) {
+            left.extend(some.iter().filter(there).copied());
+            tokio::task::yield_now().await;
+        }
+        if left.is_empty() {
+            return Ok(());
+        }
+        for step in left.chunks(MOVES_PER_COMMAND) {
+            tokio::time::sleep(PAUSE).await;
+            if !relocate(manager, to, None, step).await? {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A new leader: what another one had begun is over. Before any daemon reports, so that what was made of it is nobody's then.
+pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLeading> {
+    let kv = master.node.kv();
+    let (mut reserved, cluster) =
+        match state::reserved(&*kv).and_then(|all| Ok((all, state::cluster_row(&*kv)?))) {
+            Ok((reserved, cluster)) => (reserved, cluster.unwrap_or_default()),
+            Err(error) => return Ok(Err(store_failed("reading the reserved chunks", &error))),
+        };
+    // Of a restored state: the history that was lost may have made chunks of them, which a newer backup knows. They are left alone
+    // as those are that were made later.
+    reserved.retain(|chunk| !cluster.newer.iter().any(|range| chunk.get() < range.from));
+    for chunks in reserved.chunks(dfs_proto::limits::REAP_ROWS_MAX) {
+        let release = v1::ReleaseChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };
+        if let Err(error) = master.system(system::Op::ReleaseChunks(release)).await? {
+            return Ok(Err(error));
+        }
+    }
+    Ok(Ok(()))
+}

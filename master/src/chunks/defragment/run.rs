@@ -1,0 +1,292 @@
+//! The defragmentation job: rewrites the slices of fragmented files into new chunks and points the files at them.
+//!
+//! Only sealed chunks can be copied. Recently written data waits until its chunk is full or its writer has gone.
+
+use super::plan::{self, Plan};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{NotLeading, store_failed};
+use crate::state;
+use dfs_proto::limits::MOVES_PER_COMMAND;
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{self, Run, system, system_answer};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often it is looked whether a file's turn has come.
+const TICK: Duration = Duration::from_secs(1);
+/// How long a file is left alone whose slices could not be read.
+const REST: Duration = Duration::from_secs(10);
+/// Slices read at once.
+const PAGE: usize = 1024;
+/// The pause between two commands that move runs: other commands go first.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// Why a file was not looked at to its end.
+enum Stop {
+    NotLeading,
+    Store(io::Error),
+}
+
+impl From<NotLeading> for Stop {
+    fn from(_: NotLeading) -> Self {
+        Self::NotLeading
+    }
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Self {
+        Self::Store(error)
+    }
+}
+
+/// What became of the pieces that were worth it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    /// There are none any more.
+    Whole,
+    /// Some could not be copied yet, or were written meanwhile.
+    Left,
+    /// Some have bytes that nobody has.
+    Lacking,
+}
+
+/// What files are looked at for together: their runs go into one chunk, for one of its own for each file would be very many.
+#[derive(Default)]
+struct Pass {
+    plan: Plan,
+    /// How many replicas those want whose runs are in the plan.
+    replicas: u32,
+    /// At which version each was looked at, and how that ended.
+    files: BTreeMap<InodeNo, (u64, End)>,
+    /// Files that go alone from now on: one of them may lack a byte, and must not stop the others for ever.
+    alone: BTreeSet<InodeNo>,
+}
+
+impl Pass {
+    fn leave(&mut self, ino: InodeNo) {
+        if let Some((_, end)) = self.files.get_mut(&ino) {
+            *end = End::Left;
+        }
+    }
+
+    /// Carries out what is planned.
+    async fn flush(&mut self, manager: &ChunkManager) -> Result<(), Stop> {
+        let plan = std::mem::take(&mut self.plan);
+        let files: BTreeSet<InodeNo> = plan.runs.iter().map(|run| InodeNo(run.ino)).collect();
+        if files.is_empty() {
+            return Ok(());
+        }
+        let end = carry_out(manager, &plan, self.replicas).await;
+        match end {
+            Ok(End::Whole) => {}
+            // Until it changes: else all that comes before that byte would be copied again and again.
+            Ok(End::Lacking) if files.len() == 1 => {}
+            Ok(End::Lacking) => {
+                files.iter().for_each(|ino| self.leave(*ino));
+                self.alone.extend(files);
+            }
+            Ok(End::Left) | Err(_) => files.iter().for_each(|ino| self.leave(*ino)),
+        }
+        end.map(drop)
+    }
+
+    /// All have been looked at whose turn it was.
+    fn end(&mut self, manager: &ChunkManager) {
+        let now = manager.now();
+        // Also when nothing is waited for: what fails would be copied again each second.
+        let rest = manager.compactions.patience(now, manager.leader.master.settings.compact_after).max(TICK);
+        let mut fragmented = manager.fragmented();
+        for (ino, (version, end)) in std::mem::take(&mut self.files) {
+            match end {
+                End::Whole => fragmented.done(ino, version),
+                End::Left | End::Lacking => fragmented.rest(ino, now, rest),
+            }
+        }
+    }
+}
+
+/// The job that defragments files.
+pub struct Defragmenter(pub Arc<ChunkManager>);
+
+impl BackgroundJob for Defragmenter {
+    async fn run(self) {
+        let Self(manager) = self;
+        let mut pass = Pass::default();
+        loop {
+            tokio::time::sleep(TICK).await;
+            let mut last = InodeNo(0);
+            loop {
+                let next = manager.fragmented().next(last);
+                let Some(ino) = next else { break };
+                last = ino;
+                match turn(&manager, ino, &mut pass).await {
+                    Ok(()) => {}
+                    Err(Stop::NotLeading) => return,
+                    Err(Stop::Store(error)) => {
+                        store_failed("reading a file's slices", &error);
+                        pass.files.remove(&ino);
+                        manager.fragmented().rest(ino, manager.now(), REST);
+                    }
+                }
+                // Very many may wait.
+                tokio::task::yield_now().await;
+            }
+            match pass.flush(&manager).await {
+                Ok(()) => {}
+                Err(Stop::NotLeading) => return,
+                Err(Stop::Store(error)) => {
+                    store_failed("reading the chunks of fragmented files", &error);
+                }
+            }
+            pass.end(&manager);
+        }
+    }
+}
+
+/// Looks at a file, if its turn has come.
+async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
+    let (now, usual) = (manager.now(), manager.leader.master.settings.compact_after);
+    if manager.fragmented().rests(ino, now) {
+        return Ok(());
+    }
+    let Some(attr) = state::attr(&*manager.kv(), ino)?.filter(|attr| attr.nlink > 0) else {
+        manager.fragmented().forget(ino);
+        pass.alone.remove(&ino);
+        return Ok(());
+    };
+    let after = manager.compactions.patience(now, usual);
+    if !manager.fragmented().is_ripe(ino, attr.version, now, after) {
+        return Ok(());
+    }
+    let Some(cluster) = state::cluster_row(&*manager.kv())? else { return Ok(()) };
+    let (replicas, alone) = (state::wish(&cluster, &attr), pass.alone.remove(&ino));
+    if alone || replicas != pass.replicas {
+        pass.flush(manager).await?;
+        pass.replicas = replicas;
+    }
+    pass.files.insert(ino, (attr.version, End::Whole));
+    defragment(manager, ino, pass).await?;
+    if alone {
+        pass.flush(manager).await?;
+    }
+    Ok(())
+}
+
+/// Plans what is worth it in a file.
+async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
+    let (limit, mut from) = (ByteLen(manager.leader.chunk_size), ByteOffset(0));
+    loop {
+        let page = state::slices(&*manager.kv(), ino, from, PAGE)?;
+        if page.is_empty() {
+            return Ok(());
+        }
+        let mut movable =
+            Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
+        let (runs, next) = plan::runs(ino, &page, |slice| movable.has(slice))?;
+        if movable.waits {
+            pass.leave(ino);
+        }
+        for run in runs {
+            if !pass.plan.add(&run, limit) {
+                pass.flush(manager).await?;
+                pass.plan.add(&run, limit);
+            }
+        }
+        from = next;
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Which slices of a file can be copied, and are not shared: a copy would take the space that was saved.
+struct Movable<'t> {
+    manager: &'t ChunkManager,
+    ino: InodeNo,
+    /// Whether chunks are sealed, and extents the file's alone, as far as it was looked.
+    chunks: BTreeMap<u64, bool>,
+    extents: BTreeMap<(u64, u64), bool>,
+    /// Whether one waits for its chunk to be sealed.
+    waits: bool,
+}
+
+impl Movable<'_> {
+    fn has(&mut self, slice: &v1::SliceRow) -> io::Result<bool> {
+        let kv = self.manager.kv();
+        let sealed = match self.chunks.get(&slice.chunk) {
+            Some(sealed) => *sealed,
+            None => {
+                let chunk = state::chunk_state(&*kv, ChunkId(slice.chunk))?;
+                let sealed = chunk.is_some_and(|chunk| chunk.phase() == Phase::Sealed);
+                *self.chunks.entry(slice.chunk).or_insert(sealed)
+            }
+        };
+        self.waits |= !sealed;
+        let extent = (slice.chunk, slice.extent);
+        Ok(sealed
+            && match self.extents.get(&extent) {
+                Some(alone) => *alone,
+                None => {
+                    let alone = !state::is_shared(&*kv, self.ino, slice)?;
+                    *self.extents.entry(extent).or_insert(alone)
+                }
+            })
+    }
+}
+
+/// Has a chunk made, and the files told of it.
+async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result<End, Stop> {
+    let (kv, mut sources) = (manager.kv(), Vec::with_capacity(plan.sources.len()));
+    for id in &plan.sources {
+        // It was compacted since: its bytes are elsewhere.
+        let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Left) };
+        sources.push(chunk);
+    }
+    let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
+    let made = match rewrite::make(manager, &what).await? {
+        Ok(made) => made,
+        Err(RewriteError::Lacking) => return Ok(End::Lacking),
+        Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Left),
+    };
+    let (mut new, mut live) = (Some(made.new.clone()), 0);
+    for runs in steps(&plan.runs) {
+        if new.is_none() {
+            tokio::time::sleep(PAUSE).await;
+        }
+        let is_first = new.is_some();
+        let op = v1::Defragment { to: made.id.get(), new: new.take(), runs: runs.to_vec() };
+        match manager.leader.master.system(system::Op::Defragment(op)).await? {
+            Ok(system_answer::Body::Fenced(chunk)) => live = chunk.live,
+            other => {
+                tracing::warn!(chunk = %made.id, ?other, "files were not defragmented");
+                if is_first {
+                    made.give_up().await?;
+                    return Ok(End::Left);
+                }
+                break;
+            }
+        }
+    }
+    let (pieces, id) = (plan.pieces.len(), made.id);
+    tracing::info!(chunk = %id, pieces, length = plan.length, live, "files were defragmented");
+    made.settle();
+    manager.compactions.defragmented(pieces);
+    Ok(if live == plan.length { End::Whole } else { End::Left })
+}
+
+/// Runs that are moved with one command each.
+fn steps(runs: &[Run]) -> Vec<&[Run]> {
+    let (mut steps, mut from, mut slices) = (Vec::new(), 0, 0);
+    for (at, run) in runs.iter().enumerate() {
+        if slices + run.slices.len() > MOVES_PER_COMMAND && at > from {
+            steps.push(&runs[from..at]);
+            (from, slices) = (at, 0);
+        }
+        slices += run.slices.len();
+    }
+    steps.push(&runs[from..]);
+    steps
+}

@@ -1,0 +1,162 @@
+//! The garbage collection job: proposes the drop of idle chunks and queues the deletion of their replicas.
+
+use super::plan::{Grace, add};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::queue::Job;
+use crate::chunks::replicas::{self, is_held, is_kept};
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::{NotLeading, store_failed};
+use crate::state;
+use dfs_proto::limits::{OPERATION_MS, RECORD_MAX};
+use dfs_proto::v1::{self, system, system_answer};
+use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How often idle chunks are looked for.
+const TICK: Duration = Duration::from_secs(1);
+/// Chunks dropped with one command.
+const BATCH: usize = 256;
+/// Chunks looked at in one go, and up to where orphans are counted.
+const SURVEY_PAGE: usize = 1024;
+const ORPHANS_MAX: usize = 100_000;
+/// How long it may take after a chunk was dropped until its daemons have deleted it, and said so.
+const SHOWN: Duration = Duration::from_secs(3);
+/// How long whoever finds no room waits for some, and how many bytes help him at least.
+const PATIENCE: Duration = Duration::from_millis(OPERATION_MS);
+const WORTH: u64 = RECORD_MAX as u64;
+
+/// Until when garbage collection is expected to free space, in time since boot. A leaf lock.
+pub struct PendingSpace(Mutex<Duration>);
+
+impl PendingSpace {
+    /// What there is at an election is looked at soon.
+    pub fn new(elected: Duration) -> Self {
+        Self(Mutex::new(elected + SHOWN))
+    }
+
+    fn until(&self) -> MutexGuard<'_, Duration> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether whoever finds no room should wait.
+    pub fn is_near(&self, now: Duration) -> bool {
+        now < *self.until()
+    }
+}
+
+/// The job that drops idle chunks.
+pub struct GarbageCollector(pub Arc<ChunkManager>);
+
+impl BackgroundJob for GarbageCollector {
+    async fn run(self) {
+        let Self(manager) = self;
+        let mut idle = Grace::default();
+        loop {
+            tokio::time::sleep(TICK).await;
+            idle.begin();
+            let empty = manager.empty.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let (mut after, mut coming) = (ChunkId(0), 0);
+            loop {
+                let page = match state::idle_chunks(&*manager.kv(), after, BATCH) {
+                    Ok(page) => page,
+                    Err(error) => {
+                        store_failed("reading the idle chunks", &error);
+                        break;
+                    }
+                };
+                let Some((last, _)) = page.last() else { break };
+                after = *last;
+                let full = page.len() == BATCH;
+                let settings = &manager.leader.master.settings;
+                let grace = settings.session_ttl.max(settings.keep_deleted);
+                let now = (manager.leader.master.env.clock.system(), manager.now());
+                for (chunk, since) in &page {
+                    if coming < WORTH && idle.is_over(*chunk, *since, grace.saturating_sub(PATIENCE), now) {
+                        coming += returned_by(&manager, *chunk);
+                    }
+                }
+                if coming >= WORTH {
+                    *manager.coming.until() = now.1 + SHOWN;
+                }
+                // No backup knows a byte of a chunk that never had one.
+                let grace_of =
+                    |chunk: &ChunkId| if empty.contains(chunk) { settings.session_ttl } else { grace };
+                let due = page
+                    .into_iter()
+                    .filter(|(chunk, since)| idle.is_over(*chunk, *since, grace_of(chunk), now));
+                let due: Vec<ChunkId> =
+                    due.map(|(chunk, _)| chunk).filter(|id| may_drop(&manager, *id)).collect();
+                // Nobody would remember what is left of a chunk that is dropped and does not fit into the queue: it stays idle.
+                if !due.is_empty() && !manager.jobs.is_behind() && drop_chunks(&manager, &due).await.is_err()
+                {
+                    return;
+                }
+                if !full {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// What dropping an idle chunk gives back on each of its daemons, in bytes.
+fn returned_by(manager: &ChunkManager, id: ChunkId) -> u64 {
+    let chunk = replicas::read(manager, id).filter(|_| may_drop(manager, id));
+    chunk.map_or(0, |chunk| chunk.committed)
+}
+
+fn may_drop(manager: &ChunkManager, id: ChunkId) -> bool {
+    !is_held(manager, id) && !is_kept(manager, id)
+}
+
+/// What may be deleted or compacted now.
+pub async fn survey(manager: &ChunkManager) -> FsResult<v1::GcReply> {
+    let (kv, mut reply, mut after) = (manager.kv(), v1::GcReply::default(), ChunkId(0));
+    let failed = |error: std::io::Error| store_failed("looking for space to give back", &error);
+    loop {
+        let page = state::chunks(&*kv, after, SURVEY_PAGE).map_err(failed)?;
+        for chunk in &page {
+            add(&mut reply, chunk);
+        }
+        let Some(last) = page.last().filter(|_| page.len() == SURVEY_PAGE) else { break };
+        after = ChunkId(last.chunk);
+        tokio::task::yield_now().await;
+    }
+    reply.orphans = state::orphans(&*kv, InodeNo(0), ORPHANS_MAX).map_err(failed)?.len() as u64;
+    Ok(reply)
+}
+
+async fn drop_chunks(manager: &ChunkManager, chunks: &[ChunkId]) -> Result<(), NotLeading> {
+    let kv = manager.kv();
+    let mut replicas: Vec<(ChunkId, NodeId)> = Vec::new();
+    for chunk in chunks {
+        match state::chunk_state(&*kv, *chunk) {
+            Ok(Some(state)) => replicas.extend(state.nodes.iter().map(|node| (*chunk, NodeId(*node)))),
+            Ok(None) => {}
+            Err(error) => {
+                store_failed("reading a chunk", &error);
+                return Ok(());
+            }
+        }
+    }
+    let drop = v1::DropChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };
+    // The answer names those that were dropped: a chunk that got a user again in between stays.
+    let dropped = match manager.leader.master.system(system::Op::DropChunks(drop)).await? {
+        Ok(system_answer::Body::Chunks(list)) => list.chunks,
+        Ok(_) => Vec::new(),
+        Err(error) => {
+            tracing::warn!(%error, "idle chunks were not dropped");
+            return Ok(());
+        }
+    };
+    for chunk in &dropped {
+        manager.repairs.dropped(ChunkId(*chunk));
+    }
+    for (chunk, node) in replicas {
+        if dropped.contains(&chunk.get()) {
+            manager.jobs.add(Job::Delete { node, chunk }, false);
+        }
+    }
+    Ok(())
+}

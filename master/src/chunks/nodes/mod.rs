@@ -1,0 +1,704 @@
+//! The chunk daemon registry: each daemon's health and free space as the leader sees them, and the channel for orders to it.
+
+pub(crate) mod admission;
+pub(crate) mod health_log;
+
+use super::placement::{self, Candidate, Domain, Health, Holder};
+use crate::leader::clock_skew;
+use dfs_env::Clock;
+use dfs_proto::limits::{HEARTBEAT_MS, NODE_DEAD_MS, NODE_SUSPECT_MS, OPERATION_MS};
+use dfs_proto::v1::{self, ErrorCode, Heartbeat, NodeRow, NodeStatus, Order, OrderDone, order};
+use dfs_proto::{ByteLen, FeatureLevel, FsError, NodeId};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+/// Orders that wait to be sent to one daemon.
+const ORDER_QUEUE: usize = 256;
+
+/// Reports of failed appends that come within this time speak of one incident.
+const INCIDENT: Duration = Duration::from_secs(2);
+/// For how long one incident makes a daemon doubted, and a second one makes it suspect and then distrusted.
+const DOUBT: Duration = Duration::from_secs(5);
+const SUSPICION: Duration = Duration::from_secs(3);
+const DISTRUST: Duration = Duration::from_secs(10);
+/// An incident is the second one when the first was not longer ago.
+const MEMORY: Duration = Duration::from_secs(30);
+/// A daemon that clients complain about and that missed its last heartbeat is not doubted but suspect.
+const BEAT_MISSED: Duration = Duration::from_millis(HEARTBEAT_MS * 3 / 2);
+
+/// Why an order was not carried out.
+#[derive(Debug, thiserror::Error)]
+pub enum OrderError {
+    #[error("the daemon is away")]
+    Away,
+    #[error("the daemon did not answer in time")]
+    TimedOut,
+    #[error("the daemon refused: {0}")]
+    Refused(FsError),
+    /// It waited for its disk and gave up: that says nothing about a replica. A disk that stays so is reported as failed, with all that it
+    /// holds.
+    #[error("the daemon's disk takes too long: {0}")]
+    Slow(FsError),
+}
+
+/// A daemon's stream, as long as it lasts.
+struct Link {
+    instance: u64,
+    generation: u64,
+    orders: mpsc::Sender<Order>,
+    pending: BTreeMap<u64, oneshot::Sender<OrderDone>>,
+}
+
+struct Node {
+    row: NodeRow,
+    link: Option<Link>,
+    /// Time since boot at its last frame, or at the election.
+    seen: Duration,
+    /// After how long a silence it is dead.
+    dead_after: Duration,
+    heartbeat: Option<Heartbeat>,
+    /// The newest feature level that the process behind `link` supports.
+    max_level: FeatureLevel,
+    /// How far its clock was ahead at its last heartbeat.
+    clock_offset_ms: Option<i64>,
+    /// The last time that clients could not append to it.
+    complaint: Option<Complaint>,
+    /// Its first report since it attached is complete.
+    reported: bool,
+    /// Chunks in its report that this cluster does not know. They are left alone.
+    unknown: u64,
+}
+
+/// A daemon that beats may still be out of a client's reach, or too slow. Leaving it out at the first complaint would cost
+/// new chunks a replica whenever a machine is busy; never leaving it out would make some clients fail for ever.
+#[derive(Clone, Copy, Debug)]
+struct Complaint {
+    /// When the incident began.
+    since: Duration,
+    repeated: bool,
+}
+
+/// What a daemon's stream needs.
+pub struct Attached {
+    pub generation: u64,
+    pub orders: mpsc::Receiver<Order>,
+}
+
+/// Space of all daemons that are not dead, in bytes.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Space {
+    pub total: u64,
+    pub free: u64,
+    /// What chunks take.
+    pub chunks: u64,
+}
+
+/// The registry of chunk daemons, behind one leaf lock.
+pub struct Nodes {
+    clock: Arc<dyn Clock>,
+    dead_after: Duration,
+    map: Mutex<Table>,
+    /// Counts attaches and detaches, so that orders can wait for a daemon to come back.
+    links: watch::Sender<u64>,
+}
+
+struct Table {
+    nodes: BTreeMap<NodeId, Node>,
+    next_order: u64,
+    next_generation: u64,
+}
+
+impl Nodes {
+    /// At an election: the daemons that ever registered, none of them attached yet. After a silence of `dead_after` one is dead.
+    pub fn new(clock: Arc<dyn Clock>, rows: Vec<NodeRow>, now: Duration, dead_after: Duration) -> Self {
+        let nodes = rows.into_iter().map(|row| (NodeId(row.node), Node::new(row, now, dead_after))).collect();
+        let table = Table { nodes, next_order: 1, next_generation: 1 };
+        Self { clock, dead_after, map: Mutex::new(table), links: watch::Sender::new(0) }
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.map.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a process may attach as this daemon: not while another process is doing so.
+    pub fn admit(&self, node: NodeId, instance: u64) -> Result<(), FsError> {
+        let now = self.clock.boot();
+        let table = self.table();
+        let Some(known) = table.nodes.get(&node) else { return Ok(()) };
+        let alive = now.saturating_sub(known.seen) < Duration::from_millis(NODE_SUSPECT_MS);
+        match &known.link {
+            Some(link) if link.instance != instance && alive => Err(FsError::new(
+                ErrorCode::ErrorConflict,
+                format!("node {:016x} is in use by another daemon at {}", node.get(), known.row.address),
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// A daemon was registered without attaching.
+    pub fn add(&self, row: NodeRow) {
+        let now = self.clock.boot();
+        self.table().nodes.entry(NodeId(row.node)).or_insert_with(|| Node::new(row, now, self.dead_after));
+    }
+
+    /// A daemon's stream begins; an older stream of it is over.
+    pub fn attach(&self, row: NodeRow, instance: u64, max_level: FeatureLevel) -> Attached {
+        let now = self.clock.boot();
+        let (sender, orders) = mpsc::channel(ORDER_QUEUE);
+        let mut table = self.table();
+        let generation = table.next_generation;
+        table.next_generation += 1;
+        let id = NodeId(row.node);
+        let node = table.nodes.entry(id).or_insert_with(|| Node::new(row.clone(), now, self.dead_after));
+        // What was read of it may be older than what was decided since.
+        node.row = NodeRow { draining: node.row.draining, ..row };
+        node.seen = now;
+        (node.unknown, node.reported, node.max_level) = (0, false, max_level);
+        node.link = Some(Link { instance, generation, orders: sender, pending: BTreeMap::new() });
+        drop(table);
+        self.links.send_modify(|links| *links += 1);
+        Attached { generation, orders }
+    }
+
+    /// A daemon's stream ended: orders on their way are not answered.
+    pub fn detach(&self, node: NodeId, generation: u64) {
+        if let Some(node) = self.table().nodes.get_mut(&node)
+            && node.link.as_ref().is_some_and(|link| link.generation == generation)
+        {
+            node.link = None;
+        }
+        self.links.send_modify(|links| *links += 1);
+    }
+
+    /// Ends every daemon's stream: they come back, and say what they have.
+    pub fn detach_all(&self) {
+        self.table().nodes.values_mut().for_each(|node| node.link = None);
+        self.links.send_modify(|links| *links += 1);
+    }
+
+    /// A sign of life, perhaps with news of its space. False: another stream of this daemon has taken over.
+    pub fn seen(&self, node: NodeId, generation: u64, heartbeat: Option<Heartbeat>) -> bool {
+        let now = self.clock.boot();
+        let mut table = self.table();
+        let Some(node) = table.nodes.get_mut(&node) else { return false };
+        if node.link.as_ref().is_none_or(|link| link.generation != generation) {
+            return false;
+        }
+        node.seen = now;
+        if let Some(heartbeat) = heartbeat {
+            let first = node.heartbeat.is_none();
+            node.clock_offset_ms = clock_skew::offset_ms(heartbeat.now_ms, &*self.clock);
+            node.heartbeat = Some(heartbeat);
+            drop(table);
+            if first {
+                // Its space is known from now on: an allocation may be waiting for that.
+                self.links.send_modify(|links| *links += 1);
+            }
+        }
+        true
+    }
+
+    /// A client could not append to this daemon.
+    pub fn suspect(&self, node: NodeId) {
+        let now = self.clock.boot();
+        if let Some(node) = self.table().nodes.get_mut(&node) {
+            let since = match node.complaint {
+                Some(last) if now < last.since + INCIDENT => return,
+                last => last.map(|last| last.since),
+            };
+            let repeated = since.is_some_and(|since| now < since + MEMORY);
+            node.complaint = Some(Complaint { since: now, repeated });
+        }
+    }
+
+    /// Everything that the daemon has was compared with what it should have.
+    pub fn reported(&self, node: NodeId) {
+        if let Some(node) = self.table().nodes.get_mut(&node) {
+            node.reported = true;
+        }
+    }
+
+    /// The daemon's report has chunks that this cluster does not know.
+    pub fn unknown(&self, node: NodeId, more: u64) {
+        if let Some(node) = self.table().nodes.get_mut(&node) {
+            node.unknown += more;
+        }
+    }
+
+    /// The daemon carried out an order, or could not.
+    pub fn done(&self, node: NodeId, generation: u64, done: OrderDone) {
+        let waiting = self
+            .table()
+            .nodes
+            .get_mut(&node)
+            .and_then(|node| node.link.as_mut())
+            .filter(|link| link.generation == generation)
+            .and_then(|link| link.pending.remove(&done.id));
+        if let Some(waiting) = waiting {
+            // Whoever gave the order may have stopped waiting.
+            let _late = waiting.send(done);
+        }
+    }
+
+    /// Gives an order and waits for it to be carried out. A daemon that is away is waited for, one that is gone is not.
+    /// An order whose stream breaks is given again: all orders may be repeated.
+    pub async fn order(
+        &self,
+        term: u64,
+        node: NodeId,
+        op: &order::Op,
+        deadline: Instant,
+    ) -> Result<OrderDone, OrderError> {
+        let mut links = self.links.subscribe();
+        loop {
+            links.borrow_and_update();
+            let Some((orders, order, answer)) = self.prepare(term, node, op) else {
+                if self.is_gone(node) {
+                    return Err(OrderError::Away);
+                }
+                // Looks again once a second: a daemon goes without anything happening.
+                let look = deadline.min(Instant::now() + Duration::from_secs(1));
+                match tokio::time::timeout_at(look, links.changed()).await {
+                    Ok(_) => {}
+                    Err(_) if look < deadline => {}
+                    Err(_) => return Err(OrderError::Away),
+                }
+                continue;
+            };
+            let id = order.id;
+            let result = tokio::time::timeout_at(deadline, async {
+                orders.send(order).await.ok()?;
+                answer.await.ok()
+            })
+            .await;
+            match result {
+                Ok(Some(OrderDone { failure: Some(failure), .. })) => {
+                    let error = FsError::from(failure);
+                    let is_slow = error.code == ErrorCode::ErrorTimedOut;
+                    return Err(if is_slow { OrderError::Slow(error) } else { OrderError::Refused(error) });
+                }
+                Ok(Some(done)) => return Ok(done),
+                Ok(None) => {
+                    // The stream broke. Its end is noted in a moment: do not spin until then.
+                    let soon = deadline.min(Instant::now() + Duration::from_millis(50));
+                    let _noted_or_not = tokio::time::timeout_at(soon, links.changed()).await;
+                }
+                Err(_) => {
+                    self.forget_order(node, id);
+                    return Err(OrderError::TimedOut);
+                }
+            }
+        }
+    }
+
+    fn prepare(
+        &self,
+        term: u64,
+        node: NodeId,
+        op: &order::Op,
+    ) -> Option<(mpsc::Sender<Order>, Order, oneshot::Receiver<OrderDone>)> {
+        let mut table = self.table();
+        let id = table.next_order;
+        table.next_order += 1;
+        let link = table.nodes.get_mut(&node)?.link.as_mut()?;
+        let (sender, answer) = oneshot::channel();
+        link.pending.insert(id, sender);
+        Some((link.orders.clone(), Order { id, term, op: Some(op.clone()) }, answer))
+    }
+
+    fn forget_order(&self, node: NodeId, id: u64) {
+        if let Some(link) = self.table().nodes.get_mut(&node).and_then(|node| node.link.as_mut()) {
+            link.pending.remove(&id);
+        }
+    }
+
+    /// Whether a daemon can be given orders right now.
+    pub fn is_attached(&self, node: NodeId) -> bool {
+        self.table().nodes.get(&node).is_some_and(|node| node.link.is_some())
+    }
+
+    /// Whether a daemon can be relied on. One that nobody knows is dead.
+    pub fn health(&self, node: NodeId) -> Health {
+        let now = self.clock.boot();
+        self.table().nodes.get(&node).map_or(Health::Dead, |node| node.health(now))
+    }
+
+    /// Whether nobody waits for a daemon any more: it has been silent for a while, though what it has may still count. So is one that
+    /// nobody knows.
+    pub fn is_gone(&self, node: NodeId) -> bool {
+        let now = self.clock.boot();
+        let gone = Duration::from_millis(NODE_DEAD_MS);
+        self.table().nodes.get(&node).is_none_or(|node| now.saturating_sub(node.seen) >= gone)
+    }
+
+    /// The daemons for placement to choose from.
+    pub fn candidates(&self) -> Vec<Candidate> {
+        self.candidates_for(ByteLen(0))
+    }
+
+    /// The same for a chunk that needs so much room to begin with.
+    pub fn candidates_for(&self, least: ByteLen) -> Vec<Candidate> {
+        let now = self.clock.boot();
+        let table = self.table();
+        let known = table.nodes.values().filter_map(|node| Some((node, node.heartbeat.as_ref()?)));
+        known
+            .map(|(node, heartbeat)| Candidate {
+                node: NodeId(node.row.node),
+                domain: node.domain(),
+                free: free_for(heartbeat, least),
+                total: ByteLen(heartbeat.total_bytes),
+                health: node.health(now),
+                draining: node.row.draining,
+            })
+            .collect()
+    }
+
+    /// Whether all daemons that take chunks have said that they have less room than this. One that was there lately counts, too:
+    /// it may come back before whoever writes gives up.
+    /// With a `quorum` above 1 it suffices that fewer daemons than that have space.
+    pub fn are_full(&self, least: ByteLen, quorum: usize) -> bool {
+        let now = self.clock.boot();
+        let gone = Duration::from_millis(OPERATION_MS);
+        let table = self.table();
+        let mut taking = table
+            .nodes
+            .values()
+            .filter(|node| !node.row.draining && now.saturating_sub(node.seen) < gone)
+            .peekable();
+        let is_full = |node: &Node| node.heartbeat.as_ref().is_some_and(|beat| free_for(beat, least) < least);
+        taking.peek().is_some() && taking.filter(|node| !is_full(node)).count() < quorum
+    }
+
+    /// How many daemons are registered and not drained, whether this leader has heard from them or not.
+    pub fn registered(&self) -> usize {
+        self.table().nodes.values().filter(|node| !node.row.draining).count()
+    }
+
+    /// The daemons that hold a chunk's replicas. One that nobody knows is dead.
+    pub fn holders(&self, chunk: &v1::ChunkState) -> Vec<Holder> {
+        let now = self.clock.boot();
+        let table = self.table();
+        let holder = |id: &u64| {
+            let node = table.nodes.get(&NodeId(*id));
+            Holder {
+                node: NodeId(*id),
+                domain: node.map(Node::domain).unwrap_or_default(),
+                health: node.map_or(Health::Dead, |node| node.health(now)),
+                draining: node.is_some_and(|node| node.row.draining),
+                reported: node.is_some_and(|node| node.reported),
+                fill: node.and_then(|node| node.heartbeat.as_ref()).map_or(1000, |beat| {
+                    placement::fill(ByteLen(beat.free_bytes), ByteLen(beat.total_bytes))
+                }),
+            }
+        };
+        chunk.nodes.iter().map(holder).collect()
+    }
+
+    /// A daemon is about to have so many bytes more, or fewer: its free space counts as that until its next heartbeat says what
+    /// it is. Else all that is decided between two heartbeats would choose the same emptiest daemon, and overfill it.
+    pub fn expect(&self, node: NodeId, more: i64) {
+        let mut table = self.table();
+        if let Some(beat) = table.nodes.get_mut(&node).and_then(|node| node.heartbeat.as_mut()) {
+            beat.free_bytes = beat.free_bytes.saturating_sub_signed(more).min(beat.total_bytes);
+        }
+    }
+
+    /// Where a daemon is reached.
+    pub fn address(&self, node: NodeId) -> Option<String> {
+        self.table().nodes.get(&node).map(|node| node.row.address.clone())
+    }
+
+    /// A daemon is drained, or is not any more.
+    pub fn set_draining(&self, node: NodeId, draining: bool) {
+        if let Some(node) = self.table().nodes.get_mut(&node) {
+            node.row.draining = draining;
+        }
+    }
+
+    /// A daemon was removed. Its stream ends.
+    pub fn remove(&self, node: NodeId) {
+        self.table().nodes.remove(&node);
+    }
+
+    /// Learns of daemons that come and go.
+    pub fn links(&self) -> watch::Receiver<u64> {
+        self.links.subscribe()
+    }
+
+    /// Fills in where a daemon is; how it does.
+    pub fn locate(&self, replica: &mut v1::Replica) -> Health {
+        let now = self.clock.boot();
+        let table = self.table();
+        let Some(node) = table.nodes.get(&NodeId(replica.node)) else { return Health::Dead };
+        replica.address.clone_from(&node.row.address);
+        replica.host.clone_from(&node.row.host);
+        node.health(now)
+    }
+
+    /// Space of the daemons that are not dead.
+    pub fn space(&self) -> Space {
+        let now = self.clock.boot();
+        let table = self.table();
+        let mut space = Space::default();
+        for node in table.nodes.values().filter(|node| node.health(now) != Health::Dead) {
+            if let Some(heartbeat) = &node.heartbeat {
+                space.total = space.total.saturating_add(heartbeat.total_bytes);
+                space.free = space.free.saturating_add(heartbeat.free_bytes);
+                space.chunks = space.chunks.saturating_add(heartbeat.used_bytes);
+            }
+        }
+        space
+    }
+
+    /// Every daemon for `dfs status`, with the number of chunks that are not known and the directories that failed.
+    pub fn status(&self) -> Vec<(NodeStatus, u64, Vec<String>)> {
+        let now = self.clock.boot();
+        let table = self.table();
+        table
+            .nodes
+            .values()
+            .map(|node| {
+                let heartbeat = node.heartbeat.clone().unwrap_or_default();
+                let failed =
+                    heartbeat.dirs.iter().filter(|dir| dir.failed).map(|dir| dir.path.clone()).collect();
+                let status = NodeStatus {
+                    node: node.row.node,
+                    address: node.row.address.clone(),
+                    host: node.row.host.clone(),
+                    rack: node.row.rack.clone(),
+                    state: node.health(now).name().to_owned(),
+                    total_bytes: heartbeat.total_bytes,
+                    used_bytes: heartbeat.used_bytes,
+                    free_bytes: heartbeat.free_bytes,
+                    chunks: heartbeat.chunks,
+                    last_seen_ms: millis(now.saturating_sub(node.seen)),
+                    draining: node.row.draining,
+                    max_level: node.link.as_ref().map_or(0, |_| node.max_level.get()),
+                    clock_offset_ms: node.link.as_ref().and(node.clock_offset_ms),
+                    ..NodeStatus::default()
+                };
+                (status, node.unknown, failed)
+            })
+            .collect()
+    }
+}
+
+impl Node {
+    fn new(row: NodeRow, now: Duration, dead_after: Duration) -> Self {
+        Self {
+            row,
+            link: None,
+            seen: now,
+            dead_after,
+            heartbeat: None,
+            max_level: FeatureLevel::V1,
+            clock_offset_ms: None,
+            complaint: None,
+            reported: false,
+            unknown: 0,
+        }
+    }
+
+    fn domain(&self) -> Domain {
+        Domain { host: self.row.host.clone(), rack: self.row.rack.clone() }
+    }
+
+    fn health(&self, now: Duration) -> Health {
+        let silent = now.saturating_sub(self.seen);
+        if silent >= self.dead_after {
+            return Health::Dead;
+        }
+        if silent >= Duration::from_millis(NODE_SUSPECT_MS) || self.link.is_none() {
+            return Health::Suspect;
+        }
+        match self.complaint {
+            Some(Complaint { since, repeated: true }) if now < since + DISTRUST => {
+                if now < since + SUSPICION || silent >= BEAT_MISSED {
+                    Health::Suspect
+                } else {
+                    Health::Distrusted
+                }
+            }
+            Some(Complaint { since, repeated: false }) if now < since + DOUBT => {
+                if silent >= BEAT_MISSED {
+                    Health::Suspect
+                } else {
+                    Health::Doubted
+                }
+            }
+            Some(_) | None => Health::Up,
+        }
+    }
+}
+
+/// The free space of a daemon, for a chunk that needs so much to begin with. A chunk lies in one directory: what is left in many
+/// adds up to nothing if none of them takes it.
+fn free_for(beat: &Heartbeat, least: ByteLen) -> ByteLen {
+    let takes = |dir: &v1::DirState| !dir.failed && dir.free_bytes >= least.get();
+    ByteLen(if beat.dirs.is_empty() || beat.dirs.iter().any(takes) { beat.free_bytes } else { 0 })
+}
+
+/// A duration in whole milliseconds.
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A daemon as `dfs node ls` shows it.
+pub fn hex(node: NodeId) -> tracing::field::DisplayValue<String> {
+    tracing::field::display(format!("{:016x}", node.get()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seconds(seconds: f64) -> Duration {
+        Duration::from_secs_f64(seconds)
+    }
+
+    const DEAD: Duration = Duration::from_millis(NODE_DEAD_MS);
+
+    struct Stopped;
+    impl Clock for Stopped {
+        fn system(&self) -> std::time::SystemTime {
+            std::time::UNIX_EPOCH
+        }
+        fn boot(&self) -> Duration {
+            seconds(100.0)
+        }
+    }
+
+    fn node(complaint: Option<Complaint>) -> Node {
+        let (orders, _) = mpsc::channel(1);
+        let mut node = Node::new(NodeRow::default(), seconds(100.0), DEAD);
+        node.link = Some(Link { instance: 1, generation: 1, orders, pending: BTreeMap::new() });
+        node.complaint = complaint;
+        node
+    }
+
+    #[test]
+    fn silence_makes_a_daemon_suspect_and_then_dead_and_a_lost_stream_suspect_at_once() {
+        let mut node = node(None);
+        assert_eq!(node.health(seconds(102.9)), Health::Up);
+        assert_eq!(node.health(seconds(103.0)), Health::Suspect);
+        assert_eq!(node.health(seconds(110.0)), Health::Dead);
+        node.link = None;
+        assert_eq!(node.health(seconds(100.0)), Health::Suspect);
+    }
+
+    #[tokio::test]
+    async fn what_a_silent_daemon_has_counts_for_as_long_as_is_set_but_no_order_waits_for_it() {
+        let row = NodeRow { node: 1, ..NodeRow::default() };
+        let nodes = Nodes::new(Arc::new(Stopped), vec![row], seconds(40.0), seconds(61.0));
+        assert_eq!(nodes.health(NodeId(1)), Health::Suspect);
+        let (op, later) = (order::Op::Delete(v1::DeleteOrder { chunk: 5 }), Instant::now() + seconds(60.0));
+        assert!(matches!(nodes.order(1, NodeId(1), &op, later).await, Err(OrderError::Away)));
+        assert!(Instant::now() < later);
+        nodes.table().nodes.values_mut().for_each(|node| node.seen = seconds(39.0));
+        assert_eq!(nodes.health(NodeId(1)), Health::Dead);
+    }
+
+    #[test]
+    fn one_complaint_makes_a_daemon_doubted_and_a_second_one_suspect() {
+        let first = node(Some(Complaint { since: seconds(99.0), repeated: false }));
+        assert_eq!(first.health(seconds(100.5)), Health::Doubted);
+        assert_eq!(first.health(seconds(101.5)), Health::Suspect, "it missed a heartbeat");
+        let mut beaten = first;
+        beaten.seen = seconds(104.5);
+        assert_eq!(beaten.health(seconds(104.5)), Health::Up);
+        let again = node(Some(Complaint { since: seconds(99.0), repeated: true }));
+        assert_eq!(again.health(seconds(100.5)), Health::Suspect);
+        let mut later = again;
+        later.seen = seconds(103.0);
+        assert_eq!(
+            [103.0, 104.5, 109.0].map(|now| later.health(seconds(now))),
+            [Health::Distrusted, Health::Suspect, Health::Suspect]
+        );
+        later.seen = seconds(109.0);
+        assert_eq!(later.health(seconds(109.0)), Health::Up);
+    }
+
+    #[test]
+    fn complaints_of_one_incident_count_once() {
+        let row = NodeRow { node: 1, ..NodeRow::default() };
+        let nodes = Nodes::new(Arc::new(Stopped), vec![row.clone()], seconds(100.0), DEAD);
+        let _attached = nodes.attach(row, 1, FeatureLevel::NEWEST);
+        nodes.suspect(NodeId(1));
+        nodes.suspect(NodeId(1));
+        assert_eq!(nodes.health(NodeId(1)), Health::Doubted);
+        if let Some(node) = nodes.table().nodes.get_mut(&NodeId(1)) {
+            node.complaint = Some(Complaint { since: seconds(95.0), repeated: false });
+        }
+        nodes.suspect(NodeId(1));
+        assert_eq!(nodes.health(NodeId(1)), Health::Suspect);
+    }
+
+    #[test]
+    fn daemons_are_full_when_all_say_so_that_may_be_there_in_time() {
+        let row = |node| NodeRow { node, ..NodeRow::default() };
+        let nodes = Nodes::new(Arc::new(Stopped), vec![row(1), row(2)], seconds(100.0), DEAD);
+        let change = |node: u64, how: &dyn Fn(&mut Node)| {
+            nodes.table().nodes.get_mut(&NodeId(node)).into_iter().for_each(how);
+        };
+        let beat = |node: u64, free_bytes: u64| {
+            let heartbeat = Heartbeat { free_bytes, ..Heartbeat::default() };
+            change(node, &|node| node.heartbeat = Some(heartbeat.clone()));
+        };
+        beat(1, 9);
+        assert!(!nodes.are_full(ByteLen(10), 1), "one has said nothing yet");
+        beat(2, 9);
+        assert!(nodes.are_full(ByteLen(10), 1) && !nodes.are_full(ByteLen(9), 1));
+        beat(2, 10);
+        change(2, &|node| node.seen = seconds(50.0));
+        assert!(!nodes.are_full(ByteLen(10), 1), "it may come back");
+        change(2, &|node| node.seen = seconds(40.0));
+        assert!(nodes.are_full(ByteLen(10), 1), "it has been away for too long");
+        change(2, &|node| node.seen = seconds(100.0));
+        nodes.set_draining(NodeId(2), true);
+        assert!(nodes.are_full(ByteLen(10), 1), "it takes nothing");
+        nodes.set_draining(NodeId(1), true);
+        assert!(!nodes.are_full(ByteLen(10), 1), "there is none that could be full");
+    }
+
+    #[test]
+    fn what_is_left_in_several_directories_is_no_room_for_a_chunk() {
+        let row = NodeRow { node: 1, ..NodeRow::default() };
+        let nodes = Nodes::new(Arc::new(Stopped), vec![row], seconds(100.0), DEAD);
+        let dir = |free_bytes| v1::DirState { free_bytes, ..v1::DirState::default() };
+        let heartbeat = Heartbeat { free_bytes: 17, dirs: vec![dir(8), dir(9)], ..Heartbeat::default() };
+        nodes.table().nodes.values_mut().for_each(|node| node.heartbeat = Some(heartbeat.clone()));
+        let free = |least| nodes.candidates_for(ByteLen(least))[0].free;
+        assert_eq!((free(0), free(9), free(10)), (ByteLen(17), ByteLen(17), ByteLen(0)));
+        assert!(nodes.are_full(ByteLen(10), 1) && !nodes.are_full(ByteLen(9), 1));
+    }
+
+    #[tokio::test]
+    async fn orders_wait_for_daemons_that_are_away_but_not_for_dead_ones() {
+        let row = NodeRow { node: 1, ..NodeRow::default() };
+        let nodes = Nodes::new(Arc::new(Stopped), vec![row.clone()], seconds(100.0), DEAD);
+        let op = order::Op::Delete(v1::DeleteOrder { chunk: 5 });
+        let deadline = Instant::now() + seconds(0.3);
+        let away = nodes.order(1, NodeId(1), &op, deadline).await;
+        assert!(matches!(away, Err(OrderError::Away)) && Instant::now() >= deadline, "{away:?}");
+        let later = Instant::now() + seconds(60.0);
+        assert!(matches!(nodes.order(1, NodeId(2), &op, later).await, Err(OrderError::Away)));
+        assert!(Instant::now() < later);
+
+        let daemon = async {
+            tokio::time::sleep(seconds(0.1)).await;
+            let mut attached = nodes.attach(row, 1, FeatureLevel::NEWEST);
+            let order = attached.orders.recv().await.expect("an order");
+            assert_eq!((order.term, order.op), (1, Some(op.clone())));
+            nodes.done(
+                NodeId(1),
+                attached.generation,
+                OrderDone { id: order.id, length: 7, ..OrderDone::default() },
+            );
+        };
+        let (done, ()) = tokio::join!(nodes.order(1, NodeId(1), &op, Instant::now() + seconds(30.0)), daemon);
+        assert_eq!(done.expect("carried out").length, 7);
+    }
+}

@@ -1,0 +1,658 @@
+//! Repair policy: the next step that brings a sealed chunk to exactly its replication factor, on the right daemons.
+//!
+//! ```text
+//!   too few good replicas ──▶ Copy to a daemon (anew where a damaged one is) ──▶ looked at again
+//!   enough, and others    ──▶ Drop one of the others                         ──▶ looked at again
+//!   enough, two on one host or in one rack, and there is another   ──▶ Copy to that, then Drop
+//!   enough, one on a much fuller daemon than another that has none ──▶ Copy to that, then Drop
+//! ```
+//!
+//! A replica is *good* if its daemon is neither dead nor draining and it is not known to be corrupt or missing. It is *solid* if
+//! its daemon is also up and has sent a chunk report since it attached. A drop relies only on solid replicas. A suspect daemon
+//! usually returns, so its replicas are not re-replicated, and no replica is dropped on their account.
+//!
+//! `run.rs` carries out the decisions.
+
+use crate::chunks::placement::{Candidate, Domain, Health, Holder, NoPlace, Placement};
+use dfs_proto::limits::{RECORD_MAX, REPLICAS_MAX};
+use dfs_proto::v1::ChunkState;
+use dfs_proto::{ByteLen, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// By how many thousandths one daemon must be fuller than another before replicas are moved. Less would move replicas to and
+/// fro as files come and go.
+const UNEVEN: u64 = 100;
+
+/// A daemon that is fuller than so many thousandths takes no replica only because its host or rack has none.
+const NEARLY_FULL: u64 = 950;
+
+/// What is known against a replica that is listed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Flaw {
+    /// It is not there at all; otherwise it may still have good records.
+    pub missing: bool,
+    /// It is not damaged, but its disk hangs: if that goes on, it may be as good as before.
+    pub away: bool,
+    /// Its daemon could not make it anew: another one has to.
+    pub hopeless: bool,
+}
+
+/// What to do with a chunk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Have `to` make a replica from those of `sources`, the best first. `anew`: in place of one that is damaged.
+    Copy { to: NodeId, sources: Vec<NodeId>, anew: bool },
+    /// Let a replica count no more, relying on others; its daemon may delete it then.
+    Drop { node: NodeId, relied: Vec<NodeId> },
+    /// Nothing to do, or nothing that can be done now.
+    Nothing,
+}
+
+/// How far a chunk is from what it should be.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Urgency {
+    /// It has so many good replicas, too few.
+    Lacking(u32),
+    /// So has one that no file uses, and that is only kept for a backup: it waits for those that files use.
+    Kept(u32),
+    /// It has enough, and others besides.
+    Untidy,
+    /// Two share a host or a rack, and need not.
+    Close,
+    /// One is on a daemon that is much fuller than another.
+    Uneven,
+}
+
+/// A chunk's replicas, sorted out.
+pub struct Replicas<'a> {
+    wanted: usize,
+    /// A file has bytes of it.
+    used: bool,
+    length: ByteLen,
+    holders: &'a [Holder],
+    flaws: &'a BTreeMap<NodeId, Flaw>,
+}
+
+impl<'a> Replicas<'a> {
+    /// The replicas of a sealed chunk; `flaws`: what is known against some.
+    #[must_use]
+    pub fn new(chunk: &ChunkState, holders: &'a [Holder], flaws: &'a BTreeMap<NodeId, Flaw>) -> Self {
+        let wanted = usize::try_from(chunk.wanted_replicas.max(1)).unwrap_or(usize::MAX);
+        Self { wanted, used: chunk.live > 0, length: ByteLen(chunk.committed), holders, flaws }
+    }
+
+    fn is_good(&self, holder: &Holder) -> bool {
+        holder.health != Health::Dead && !holder.draining && !self.flaws.contains_key(&holder.node)
+    }
+
+    fn is_solid(&self, holder: &Holder) -> bool {
+        self.is_good(holder) && holder.health <= Health::Doubted && holder.reported
+    }
+
+    /// How many good replicas there are.
+    fn good(&self) -> usize {
+        self.holders.iter().filter(|holder| self.is_good(holder)).count()
+    }
+
+    fn solid(&self) -> Vec<NodeId> {
+        self.holders.iter().filter(|holder| self.is_solid(holder)).map(|holder| holder.node).collect()
+    }
+
+    fn lists(&self, node: NodeId) -> bool {
+        self.holders.iter().any(|holder| holder.node == node)
+    }
+
+    /// Whether no further replica can be listed: what was copied would count for nothing.
+    fn is_full(&self) -> bool {
+        self.holders.len() >= REPLICAS_MAX as usize
+    }
+
+    /// One that is not good goes before there is another one in its place, as both cannot be listed. First that of a dead daemon, last one that
+    /// others can be copied from.
+    fn make_room(&self) -> Step {
+        let others = self.holders.iter().filter(|holder| !self.is_good(holder));
+        let least = others.min_by_key(|holder| {
+            (holder.health != Health::Dead, !self.flaws.contains_key(&holder.node), holder.node)
+        });
+        match (least, self.solid()) {
+            (Some(holder), relied) if !relied.is_empty() => Step::Drop { node: holder.node, relied },
+            _ => Step::Nothing,
+        }
+    }
+
+    /// The replicas that a copy can read from, damaged ones included.
+    fn sources(&self) -> impl Iterator<Item = &Holder> {
+        let is_missing = |holder: &Holder| self.flaws.get(&holder.node).is_some_and(|flaw| flaw.missing);
+        self.holders.iter().filter(move |holder| holder.health != Health::Dead && !is_missing(holder))
+    }
+
+    /// Whether there is a replica to copy from.
+    #[must_use]
+    pub fn has_source(&self) -> bool {
+        self.sources().next().is_some()
+    }
+
+    /// Whether enough daemons that are up have good replicas.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.solid().len() >= self.wanted
+    }
+
+    /// Whether any daemon that is up has a good replica.
+    #[must_use]
+    pub fn is_safe_without(&self, node: NodeId) -> bool {
+        self.solid().iter().any(|solid| *solid != node)
+    }
+
+    /// The daemons that are up and have good replicas, this one left out.
+    #[must_use]
+    pub fn relied_without(&self, node: NodeId) -> Vec<NodeId> {
+        self.solid().into_iter().filter(|solid| *solid != node).collect()
+    }
+
+    /// How much a chunk needs a step; None: it is as it should be.
+    #[must_use]
+    pub fn urgency(&self) -> Option<Urgency> {
+        let good = self.good();
+        if good < self.wanted {
+            let lacking = if self.used { Urgency::Lacking } else { Urgency::Kept };
+            return Some(lacking(u32::try_from(good).unwrap_or(u32::MAX)));
+        }
+        (self.holders.len() > self.wanted).then_some(Urgency::Untidy)
+    }
+
+    /// What to do next. `candidates`: daemons that may take a copy now, the holders among them.
+    pub fn next(
+        &self,
+        candidates: &[Candidate],
+        placement: &dyn Placement,
+        capacity: ByteLen,
+        random: &mut dyn FnMut() -> u64,
+    ) -> Step {
+        if self.good() < self.wanted {
+            return match self.copy(candidates, placement, capacity, random) {
+                Some(Step::Copy { to, .. }) if self.is_full() && !self.lists(to) => self.make_room(),
+                step => step.unwrap_or(Step::Nothing),
+            };
+        }
+        let solid = self.solid();
+        match dispensable(self, self.holders) {
+            Some(node) => {
+                let relied: Vec<NodeId> = solid.into_iter().filter(|solid| *solid != node).collect();
+                if relied.len() >= self.wanted { Step::Drop { node, relied } } else { Step::Nothing }
+            }
+            None => match self.better_place(candidates) {
+                Some((to, _)) => Step::Copy { to, sources: solid, anew: false },
+                None => Step::Nothing,
+            },
+        }
+    }
+
+    /// Where one of the replicas, all of them solid, is to be moved, and how urgent that is: to the emptiest daemon of another
+    /// host or rack if two share theirs, else to the emptiest one if the replica that would then be needed least is on a much
+    /// fuller one.
+    #[must_use]
+    pub fn better_place(&self, candidates: &[Candidate]) -> Option<(NodeId, Urgency)> {
+        if self.solid().len() != self.holders.len() || self.is_full() {
+            return None;
+        }
+        let fullest = self.holders.iter().map(|holder| holder.fill).max()?;
+        let now = spread(self.holders.iter());
+        let mut better: Vec<&Candidate> = candidates
+            .iter()
+            .filter(|candidate| candidate.is_open() && candidate.health == Health::Up)
+            .filter(|candidate| self.parts(candidate, now) || candidate.fill() + UNEVEN < fullest)
+            .filter(|candidate| !self.lists(candidate.node))
+            .collect();
+        better.sort_by_key(|candidate| (candidate.fill(), candidate.node));
+        let moves = |candidate: &Candidate| {
+            let mut with = self.holders.to_vec();
+            with.push(Holder {
+                node: candidate.node,
+                domain: candidate.domain.clone(),
+                health: candidate.health,
+                draining: false,
+                reported: true,
+                fill: candidate.fill(),
+            });
+            let least = dispensable(self, &with)?;
+            let left = with.iter().find(|holder| holder.node == least)?;
+            let after = spread(with.iter().filter(|holder| holder.node != least));
+            // No move undoes what another kind was made for: they come to an end.
+            let urgency = if after > now && self.parts(candidate, now) {
+                Urgency::Close
+            } else if after == now && candidate.fill() + UNEVEN < left.fill {
+                Urgency::Uneven
+            } else {
+                return None;
+            };
+            Some((candidate.node, urgency))
+        };
+        better.into_iter().filter_map(moves).min_by_key(|(_, urgency)| *urgency)
+    }
+
+    /// Whether a daemon with enough room is of a host or a rack that has no replica, while some share theirs.
+    fn parts(&self, candidate: &Candidate, (hosts, racks): (usize, usize)) -> bool {
+        let is_new = |same: fn(&Domain, &Domain) -> bool| {
+            !self.holders.iter().any(|holder| same(&holder.domain, &candidate.domain))
+        };
+        ((hosts < self.holders.len() && is_new(|a, b| a.host == b.host))
+            || (racks < self.holders.len() && is_new(|a, b| a.rack == b.rack)))
+            && self.fits(candidate)
+            && candidate.fill() < NEARLY_FULL
+    }
+
+    /// Whether a daemon has room for all of it.
+    fn fits(&self, candidate: &Candidate) -> bool {
+        candidate.free.get() >= self.length.get().saturating_add(RECORD_MAX as u64)
+    }
+
+    fn copy(
+        &self,
+        candidates: &[Candidate],
+        placement: &dyn Placement,
+        capacity: ByteLen,
+        random: &mut dyn FnMut() -> u64,
+    ) -> Option<Step> {
+        let mut sources: Vec<&Holder> = self.sources().collect();
+        // The damaged ones last: together they may still have every record.
+        sources.sort_by_key(|holder| (self.flaws.contains_key(&holder.node), holder.health));
+        let may =
+            |node: NodeId| candidates.iter().any(|candidate| candidate.node == node && candidate.is_open());
+        let mendable = |holder: &&Holder| {
+            self.flaws.get(&holder.node).is_some_and(|flaw| !flaw.hopeless) && may(holder.node)
+        };
+        let (to, anew) = match self.holders.iter().find(mendable) {
+            // One that is good after all is left as it is.
+            Some(holder) => (holder.node, self.flaws.get(&holder.node).is_none_or(|flaw| !flaw.away)),
+            None => (self.place(candidates, placement, capacity, random).ok()?, false),
+        };
+        // The one that is made anew looks at what it has itself.
+        let sources: Vec<NodeId> =
+            sources.into_iter().map(|holder| holder.node).filter(|node| *node != to).collect();
+        let own = self.flaws.get(&to).is_some_and(|flaw| !flaw.missing);
+        (own || !sources.is_empty()).then_some(Step::Copy { to, sources, anew })
+    }
+
+    fn place(
+        &self,
+        candidates: &[Candidate],
+        placement: &dyn Placement,
+        capacity: ByteLen,
+        random: &mut dyn FnMut() -> u64,
+    ) -> Result<NodeId, NoPlace> {
+        let listed = |candidate: &&Candidate| self.holders.iter().any(|holder| holder.node == candidate.node);
+        // Placement asks for room to begin with: one that has no more would be chosen again and again.
+        let takes = |candidate: &&Candidate| !listed(candidate) && self.fits(candidate);
+        let others: Vec<Candidate> = candidates.iter().filter(takes).cloned().collect();
+        let good = self.holders.iter().filter(|holder| self.is_good(holder));
+        let beside: Vec<Domain> = good.map(|holder| holder.domain.clone()).collect();
+        let places = placement.place(&others, &beside, 1, capacity, random)?;
+        places.first().copied().ok_or(NoPlace::NoNodes)
+    }
+}
+
+/// On how many hosts and in how many racks replicas are.
+fn spread<'h>(holders: impl Iterator<Item = &'h Holder> + Clone) -> (usize, usize) {
+    let hosts: BTreeSet<&str> = holders.clone().map(|holder| holder.domain.host.as_str()).collect();
+    let racks: BTreeSet<&str> = holders.map(|holder| holder.domain.rack.as_str()).collect();
+    (hosts.len(), racks.len())
+}
+
+/// The replica that is needed least, when there are more than enough: one that is not good, else one that shares its host
+/// with another, else one of the same rack, else that of the fullest daemon.
+fn dispensable(replicas: &Replicas<'_>, holders: &[Holder]) -> Option<NodeId> {
+    if holders.len() <= replicas.wanted {
+        return None;
+    }
+    let shared = |holder: &Holder, same: fn(&Domain, &Domain) -> bool| {
+        let others = holders.iter().filter(|other| other.node != holder.node && replicas.is_good(other));
+        others.filter(|other| same(&other.domain, &holder.domain)).count()
+    };
+    let least = holders.iter().min_by_key(|holder| {
+        let hosts = shared(holder, |a, b| a.host == b.host);
+        let racks = shared(holder, |a, b| a.rack == b.rack);
+        let reverse = std::cmp::Reverse::<u64>;
+        (
+            replicas.is_good(holder),
+            replicas.is_solid(holder),
+            reverse(hosts as u64),
+            reverse(racks as u64),
+            reverse(holder.fill),
+            holder.node,
+        )
+    });
+    least.map(|holder| holder.node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chunks::placement::Spread;
+    use proptest::prelude::*;
+
+    const GIB: u64 = 1 << 30;
+    const CAPACITY: ByteLen = ByteLen(64 << 20);
+
+    /// A small cluster: what is true of each daemon, and which hold the chunk.
+    #[derive(Clone, Debug)]
+    struct World {
+        nodes: Vec<Candidate>,
+        flaws: BTreeMap<NodeId, Flaw>,
+        /// Daemons that have not reported yet.
+        silent: BTreeSet<NodeId>,
+        chunk: ChunkState,
+    }
+
+    impl World {
+        fn new(count: u64, holders: &[u64], wanted: u32) -> Self {
+            let node = |node| Candidate {
+                node: NodeId(node),
+                domain: Domain { host: format!("host{node}"), rack: String::new() },
+                free: ByteLen(GIB),
+                total: ByteLen(2 * GIB),
+                health: Health::Up,
+                draining: false,
+            };
+            let nodes = (1..=count).map(node).collect();
+            let chunk = ChunkState {
+                chunk: 7,
+                nodes: holders.to_vec(),
+                wanted_replicas: wanted,
+                live: 1,
+                ..Default::default()
+            };
+            Self { nodes, flaws: BTreeMap::new(), silent: BTreeSet::new(), chunk }
+        }
+
+        fn node(&mut self, node: u64) -> &mut Candidate {
+            &mut self.nodes[usize::try_from(node - 1).expect("small")]
+        }
+
+        fn flaw(&mut self, node: u64, missing: bool) {
+            self.flaws.insert(NodeId(node), Flaw { missing, away: false, hopeless: false });
+        }
+
+        fn holders(&self) -> Vec<Holder> {
+            let holder = |id: &u64| {
+                let node = self.nodes.iter().find(|node| node.node.get() == *id).expect("it exists");
+                let fill = node.fill();
+                let Candidate { node, domain, health, draining, .. } = node.clone();
+                let reported = !self.silent.contains(&node);
+                Holder { node, domain, health, draining, reported, fill }
+            };
+            self.chunk.nodes.iter().map(holder).collect()
+        }
+
+        fn urgency(&self) -> Option<Urgency> {
+            Replicas::new(&self.chunk, &self.holders(), &self.flaws).urgency()
+        }
+
+        fn step(&self) -> Step {
+            let holders = self.holders();
+            let mut random = || 1 << 63;
+            Replicas::new(&self.chunk, &holders, &self.flaws).next(
+                &self.nodes,
+                &Spread,
+                CAPACITY,
+                &mut random,
+            )
+        }
+
+        /// Carries out a step as the master does.
+        fn carry_out(&mut self, step: &Step) {
+            match step {
+                Step::Copy { to, .. } => {
+                    if !self.chunk.nodes.contains(&to.get()) {
+                        self.chunk.nodes.push(to.get());
+                    }
+                    self.flaws.remove(to);
+                }
+                Step::Drop { node, .. } => {
+                    self.chunk.nodes.retain(|listed| *listed != node.get());
+                    self.flaws.remove(node);
+                }
+                Step::Nothing => {}
+            }
+        }
+    }
+
+    fn nodes(ids: &[u64]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    #[test]
+    fn a_dead_daemons_replica_is_made_elsewhere_and_then_dropped() {
+        let mut world = World::new(4, &[1, 2, 3], 3);
+        assert_eq!((world.urgency(), world.step()), (None, Step::Nothing));
+        world.node(2).health = Health::Suspect;
+        assert_eq!(world.urgency(), None, "it may come back");
+        world.node(2).health = Health::Dead;
+        assert_eq!(world.urgency(), Some(Urgency::Lacking(2)));
+        let copy = world.step();
+        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 3]), anew: false });
+        world.carry_out(&copy);
+        assert_eq!(world.urgency(), Some(Urgency::Untidy));
+        assert_eq!(world.step(), Step::Drop { node: NodeId(2), relied: nodes(&[1, 3, 4]) });
+    }
+
+    #[test]
+    fn what_is_only_kept_for_a_backup_waits_for_what_files_use() {
+        let mut world = World::new(4, &[1, 2, 3], 3);
+        world.node(2).health = Health::Dead;
+        let used = world.urgency();
+        world.node(3).health = Health::Dead;
+        world.chunk.live = 0;
+        assert_eq!((used, world.urgency()), (Some(Urgency::Lacking(2)), Some(Urgency::Kept(1))));
+        assert!(used < world.urgency() && world.urgency() < Some(Urgency::Untidy));
+        assert!(matches!(world.step(), Step::Copy { to: NodeId(4), .. }), "it is made up for all the same");
+    }
+
+    #[test]
+    fn nothing_is_dropped_while_a_daemon_is_suspect() {
+        let mut world = World::new(4, &[1, 2, 3, 4], 3);
+        assert!(matches!(world.step(), Step::Drop { .. }));
+        world.node(1).health = Health::Suspect;
+        assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2, 3, 4]) });
+        world.node(2).health = Health::Suspect;
+        assert_eq!(world.step(), Step::Nothing);
+        // Nor on a daemon that has not said what it has.
+        let mut world = World::new(3, &[1, 2], 1);
+        world.silent.insert(NodeId(1));
+        assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2]) });
+        world.silent.insert(NodeId(2));
+        assert_eq!(world.step(), Step::Nothing);
+    }
+
+    #[test]
+    fn a_damaged_replica_is_made_anew_in_its_place_and_is_the_last_source() {
+        let mut world = World::new(3, &[1, 2, 3], 3);
+        world.flaw(1, false);
+        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[2, 3]), anew: true });
+        world.flaw(2, false);
+        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3, 2]), anew: true });
+        world.flaw(2, true);
+        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3]), anew: true });
+        // It may be back by then.
+        world.flaws.insert(NodeId(1), Flaw { missing: false, away: true, hopeless: false });
+        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3]), anew: false });
+    }
+
+    #[test]
+    fn a_daemon_that_cannot_mend_its_replica_is_replaced() {
+        let mut world = World::new(4, &[1, 2, 3], 3);
+        world.flaws.insert(NodeId(1), Flaw { missing: true, away: false, hopeless: true });
+        let copy = world.step();
+        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[2, 3]), anew: false });
+        world.carry_out(&copy);
+        assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2, 3, 4]) });
+    }
+
+    #[test]
+    fn a_daemon_without_room_for_all_of_it_gets_no_copy_though_its_host_has_none() {
+        let mut world = World::new(4, &[1, 2], 3);
+        world.chunk.committed = 60 << 20;
+        world.node(3).free = ByteLen(20 << 20);
+        world.node(4).domain.host = "host1".to_owned();
+        assert_eq!(world.step(), Step::Copy { to: NodeId(4), sources: nodes(&[1, 2]), anew: false });
+        world.node(4).free = ByteLen(20 << 20);
+        assert_eq!(world.step(), Step::Nothing);
+    }
+
+    #[test]
+    fn a_drained_daemon_is_a_source_and_is_emptied() {
+        let mut world = World::new(4, &[1, 2, 3], 3);
+        world.node(3).draining = true;
+        let copy = world.step();
+        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
+        world.carry_out(&copy);
+        assert_eq!(world.step(), Step::Drop { node: NodeId(3), relied: nodes(&[1, 2, 4]) });
+        // Its own only replica is copied too.
+        let mut world = World::new(2, &[1], 1);
+        world.node(1).draining = true;
+        assert_eq!(world.step(), Step::Copy { to: NodeId(2), sources: nodes(&[1]), anew: false });
+    }
+
+    #[test]
+    fn where_no_more_can_be_listed_one_that_is_not_good_makes_room() {
+        let mut world = World::new(10, &[1, 2, 3, 4, 5, 6, 7, 8, 9], 9);
+        world.node(10).free = ByteLen(2 * GIB);
+        assert_eq!(world.step(), Step::Nothing, "it is emptier, but could not be listed beside the others");
+        world.node(4).health = Health::Dead;
+        world.node(6).draining = true;
+        let step = world.step();
+        assert_eq!(step, Step::Drop { node: NodeId(4), relied: nodes(&[1, 2, 3, 5, 7, 8, 9]) });
+        world.carry_out(&step);
+        assert!(matches!(world.step(), Step::Copy { to: NodeId(10), .. }));
+    }
+
+    #[test]
+    fn of_too_many_replicas_one_that_shares_its_host_goes() {
+        let mut world = World::new(4, &[1, 2, 3, 4], 3);
+        world.node(4).domain.host = "host2".to_owned();
+        world.node(2).free = ByteLen(1);
+        assert!(matches!(world.step(), Step::Drop { node: NodeId(2), .. }));
+    }
+
+    #[test]
+    fn replicas_that_came_to_share_a_host_or_a_rack_are_parted_when_there_is_another() {
+        let by_host: fn(&mut Domain, &str) = |domain, name| name.clone_into(&mut domain.host);
+        let by_rack: fn(&mut Domain, &str) = |domain, name| name.clone_into(&mut domain.rack);
+        for put in [by_host, by_rack] {
+            let mut world = World::new(4, &[1, 2, 3], 3);
+            for (node, name) in [(1, "left"), (2, "left"), (3, "right"), (4, "left")] {
+                put(&mut world.node(node).domain, name);
+            }
+            assert_eq!(world.step(), Step::Nothing, "there is no other");
+            put(&mut world.node(4).domain, "middle");
+            world.node(4).health = Health::Suspect;
+            assert_eq!(world.step(), Step::Nothing, "it is away");
+            world.node(4).health = Health::Up;
+            world.node(4).free = ByteLen(GIB / 50);
+            assert_eq!(world.step(), Step::Nothing, "it is nearly full");
+            world.node(4).free = ByteLen(GIB / 2);
+            assert_eq!(world.urgency(), None, "it has as many as it should");
+            let copy = world.step();
+            assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
+            world.carry_out(&copy);
+            assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2, 3, 4]) });
+            world.carry_out(&Step::Drop { node: NodeId(1), relied: Vec::new() });
+            assert_eq!(world.step(), Step::Nothing);
+        }
+    }
+
+    #[test]
+    fn a_new_daemon_takes_replicas_of_the_fullest() {
+        let mut world = World::new(4, &[1, 2, 3], 3);
+        for (node, free) in [(1, 800), (2, 500), (3, 700), (4, 1900)] {
+            world.node(node).free = ByteLen(free << 20);
+        }
+        assert_eq!(world.urgency(), None, "nothing is wrong with it");
+        let copy = world.step();
+        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
+        let mut moved = world.clone();
+        moved.carry_out(&copy);
+        assert_eq!(moved.step(), Step::Drop { node: NodeId(2), relied: nodes(&[1, 3, 4]) });
+        // Not where it would share a host with one that stays; in the place of one it would share it with, it may.
+        world.node(4).domain.host = "host1".to_owned();
+        assert_eq!(world.step(), Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
+        world.node(1).free = ByteLen(1850 << 20);
+        assert_eq!(world.step(), Step::Nothing, "the one that shares its host is as empty");
+        // Nor for little.
+        let mut world = World::new(4, &[1, 2, 3], 3);
+        world.node(4).free = ByteLen(GIB + (200 << 20));
+        assert_eq!(world.step(), Step::Nothing);
+    }
+
+    fn world() -> impl Strategy<Value = World> {
+        let node = (0_u8..4, any::<bool>(), 0_u8..5, any::<bool>(), 1_u64..100, 0_u8..4);
+        (prop::collection::vec(node, 1..7), 1_u32..4).prop_map(|(described, wanted)| {
+            let mut world = World::new(described.len() as u64, &[], wanted);
+            for (at, (health, draining, flaw, holds, full, host)) in (1..).zip(described) {
+                world.node(at).free = ByteLen((100 - full) * (GIB / 50));
+                world.node(at).domain.host = format!("host{host}");
+                world.node(at).health =
+                    [Health::Up, Health::Doubted, Health::Suspect, Health::Dead][usize::from(health)];
+                world.node(at).draining = draining;
+                if holds {
+                    world.chunk.nodes.push(at);
+                    if flaw < 2 {
+                        world.flaw(at, flaw == 0);
+                    }
+                }
+            }
+            world
+        })
+    }
+
+    proptest! {
+        /// Steps come to an end, none lowers the number of solid replicas below what is wanted, none gives up the last
+        /// readable one, and at the end nothing that could be done is left.
+        #[test]
+        fn steps_only_make_it_better_and_end(mut world in world()) {
+            let solid = |world: &World| {
+                let holders = world.holders();
+                Replicas::new(&world.chunk, &holders, &world.flaws).solid().len()
+            };
+            for _ in 0..40 {
+                let step = world.step();
+                let before = solid(&world);
+                match &step {
+                    Step::Nothing => {
+                        let open = world.nodes.iter().filter(|node| {
+                            let listed = world.chunk.nodes.contains(&node.node.get());
+                            node.is_open() && (!listed || world.flaws.contains_key(&node.node))
+                        });
+                        let sources = world.holders().into_iter().filter(|holder| {
+                            let missing = world.flaws.get(&holder.node).is_some_and(|flaw| flaw.missing);
+                            holder.health != Health::Dead && !missing
+                        });
+                        let (open, sources): (Vec<_>, Vec<_>) =
+                            (open.map(|node| node.node).collect(), sources.map(|holder| holder.node).collect());
+                        if matches!(world.urgency(), Some(Urgency::Lacking(_))) {
+                            prop_assert!(open.is_empty() || sources.is_empty(), "{:?} could be copied to one of {open:?}", world);
+                        }
+                        return Ok(());
+                    }
+                    Step::Copy { to, sources, .. } => {
+                        let lacking = matches!(world.urgency(), Some(Urgency::Lacking(_)));
+                        prop_assert!(lacking || world.urgency().is_none());
+                        let own = world.flaws.get(to).is_some_and(|flaw| !flaw.missing);
+                        prop_assert!(!sources.contains(to) && (own || !sources.is_empty()));
+                        let target = world.node(to.get()).clone();
+                        prop_assert!(target.is_open());
+                        world.carry_out(&step);
+                        prop_assert_eq!(solid(&world), before + 1);
+                    }
+                    Step::Drop { node, relied } => {
+                        prop_assert!(relied.len() >= world.chunk.wanted_replicas as usize);
+                        prop_assert!(!relied.contains(node));
+                        world.carry_out(&step);
+                        prop_assert!(solid(&world) >= world.chunk.wanted_replicas as usize);
+                    }
+                }
+            }
+            prop_assert!(false, "no end: {world:?}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The scanner job: reads the chunk table page by page and feeds the seal, repair and compaction queues.
+
+use super::plan::{ScanSummary, count, needs_another};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::placement::Candidate;
+use crate::chunks::{repair, replicas, write_quorum};
+use crate::leader::store_failed;
+use crate::leader::supervisor::BackgroundJob;
+use crate::state;
+use dfs_proto::v1::ChunkState;
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::{ChunkId, SessionId};
+use std::collections::BTreeSet;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+/// Chunks looked at in one go, the pause after it, and the pause after the last chunk.
+const PAGE: usize = 512;
+const PAUSE: Duration = Duration::from_millis(20);
+const REST: Duration = Duration::from_secs(5);
+
+/// The job that scans all chunks, over and over.
+pub struct ChunkScanner(pub Arc<ChunkManager>);
+
+impl BackgroundJob for ChunkScanner {
+    async fn run(self) {
+        let Self(manager) = self;
+        for walk in 0_u64.. {
+            let (mut census, mut empty) = (ScanSummary::default(), BTreeSet::new());
+            let mut after = ChunkId(0);
+            loop {
+                let page = match state::chunks(&*manager.kv(), after, PAGE) {
+                    Ok(page) => page,
+                    Err(error) => {
+                        store_failed("reading the chunks", &error);
+                        break;
+                    }
+                };
+                let candidates = manager.nodes.candidates();
+                for chunk in &page {
+                    let needed = replicas::is_needed(&manager, chunk);
+                    count(&mut census, &manager.nodes, chunk, needed);
+                    // An earlier leader may have had a lower quorum. Later walks would also seal the chunks of files that have one.
+                    let outdated =
+                        walk == 0 && chunk.phase() == Phase::Open && is_below_quorum(&manager, chunk);
+                    if outdated || should_seal(&manager, chunk, &candidates) {
+                        manager.jobs.seal(ChunkId(chunk.chunk), false);
+                    }
+                    manager.compactions.note(chunk, manager.now());
+                    if chunk.phase() == Phase::Sealed && needed {
+                        let has_source = repair::consider_state(&manager, chunk, &candidates);
+                        if chunk.live > 0 {
+                            census.lost += u64::from(!has_source);
+                        } else if replicas::is_held(&manager, ChunkId(chunk.chunk)) {
+                            census.held_bytes += chunk.committed * chunk.nodes.len() as u64;
+                        }
+                    }
+                    if chunk.phase() == Phase::Sealed && chunk.committed == 0 {
+                        empty.insert(ChunkId(chunk.chunk));
+                    }
+                }
+                let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
+                after = ChunkId(last.chunk);
+                tokio::time::sleep(PAUSE).await;
+            }
+            *manager.census.lock().unwrap_or_else(PoisonError::into_inner) = census;
+            *manager.empty.lock().unwrap_or_else(PoisonError::into_inner) = empty;
+            manager.repairs.tidy(manager.now());
+            tokio::select! {
+                () = tokio::time::sleep(REST) => {}
+                () = manager.walk.notified() => {}
+            }
+        }
+    }
+}
+
+fn is_below_quorum(manager: &ChunkManager, chunk: &ChunkState) -> bool {
+    chunk.nodes.len() < write_quorum::required(manager, 0, chunk.wanted_replicas)
+}
+
+/// A chunk that is open though nobody can append to it any more, or though it needs another replica: only sealed chunks are repaired.
+/// A fenced one that is parked waits for its daemons.
+fn should_seal(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
+    chunk.phase() == Phase::Open
+        && (chunk.committed >= chunk.capacity
+            || !manager.sessions.exists(SessionId(chunk.session))
+            || needs_another(chunk, &manager.nodes.holders(chunk), candidates))
+}

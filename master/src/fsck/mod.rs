@@ -1,0 +1,285 @@
+//! The online consistency check, `dfs fsck`. It verifies I10 on a consistent view of the whole state, and I1 by asking the
+//! daemons for every listed replica. The cluster keeps serving. A corrupt or missing replica is recorded as if its daemon had
+//! reported it, so repair replaces it.
+//!
+//! With `--repair`, commands correct the faults in the state ([`crate::state::Findings`]); each verifies its fault again. The
+//! check then repeats, because one correction may expose another fault, and rows that changed during a check are left to the next
+//! one. Finally the check waits until the faulty replicas are re-replicated. Where no replica is left, it names the affected
+//! files instead.
+
+mod lost_files;
+mod repair;
+
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::placement::Health;
+use crate::chunks::repair::plan::Flaw;
+use crate::chunks::{self, replicas};
+use crate::leader::state::LeaderState;
+use crate::leader::store_failed;
+use crate::namespace::state::Namespace;
+use crate::state::{self, Findings};
+use crate::storage::state_store::export::Piece;
+use dfs_proto::limits::{COPY_WAIT_MS, SLOWEST_COPY};
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{ChunkState, FsckReply, VerifyOrder, order};
+use dfs_proto::{ByteLen, ChunkId, FsError, FsResult, NodeId};
+use futures::StreamExt;
+use lost_files::Lost;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::Instant;
+use tonic::Status;
+
+/// Chunks read at once, replicas asked for at once, and how many of these between two words about the progress.
+const PAGE: usize = 1024;
+const AT_ONCE: usize = 16;
+const PROGRESS: u64 = 256;
+/// How many violations of the state's own rules, and how many files that have lost bytes, are told one by one.
+const PROBLEMS_MAX: usize = 1000;
+/// How many problems one reply tells: a line may have a whole path.
+const PROBLEMS_AT_ONCE: usize = 64;
+
+type Replies = mpsc::Sender<Result<FsckReply, Status>>;
+
+/// Checks everything and tells what it finds, until it is done or nobody listens. `_alone`: a check keeps about what the state
+/// takes in memory, so there is one at a time.
+pub async fn run(namespace: Arc<Namespace>, wish: Options, replies: Replies, _alone: OwnedSemaphorePermit) {
+    let mut ended = namespace.leader.ended();
+    let result = tokio::select! {
+        result = check(&namespace, wish, &replies) => result,
+        _ = ended.wait_for(|ended| *ended) => Err(Stop::NotLeading),
+        () = replies.closed() => return,
+    };
+    let last = match result {
+        Ok(()) => return,
+        Err(Stop::NotLeading) => Status::unavailable("this master does not lead any more: nothing is proved"),
+        Err(Stop::Failed(error)) => Status::internal(error.to_string()),
+    };
+    // Whoever asked may have gone.
+    drop(replies.send(Err(last)).await);
+}
+
+/// What is to be done besides looking at the state and asking for replicas.
+#[derive(Clone, Copy)]
+pub struct Options {
+    /// Have every byte of every replica read.
+    pub deep: bool,
+    /// Mend what can be mended.
+    pub repair: bool,
+}
+
+/// Why a check did not come to its end.
+enum Stop {
+    NotLeading,
+    Failed(FsError),
+}
+
+impl From<FsError> for Stop {
+    fn from(error: FsError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+async fn check(namespace: &Arc<Namespace>, wish: Options, replies: &Replies) -> Result<(), Stop> {
+    let Options { deep, repair } = wish;
+    namespace.leader.master.confirm().await.map_err(|_| Stop::NotLeading)?;
+    let mut reply = FsckReply::default();
+    if repair {
+        repair::mend_state(namespace, replies, &mut reply).await?;
+    }
+    let findings = check_state(&namespace.leader, &mut reply).await?;
+    reply.problems = shortened(findings.problems);
+    send(replies, &mut reply).await?;
+    let (mut flawed, mut lost) = (Vec::new(), Lost::new());
+    let mut after = ChunkId(0);
+    loop {
+        let page = state::chunks(&*namespace.kv(), after, PAGE)
+            .map_err(|error| store_failed("reading the chunks", &error))?;
+        let Some(last) = page.last() else { break };
+        after = ChunkId(last.chunk);
+        let found = check_chunks(&namespace.chunks, &page, deep, replies, &mut reply, &mut lost).await?;
+        if repair {
+            flawed.extend(found);
+        } else {
+            let problems: Vec<_> = found.into_iter().map(|flawed| flawed.problem).collect();
+            tell(replies, &mut reply, &problems).await?;
+        }
+    }
+    let left = repair::await_replicas(&namespace.chunks, replies, flawed, &mut reply, &mut lost).await?;
+    tell(replies, &mut reply, &left).await?;
+    if !lost.is_empty() {
+        let kv = namespace.kv();
+        let files = namespace.leader.master.env.blocking(move || lost_files::tell(&*kv, &lost)).await;
+        let files = files.map_err(|error| store_failed("looking whose bytes are lost or away", &error))?;
+        tell(replies, &mut reply, &files).await?;
+    }
+    reply.done = true;
+    send(replies, &mut reply).await
+}
+
+/// Asks for every replica of some chunks. Answers those that are missing or damaged, and notes the chunks of which nobody who is
+/// there has all.
+async fn check_chunks(
+    manager: &ChunkManager,
+    chunks: &[ChunkState],
+    deep: bool,
+    replies: &Replies,
+    reply: &mut FsckReply,
+    lost: &mut Lost,
+) -> Result<Vec<repair::Flawed>, Stop> {
+    let mut replicas = Vec::new();
+    for chunk in chunks {
+        let id = ChunkId(chunk.chunk);
+        if chunk.phase() != Phase::Sealed {
+            // A file may wait for it though no byte of it is committed.
+            if manager.jobs.is_parked(id) {
+                lost.insert(id, true);
+            }
+        } else if replicas::is_needed(manager, chunk) {
+            reply.lacking += u64::from(chunk.nodes.len() < chunk.wanted_replicas as usize);
+            let length = ByteLen(chunk.committed);
+            replicas.extend(chunk.nodes.iter().map(|node| (id, length, NodeId(*node))));
+            // Until somebody has it.
+            lost.insert(id, false);
+        }
+    }
+    let mut asked = futures::stream::iter(replicas)
+        .map(|(chunk, length, node)| async move {
+            (chunk, length, node, check_replica(manager, chunk, length, node, deep).await)
+        })
+        .buffer_unordered(AT_ONCE);
+    let mut flawed = Vec::new();
+    while let Some((chunk, length, node, found)) = asked.next().await {
+        reply.replicas += 1;
+        let may_return = match &found {
+            Replica::Away => Some(true),
+            Replica::Flawed(flaw, _) if flaw.away || flaw.missing => Some(flaw.away),
+            // Others may have what is damaged here.
+            Replica::Whole | Replica::Flawed(..) => None,
+        };
+        if let Some(may_return) = may_return {
+            if let Some(before) = lost.get_mut(&chunk) {
+                *before |= may_return;
+            }
+        } else {
+            lost.remove(&chunk);
+        }
+        match found {
+            Replica::Whole => reply.replicas_checked += 1,
+            Replica::Away => reply.away += 1,
+            Replica::Flawed(_, problem) => {
+                reply.replicas_checked += 1;
+                flawed.push(repair::Flawed { chunk, length, node, problem });
+            }
+        }
+        if reply.replicas.is_multiple_of(PROGRESS) {
+            send(replies, reply).await?;
+        }
+    }
+    // There is nothing to make these from.
+    flawed.retain(|flawed| !lost.contains_key(&flawed.chunk));
+    Ok(flawed)
+}
+
+/// Tells problems, some with each reply.
+async fn tell(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -> Result<(), Stop> {
+    for some in problems.chunks(PROBLEMS_AT_ONCE) {
+        reply.problems.extend_from_slice(some);
+        send(replies, reply).await?;
+    }
+    Ok(())
+}
+
+/// Sends what was found; problems are told once.
+async fn send(replies: &Replies, reply: &mut FsckReply) -> Result<(), Stop> {
+    let next = FsckReply { problems: Vec::new(), mended: Vec::new(), ..reply.clone() };
+    replies.send(Ok(std::mem::replace(reply, next))).await.map_err(|_| Stop::NotLeading)
+}
+
+/// Reads the whole state as it is now, and counts what is in it.
+async fn check_state(leader: &LeaderState, reply: &mut FsckReply) -> FsResult<Findings> {
+    let export = Arc::new(leader.master.node.export());
+    let mut check = state::Check::default();
+    loop {
+        let (from, mut so_far) = (Arc::clone(&export), check);
+        let (back, more) = leader
+            .master
+            .env
+            .blocking(move || {
+                let more = match from.next()? {
+                    Piece::Rows(rows) => {
+                        rows.iter().for_each(|(key, value)| so_far.row(key, value));
+                        true
+                    }
+                    Piece::End => false,
+                    Piece::Cancelled => return Err(std::io::Error::other("another leader's state came")),
+                };
+                Ok((so_far, more))
+            })
+            .await
+            .map_err(|error| store_failed("reading the state", &error))?;
+        check = back;
+        if !more {
+            break;
+        }
+        tokio::task::yield_now().await;
+    }
+    (reply.files, reply.chunks) = check.seen();
+    Ok(leader.master.env.blocking(move || Ok(check.findings())).await?)
+}
+
+/// As many problems as are told one by one.
+fn shortened(mut problems: Vec<String>) -> Vec<String> {
+    if problems.len() > PROBLEMS_MAX {
+        let more = format!("and {} more", problems.len() - PROBLEMS_MAX);
+        problems.truncate(PROBLEMS_MAX);
+        problems.push(more);
+    }
+    problems
+}
+
+enum Replica {
+    Whole,
+    /// Its daemon is not there: what is known of it is what it said last.
+    Away,
+    Flawed(Flaw, String),
+}
+
+async fn check_replica(
+    manager: &ChunkManager,
+    id: ChunkId,
+    length: ByteLen,
+    node: NodeId,
+    deep: bool,
+) -> Replica {
+    if !manager.nodes.is_attached(node) || manager.nodes.health(node) == Health::Dead {
+        return Replica::Away;
+    }
+    let mut whole = replicas::is_there(manager, id, node).await;
+    if whole && deep {
+        let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
+        let wait = Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(length.get() / SLOWEST_COPY);
+        let verified = manager.nodes.order(manager.leader.number, node, &verify, Instant::now() + wait).await;
+        whole = replicas::judge_answer(manager, id, node, verified.map(drop));
+    }
+    if whole && !manager.repairs.flaws(id).contains_key(&node) {
+        return Replica::Whole;
+    }
+    chunks::repair::consider(manager, id);
+    // It may have been dropped, or moved, or its daemon may have gone while it was asked for.
+    let listed = replicas::read(manager, id).is_some_and(|chunk| chunk.nodes.contains(&node.get()));
+    match manager.repairs.flaws(id).get(&node) {
+        Some(flaw) if listed => {
+            let what = match flaw {
+                Flaw { missing: true, .. } => "missing",
+                Flaw { away: true, .. } => "on a disk that hangs",
+                Flaw { .. } => "damaged",
+            };
+            let problem = format!("chunk {id}: its replica on chunk daemon {:016x} is {what}", node.get());
+            Replica::Flawed(*flaw, problem)
+        }
+        Some(_) | None if listed => Replica::Away,
+        Some(_) | None => Replica::Whole,
+    }
+}

@@ -1,0 +1,160 @@
+//! Repair mode, `dfs fsck --repair`: proposes corrections of the state and waits for faulty replicas to be replaced.
+
+use super::lost_files::Lost;
+use super::{PROBLEMS_AT_ONCE, Replies, Stop, check_state, send};
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::repair::{self, bytes_wait};
+use crate::chunks::replicas;
+use crate::namespace::claim::Claim;
+use crate::namespace::state::Namespace;
+use crate::{leader, state};
+use dfs_proto::limits::{MEND_FAULTS_MAX, OPERATION_MS};
+use dfs_proto::v1::fault::What;
+use dfs_proto::v1::{self, ErrorCode, FsckReply, system, system_answer};
+use dfs_proto::{ByteLen, ChunkId, FsError, NodeId, SessionId};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often the state is checked and mended at most. Damage that shows only when other damage is mended takes a few; a state that
+/// is still being damaged takes for ever.
+const ROUNDS: usize = 6;
+/// How long it is waited for clients that cache what is to be mended: those that do not answer are cut off sooner.
+const CLAIM_WAIT: Duration = Duration::from_millis(OPERATION_MS);
+/// How often it is looked whether replicas have been made anew.
+const LOOK: Duration = Duration::from_millis(250);
+
+/// Checks the state and mends what was found, until there is nothing left that can be.
+pub async fn mend_state(
+    namespace: &Arc<Namespace>,
+    replies: &Replies,
+    reply: &mut FsckReply,
+) -> Result<(), Stop> {
+    for _ in 0..ROUNDS {
+        let findings = check_state(&namespace.leader, reply).await?;
+        let (mut seen, mut any) = (findings.mended, false);
+        for faults in findings.faults.chunks(MEND_FAULTS_MAX) {
+            // Whoever asked may go at any time: what is proposed is not left without its claim for that.
+            let mending = tokio::spawn(mend(Arc::clone(namespace), seen, faults.to_vec()));
+            let mended = mending.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
+            let Some(lines) = mended else { continue };
+            seen += 1;
+            for line in &lines {
+                tracing::warn!("mended: {line}");
+            }
+            any |= !lines.is_empty();
+            reply.mended = lines;
+            send(replies, reply).await?;
+        }
+        if !any {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn unfinished(error: &tokio::task::JoinError) -> FsError {
+    FsError::new(ErrorCode::ErrorIo, format!("mending was not finished: {error}"))
+}
+
+/// Has some faults mended, while nobody caches anything of the inodes that they are about. None: they are left as they are.
+async fn mend(
+    namespace: Arc<Namespace>,
+    mended: u64,
+    found: Vec<v1::Fault>,
+) -> Result<Option<Vec<String>>, Stop> {
+    let namespace = &namespace;
+    let (mut touched, mut faults) = (Vec::new(), Vec::with_capacity(found.len()));
+    for fault in found {
+        let inos = state::mended_inodes(&*namespace.kv(), std::slice::from_ref(&fault));
+        let inos = inos.map_err(|error| leader::store_failed("reading what is mended", &error))?;
+        // A claim on these would wait for chunk daemons that may be lost, and hold up the others.
+        if !inos.iter().any(|ino| namespace.tables().leases.awaits_sealing(*ino)) {
+            touched.extend(inos);
+            faults.push(fault);
+        }
+    }
+    if faults.is_empty() {
+        return Ok(None);
+    }
+    let claim = tokio::time::timeout(CLAIM_WAIT, Claim::of_the_cluster(namespace, &touched)).await;
+    let Ok(claim) = claim else { return Ok(None) };
+    let claim = claim.map_err(|_| Stop::NotLeading)?;
+    let op = v1::Mend { mended, faults: faults.clone() };
+    let answer =
+        namespace.leader.master.system(system::Op::Mend(op)).await.map_err(|_| Stop::NotLeading)??;
+    drop(claim);
+    let system_answer::Body::Mended(v1::Mended { lines }) = answer else { return Ok(Some(Vec::new())) };
+    // Who looks after chunks knows them by rows that may only now be there.
+    for what in faults.iter().filter_map(|fault| fault.what.as_ref()) {
+        if let What::Chunk(chunk) = what
+            && let Some(state) = replicas::read(&namespace.chunks, ChunkId(*chunk))
+        {
+            if state.phase() == v1::chunk_state::Phase::Sealed {
+                repair::consider(&namespace.chunks, ChunkId(*chunk));
+            } else {
+                namespace.chunks.resume_seal(SessionId(state.session), ChunkId(*chunk));
+            }
+        }
+    }
+    Ok(Some(lines))
+}
+
+/// A replica that is missing or damaged.
+pub struct Flawed {
+    pub chunk: ChunkId,
+    pub length: ByteLen,
+    pub node: NodeId,
+    /// In words.
+    pub problem: String,
+}
+
+impl Flawed {
+    /// As a problem, while it is not made anew or dropped.
+    fn is_left(&self, manager: &ChunkManager) -> bool {
+        let listed =
+            replicas::read(manager, self.chunk).is_some_and(|state| state.nodes.contains(&self.node.get()));
+        listed && manager.repairs.flaws(self.chunk).contains_key(&self.node)
+    }
+
+    /// Whether a daemon that is there has a replica of the chunk that nothing is known against.
+    fn has_others(&self, manager: &ChunkManager) -> bool {
+        let flaws = manager.repairs.flaws(self.chunk);
+        let is_good =
+            |node: &u64| !flaws.contains_key(&NodeId(*node)) && manager.nodes.is_attached(NodeId(*node));
+        replicas::read(manager, self.chunk).is_some_and(|state| state.nodes.iter().any(is_good))
+    }
+}
+
+/// Waits until flawed replicas have been made anew: until none was for as long as one may take. Answers the problems that are left;
+/// chunks of which every replica is flawed are lost.
+pub async fn await_replicas(
+    manager: &ChunkManager,
+    replies: &Replies,
+    mut flawed: Vec<Flawed>,
+    reply: &mut FsckReply,
+    lost: &mut Lost,
+) -> Result<Vec<String>, Stop> {
+    let longest = flawed.iter().map(|flawed| flawed.length.get()).max().unwrap_or(0);
+    let patience = bytes_wait(longest, manager.leader.master.settings.repair_bandwidth);
+    let mut end = Instant::now() + patience;
+    while !flawed.is_empty() {
+        let (left, gone): (Vec<_>, Vec<_>) = flawed.into_iter().partition(|flawed| flawed.is_left(manager));
+        flawed = left;
+        // Very many may have been made anew while others were still being asked for.
+        for some in gone.chunks(PROBLEMS_AT_ONCE) {
+            reply.mended =
+                some.iter().map(|flawed| format!("{}, and was made anew", flawed.problem)).collect();
+            send(replies, reply).await?;
+            end = Instant::now() + patience;
+        }
+        if flawed.is_empty() || Instant::now() >= end {
+            break;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    let (damaged, hopeless): (Vec<_>, Vec<_>) =
+        flawed.into_iter().partition(|flawed| flawed.has_others(manager));
+    lost.extend(hopeless.into_iter().map(|flawed| (flawed.chunk, true)));
+    Ok(damaged.into_iter().map(|flawed| flawed.problem).collect())
+}

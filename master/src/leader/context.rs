@@ -1,0 +1,153 @@
+//! The master context: settings and the Raft node, which outlive a term, and the calls that propose a command or confirm
+//! leadership.
+
+use super::{NotLeading, store_failed};
+use crate::raft;
+use crate::state::{self, Applied};
+use dfs_env::Env;
+use dfs_proto::token::ClusterKey;
+use dfs_proto::v1::{self, Command, ErrorCode, System, SystemAnswer, system_answer};
+use dfs_proto::{FeatureLevel, FsError, FsResult};
+use ipnet::IpNet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long a confirmation, or the close of a session that said goodbye, may take before its peer is sent elsewhere.
+pub(crate) const RAFT_WAIT: Duration = Duration::from_secs(10);
+/// How long a change of the cluster's own may take: a disk that stalls for a while ends no term.
+const SYSTEM_WAIT: Duration = Duration::from_secs(30);
+
+/// What one master process keeps across terms: its environment, Raft node, key and settings.
+///
+/// The running master owns it; the supervisor and the leader state hold references. It has no lock.
+pub struct MasterContext {
+    pub env: Env,
+    pub node: Arc<raft::Node>,
+    pub key: ClusterKey,
+    pub cluster_id: String,
+    pub address: String,
+    pub settings: Settings,
+    /// True: the process is about to end.
+    pub(super) stopping: watch::Sender<bool>,
+}
+
+/// The part of the configuration that the leader needs.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub replicas: u32,
+    pub chunk_size: u64,
+    pub root_owner: (u32, u32),
+    /// The highest feature level that a new cluster starts at.
+    pub initial_level: FeatureLevel,
+    pub session_ttl: Duration,
+    /// Networks of clients whose root is nobody.
+    pub root_squash: Vec<IpNet>,
+    /// Bytes a second that each daemon copies at most to make replicas; 0: no limit.
+    pub repair_bandwidth: u64,
+    /// After how long a silence a chunk daemon is dead.
+    pub dead_after: Duration,
+    /// How long chunks that nobody uses are kept at least.
+    pub keep_deleted: Duration,
+    /// The write quorum of files that have none of their own; 0: the default of their replication factor.
+    pub min_replicas: u32,
+    /// The same for compaction, and for how long nothing of a chunk may have been removed before it is compacted.
+    pub compaction_bandwidth: u64,
+    pub compact_after: Duration,
+}
+
+impl MasterContext {
+    /// What the services of one master share; no term is led yet.
+    #[must_use]
+    pub fn new(
+        env: Env,
+        node: Arc<raft::Node>,
+        key: ClusterKey,
+        address: String,
+        settings: Settings,
+    ) -> Arc<Self> {
+        let cluster_id = key.cluster_id();
+        let stopping = watch::Sender::new(false);
+        Arc::new(Self { env, node, key, cluster_id, address, settings, stopping })
+    }
+
+    /// Whether root is nobody on the client that calls from this address.
+    pub fn squashes_root_of(&self, peer: &str) -> bool {
+        let networks = &self.settings.root_squash;
+        // An address that cannot be told is nobody's friend.
+        !networks.is_empty()
+            && peer.parse().map_or(true, |address: SocketAddr| {
+                let ip = address.ip().to_canonical();
+                networks.iter().any(|network| network.contains(&ip))
+            })
+    }
+
+    /// The cluster row of the applied state; the default before the cluster's first command.
+    pub fn cluster(&self) -> FsResult<v1::ClusterRow> {
+        let row = state::cluster_row(&*self.node.kv());
+        row.map(Option::unwrap_or_default).map_err(|error| store_failed("reading the cluster's row", &error))
+    }
+
+    /// The feature level of the applied state.
+    pub fn level(&self) -> FsResult<FeatureLevel> {
+        self.cluster().map(|cluster| FeatureLevel::of(cluster.format))
+    }
+
+    /// The process is about to end: streams end, nobody new is served.
+    pub fn stop(&self) {
+        self.stopping.send_replace(true);
+    }
+
+    /// Who leads, as far as this master knows; empty when it does not, or when it is this one itself.
+    pub fn leader(&self) -> NotLeading {
+        let leader = self.node.leadership().borrow().leader.clone().unwrap_or_default();
+        NotLeading { leader: if leader == self.address { String::new() } else { leader } }
+    }
+
+    /// Has a change applied.
+    fn propose(&self, command: Command) -> impl Future<Output = Result<Applied, NotLeading>> {
+        self.propose_in_turn(Box::new(command), ())
+    }
+
+    /// Has a change applied; `turn` is dropped as soon as those that come later can only be applied after it. The change
+    /// is in a box: thousands may be on their way, and each step would have room for a copy.
+    pub async fn propose_in_turn<T>(&self, command: Box<Command>, turn: T) -> Result<Applied, NotLeading> {
+        let lost = |error| {
+            tracing::debug!(%error, "a proposal was not carried out");
+            self.leader()
+        };
+        let lined_up = self.node.line_up(command).await.map_err(lost)?;
+        drop(turn);
+        self.node.applied(lined_up).await.map_err(lost)
+    }
+
+    /// Afterwards the applied state is at least as new as everything answered before the call.
+    pub async fn confirm(&self) -> Result<(), NotLeading> {
+        match tokio::time::timeout(RAFT_WAIT, self.node.confirm()).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "leadership is not confirmed");
+                Err(self.leader())
+            }
+            Err(_) => Err(self.leader()),
+        }
+    }
+
+    /// Has a change of the cluster's own applied, and takes the refusal out of the answer.
+    pub async fn system(&self, op: v1::system::Op) -> Result<FsResult<system_answer::Body>, NotLeading> {
+        use v1::command::Body;
+        let command = Command { body: Some(Body::System(System { op: Some(op) })), ..Command::default() };
+        let applied = tokio::time::timeout(SYSTEM_WAIT, self.propose(command)).await;
+        let Ok(applied) = applied else { return Err(self.leader()) };
+        Ok(match applied? {
+            Applied::System(SystemAnswer { body: Some(system_answer::Body::Failure(failure)) }) => {
+                Err(failure.into())
+            }
+            Applied::System(SystemAnswer { body: Some(body) }) => Ok(body),
+            Applied::System(SystemAnswer { body: None }) | Applied::Answer(_) => {
+                Err(FsError::new(ErrorCode::ErrorIo, "the state machine gave no answer to a system command"))
+            }
+        })
+    }
+}

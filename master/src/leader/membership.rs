@@ -1,0 +1,67 @@
+//! Membership upkeep on the leader: promotes learners, finishes interrupted changes, and warns about the group of masters.
+
+use super::state::LeaderState;
+use super::supervisor::BackgroundJob;
+use crate::raft::ChangeError;
+use dfs_proto::v1::MasterStatus;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often it is looked whether a master that was added has caught up.
+const TEND: Duration = Duration::from_millis(250);
+/// The other masters are asked for their room in each of so many turns.
+const ROOM_TURNS: u32 = 4;
+
+/// What a leader knows of the others' room ends with its term.
+struct Forget(Arc<LeaderState>);
+
+impl Drop for Forget {
+    fn drop(&mut self) {
+        self.0.master.node.forget_room();
+    }
+}
+
+/// The job that finishes membership changes of earlier leaders, promotes learners that have caught up, and polls the masters' free space.
+pub struct MembershipKeeper(pub Arc<LeaderState>);
+
+impl BackgroundJob for MembershipKeeper {
+    async fn run(self) {
+        let Self(leader) = self;
+        let _forget = Forget(Arc::clone(&leader));
+        let (mut told, mut turn) = (String::new(), 0_u32);
+        loop {
+            tokio::time::sleep(TEND).await;
+            turn += 1;
+            let short = !leader.master.node.has_room();
+            if short || turn.is_multiple_of(ROOM_TURNS) {
+                leader.master.node.tend_room().await;
+            }
+            match leader.master.node.tend_members().await {
+                Ok(()) => told.clear(),
+                Err(ChangeError::Elsewhere(_)) => return,
+                Err(ChangeError::Refused(reason)) if reason == told => {}
+                Err(ChangeError::Refused(reason)) => {
+                    tracing::warn!(%reason, "the group of masters cannot be changed yet");
+                    told = reason;
+                }
+            }
+        }
+    }
+}
+
+/// What is to be said about the group.
+pub fn warnings(masters: &[MasterStatus], is_silent: impl Fn(u64) -> bool) -> Vec<String> {
+    let voters = masters.iter().filter(|master| master.voter).count();
+    let mut warnings = Vec::new();
+    if voters.is_multiple_of(2) {
+        warnings.push(format!("{voters} masters vote, which outlive no more failures than {}", voters - 1));
+    }
+    for master in masters.iter().filter(|master| is_silent(master.id)) {
+        warnings.push(format!("master {} at {} does not answer", master.id, master.address));
+    }
+    for master in masters.iter().filter(|master| !master.voter) {
+        warnings
+            .push(format!("master {} at {} is catching up and does not vote yet", master.id, master.address));
+    }
+    warnings
+}

@@ -1,0 +1,148 @@
+//! The supervisor: follows Raft leadership, builds the leader's state after an election, and runs the background jobs until the
+//! term ends.
+
+use super::NotLeading;
+use super::context::MasterContext;
+use crate::raft::Leadership;
+use dfs_proto::FsResult;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// How long to wait before taking office is tried again.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// A task that the leader runs for the whole of its term.
+pub trait BackgroundJob: Send + 'static {
+    /// Runs until the supervisor aborts it. Returning or panicking ends the term, so a job returns only when leadership is lost.
+    fn run(self) -> impl Future<Output = ()> + Send;
+}
+
+/// The background jobs of one term.
+pub struct JobSet(JoinSet<()>);
+
+impl JobSet {
+    pub fn spawn(&mut self, job: impl BackgroundJob) {
+        self.0.spawn(job.run());
+    }
+}
+
+/// The in-memory state that is built after an election and discarded when leadership ends.
+pub trait Term: Sized + Send + Sync + 'static {
+    /// Builds the state for Raft term `number`. The supervisor tries again after a failure.
+    fn begin(
+        master: &Arc<MasterContext>,
+        number: u64,
+    ) -> impl Future<Output = Result<FsResult<Arc<Self>>, NotLeading>> + Send;
+
+    /// Starts the term's background jobs.
+    fn spawn_jobs(&self, jobs: &mut JobSet);
+
+    /// Ends the term's streams and queues. The supervisor aborts the jobs afterwards.
+    fn end(&self);
+}
+
+/// Owns the current [`Term`], which [`run`] replaces, and hands it to the RPC services.
+pub struct Supervisor<T> {
+    pub master: Arc<MasterContext>,
+    /// The term that this master leads, once it is ready to serve.
+    current: watch::Sender<Option<Arc<T>>>,
+}
+
+impl<T> Supervisor<T> {
+    pub fn new(master: Arc<MasterContext>) -> Arc<Self> {
+        Arc::new(Self { master, current: watch::Sender::new(None) })
+    }
+
+    /// The term that this master leads now. Does not wait.
+    pub fn current(&self) -> Option<Arc<T>> {
+        self.current.borrow().clone()
+    }
+
+    /// The term this master leads. A leader that was just elected is waited for.
+    pub async fn term(&self) -> Result<Arc<T>, NotLeading> {
+        let mut terms = self.current.subscribe();
+        let leading = self.master.node.leadership().borrow().leading;
+        if let Some(term) = terms.borrow().clone() {
+            return Ok(term);
+        }
+        if !leading {
+            return Err(self.master.leader());
+        }
+        match tokio::time::timeout(TERM_WAIT, terms.wait_for(Option::is_some)).await {
+            Ok(Ok(term)) => term.clone().ok_or_else(|| self.master.leader()),
+            Ok(Err(_)) | Err(_) => Err(self.master.leader()),
+        }
+    }
+}
+
+/// Follows the leadership of this master until the process stops: one [`Term`] after the other.
+pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
+    let master = &supervisor.master;
+    let mut leadership = master.node.leadership();
+    let mut stopping = master.stopping.subscribe();
+    loop {
+        if *stopping.borrow_and_update() {
+            return;
+        }
+        let (leading, number) = {
+            let now = leadership.borrow_and_update();
+            (now.leading, now.term)
+        };
+        let term = if leading { begin::<T>(master, number).await } else { None };
+        let mut work = JobSet(JoinSet::new());
+        if let Some(term) = &term {
+            tracing::info!(term = number, "leading");
+            supervisor.current.send_replace(Some(Arc::clone(term)));
+            term.spawn_jobs(&mut work);
+        }
+        let retry = leading && term.is_none();
+        let changed = tokio::select! {
+            // Only who leads in which term matters; other news of the group must not end a term.
+            changed = wait_for_change(&mut leadership, leading, number) => changed,
+            _ = stopping.changed() => true,
+            () = tokio::time::sleep(RETRY), if retry => true,
+            Some(end) = work.0.join_next(), if !work.0.is_empty() => {
+                // Every task runs as long as the term does: this one lost the leadership before we heard of it, or
+                // has a defect. Either way the term is not whole any more.
+                if let Err(error) = end {
+                    tracing::error!(%error, "a task of the leader ended");
+                }
+                tokio::time::sleep(RETRY).await;
+                true
+            }
+        };
+        if let Some(term) = term {
+            tracing::info!(term = number, "not leading any more");
+            supervisor.current.send_replace(None);
+            term.end();
+        }
+        work.0.shutdown().await;
+        if !changed {
+            return;
+        }
+    }
+}
+
+/// Waits until this master begins or ceases to lead. False: Raft has stopped.
+async fn wait_for_change(leadership: &mut watch::Receiver<Leadership>, leading: bool, number: u64) -> bool {
+    let changed = leadership.wait_for(|now| now.leading != leading || (leading && now.term != number)).await;
+    changed.is_ok()
+}
+
+async fn begin<T: Term>(master: &Arc<MasterContext>, number: u64) -> Option<Arc<T>> {
+    match T::begin(master, number).await {
+        Ok(Ok(term)) => Some(term),
+        Ok(Err(error)) => {
+            tracing::error!(term = number, %error, "cannot lead");
+            None
+        }
+        Err(NotLeading { leader }) => {
+            tracing::info!(term = number, leader, "lost the leadership at once");
+            None
+        }
+    }
+}
+/// How long a peer that asks a fresh leader waits for it to be ready.
+const TERM_WAIT: Duration = Duration::from_secs(2);

@@ -1,0 +1,9 @@
+//! Leases: the right of a session to cache an inode, or to buffer writes to it.
+//!
+//! `table/` decides grants and recalls. `hint_queue.rs` and `hint_writer.rs` keep the lease hints in the log up to date.
+//! `callbacks.rs` tracks getattr callbacks to holders of write leases.
+
+pub(crate) mod callbacks;
+pub(crate) mod hint_queue;
+pub(crate) mod hint_writer;
+pub mod table;

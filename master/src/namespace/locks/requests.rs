@@ -1,0 +1,171 @@
+//! Lock requests: acquire, wait for, test and release a byte-range lock.
+
+use super::Verdict;
+use super::table::{self, Lock, Outcome, Owner, Range, WaiterId};
+use crate::leader::NotLeading;
+use crate::namespace::claim;
+use crate::namespace::link::SessionLink;
+use crate::namespace::reply::{Done, answer, empty, failed, reply};
+use crate::namespace::tables::SessionTables;
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
+use dfs_proto::{FsError, InodeNo, SessionId};
+use std::sync::Arc;
+
+/// A lock that a client says it holds; None: that is none.
+pub fn held(session: SessionId, held: &v1::HeldLock) -> Option<Lock> {
+    let (range, kind) = (range_of(held.start, held.end).ok()?, kind_of(held.r#type())?);
+    Some(Lock { owner: Owner { session, key: held.owner }, range, kind, pid: held.pid })
+}
+
+fn range_of(start: u64, end: u64) -> Result<Range, FsError> {
+    if start > end {
+        return Err(FsError::new(ErrorCode::ErrorInvalid, "a lock that ends before it begins"));
+    }
+    Ok(Range { start, end })
+}
+
+/// None: it is to be given up.
+fn kind_of(kind: v1::lock::Type) -> Option<table::Kind> {
+    match kind {
+        v1::lock::Type::Read => Some(table::Kind::Read),
+        v1::lock::Type::Write => Some(table::Kind::Write),
+        v1::lock::Type::Unlock => None,
+    }
+}
+
+/// Takes a lock, waits for it, or gives it back.
+pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Done, NotLeading> {
+    let done = |answer| Ok(Done::Reply(reply(seq, answer)));
+    let ino = InodeNo(lock.ino);
+    let range = match range_of(lock.start, lock.end) {
+        Ok(range) => range,
+        Err(error) => return done(failed(error)),
+    };
+    let owner = Owner { session: link.session, key: lock.owner };
+    let Some(kind) = kind_of(lock.r#type()) else {
+        let mut tables = link.namespace.tables();
+        let granted = tables.locks.table.unlock(ino, owner, range);
+        tables.locks.wake(granted);
+        return done(empty());
+    };
+    let wanted = Lock { owner, range, kind, pid: lock.pid };
+    let _expected = Expected::begin(&link, seq);
+    // A lock that its holder is yet to assert must not be given to somebody else.
+    link.namespace.reclaimed().await?;
+    link.namespace.leader.master.confirm().await?;
+    let taken = informed(&link, ino, |tables| {
+        if !tables.serves(link.session, link.generation) {
+            return Err(NotLeading::default());
+        }
+        if !tables.locks.expects_lock(link.session, seq, link.generation) {
+            return Ok(None);
+        }
+        let outcome = tables.locks.lock(ino, wanted, lock.wait, seq);
+        Ok(Some((outcome, tables.decides_alone(ino, link.session))))
+    });
+    let Some((outcome, alone)) = taken.await?? else {
+        return done(failed(ErrorCode::ErrorInterrupted));
+    };
+    let verdict = match outcome {
+        // Nothing of this client's is heard before this answer is on its way: what it says of the lease is true of the one that the client
+        // has when the answer comes, or the client has none.
+        Ok(Outcome::Held) => return done(answer(Body::Lock(v1::LockState { alone, ..Default::default() }))),
+        Ok(Outcome::WouldBlock | Outcome::Waiting(_)) => return done(failed(ErrorCode::ErrorWouldBlock)),
+        Ok(Outcome::Deadlock) => return done(failed(ErrorCode::ErrorDeadlock)),
+        Ok(Outcome::TooMany) => return done(failed(ErrorCode::ErrorNoLocks)),
+        Err((id, verdict)) => {
+            let _wait = Wait { link: Arc::clone(&link), id };
+            verdict.await
+        }
+    };
+    match verdict {
+        Ok(Verdict::Held) => {
+            // The grant may have taken hours: it counts only if this master still leads.
+            link.namespace.leader.master.confirm().await?;
+            done(empty())
+        }
+        Ok(Verdict::Interrupted) => done(failed(ErrorCode::ErrorInterrupted)),
+        // The session was asserted anew or has ended: whoever serves it now is asked again.
+        Err(_) => Err(NotLeading::default()),
+    }
+}
+
+/// Does something that takes all of a file's locks to be known: when whoever decided about them alone has told which there are.
+async fn informed<T>(
+    link: &SessionLink,
+    ino: InodeNo,
+    act: impl FnOnce(&mut SessionTables) -> T,
+) -> Result<T, NotLeading> {
+    let mut _claim = None;
+    loop {
+        {
+            let mut tables = link.namespace.tables();
+            if !tables.leases.is_hidden(link.session, ino) {
+                return Ok(act(&mut tables));
+            }
+        }
+        // While it lasts nobody gets a write lease.
+        _claim = Some(claim::see(link, ino).await?);
+    }
+}
+
+/// A request for a lock that can be taken back until it is decided about; it ends with its stream, too.
+struct Expected<'l> {
+    link: &'l SessionLink,
+    seq: u64,
+}
+
+impl<'l> Expected<'l> {
+    fn begin(link: &'l SessionLink, seq: u64) -> Self {
+        link.namespace.tables().locks.expect_lock(link.session, seq, link.generation);
+        Self { link, seq }
+    }
+}
+
+impl Drop for Expected<'_> {
+    fn drop(&mut self) {
+        self.link.namespace.tables().locks.expects_lock(self.link.session, self.seq, self.link.generation);
+    }
+}
+
+/// A wait for a lock; it ends with its stream.
+struct Wait {
+    link: Arc<SessionLink>,
+    id: WaiterId,
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        self.link.namespace.tables().locks.forget_wait(self.id);
+    }
+}
+
+/// Tells whose lock is in the way.
+pub async fn get_lock(link: Arc<SessionLink>, seq: u64, lock: v1::GetLock) -> Result<Done, NotLeading> {
+    let done = |answer| Ok(Done::Reply(reply(seq, answer)));
+    let Some(kind) = kind_of(lock.r#type()) else { return done(failed(ErrorCode::ErrorInvalid)) };
+    let range = match range_of(lock.start, lock.end) {
+        Ok(range) => range,
+        Err(error) => return done(failed(error)),
+    };
+    let owner = Owner { session: link.session, key: lock.owner };
+    link.namespace.reclaimed().await?;
+    link.namespace.leader.master.confirm().await?;
+    let ino = InodeNo(lock.ino);
+    let wanted = Lock { owner, range, kind, pid: 0 };
+    let conflict = informed(&link, ino, |tables| tables.locks.table.conflict(ino, &wanted)).await?;
+    let state = conflict.map_or(v1::LockState::default(), |held| v1::LockState {
+        held: true,
+        start: held.range.start,
+        end: held.range.end,
+        r#type: match held.kind {
+            table::Kind::Read => v1::lock::Type::Read.into(),
+            table::Kind::Write => v1::lock::Type::Write.into(),
+        },
+        // A process of another machine means nothing here; fcntl(2) shows it as -1 or 0.
+        pid: if held.owner.session == link.session { held.pid } else { 0 },
+        alone: false,
+    });
+    done(answer(Body::Lock(state)))
+}

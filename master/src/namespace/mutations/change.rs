@@ -1,0 +1,237 @@
+//! An in-flight mutation: takes its name locks, claims its inodes, is proposed, and releases both once it is applied.
+
+use super::name_locks::Turn;
+use crate::leader::{NotLeading, store_failed};
+use crate::namespace::claim::see;
+use crate::namespace::leases::table::{ClaimId, Clock, Kind, What};
+use crate::namespace::link::SessionLink;
+use crate::namespace::tables::SessionTables;
+use crate::state::{self, Applied};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, Answer, Command, mutation};
+use dfs_proto::{FsResult, InodeNo};
+use futures::future::BoxFuture;
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+/// What a change holds, from before it is proposed until it was applied.
+pub struct Change {
+    link: Arc<SessionLink>,
+    turn: Option<Turn>,
+    claim: Option<ClaimId>,
+    /// When nothing was in its way any more.
+    seen: Clock,
+    parents: Vec<InodeNo>,
+    /// Which leases the session gets on the directories whose names it changed, if nobody is in the way.
+    on_parents: Option<Kind>,
+}
+
+/// What a session may have on the directories whose names it changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Names {
+    /// To read them without asking.
+    Known,
+    /// To change them on its own, too.
+    Wanted,
+}
+
+impl Change {
+    /// Begins one that its program was told of already. Under write leases on all that it touches it waits for nobody. None: the
+    /// session has lost one of them, and [`Change::begin`] is to be called.
+    pub fn at_once(link: &Arc<SessionLink>, op: &mutation::Op, behind: &v1::Behind) -> Option<Self> {
+        let inos = op.describe().changed_inodes(behind);
+        let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
+        if inos.iter().any(|ino| tables.leases.held(link.session, *ino) != Some(Kind::Write)) {
+            return None;
+        }
+        let seen = tables.leases.clock();
+        let (claim, waiting) = tables.claim(link.session, What::Change, inos, now);
+        if waiting.is_some() {
+            tables.end_claim(claim, now);
+            return None;
+        }
+        drop(tables);
+        let claim = Some(claim);
+        Some(Self { link: Arc::clone(link), turn: None, claim, seen, parents: Vec::new(), on_parents: None })
+    }
+
+    /// Waits until nobody else caches or buffers what the change touches. Bounded: a session that does not give its leases
+    /// back expires.
+    pub async fn begin(
+        link: &Arc<SessionLink>,
+        op: &mutation::Op,
+        behind: Option<&v1::Behind>,
+        wish: Names,
+    ) -> Result<FsResult<Self>, NotLeading> {
+        let names = state::names_of(op);
+        let parents: Vec<InodeNo> = names.iter().map(|(parent, _)| *parent).collect();
+        let seen = link.namespace.tables().leases.clock();
+        let on_parents = Some(if wish == Names::Wanted { Kind::Write } else { Kind::Read });
+        let mut change = Self { link: Arc::clone(link), turn: None, claim: None, seen, parents, on_parents };
+        if !names.is_empty() {
+            let told = behind.map(|_| link.session);
+            let (turn, waiting) = link.namespace.tables().names.take_names(names, told);
+            change.turn = Some(turn);
+            if let Some(waiting) = waiting {
+                waiting.await.map_err(|_| NotLeading::default())?;
+            }
+        }
+        if let Some(source) = op.describe().reads {
+            drop(see(link, source).await?);
+        }
+        let mut claimed = BTreeSet::new();
+        loop {
+            // Whoever changes the names of a directory on his own may have changed these, up to when he gave them up.
+            let hidden = |parent: &&InodeNo| link.namespace.tables().leases.is_hidden(link.session, **parent);
+            let hidden: Vec<InodeNo> = change.parents.iter().filter(hidden).copied().collect();
+            let touched = match behind {
+                // What these names stand for may not be applied yet. If it is something else then, the change is refused.
+                Some(behind) => Ok(op.describe().changed_inodes(behind)),
+                None => state::touched(&*link.namespace.kv(), op),
+            };
+            let inos = match touched {
+                Ok(inos) => inos,
+                Err(error) => return Ok(Err(store_failed("looking what a change touches", &error))),
+            };
+            let known = claimed.len();
+            claimed.extend(hidden.into_iter().chain(inos));
+            if claimed.len() == known && change.claim.is_some() != claimed.is_empty() {
+                change.seen = link.namespace.tables().leases.clock();
+                return Ok(Ok(change));
+            }
+            change.claim(claimed.iter().copied().collect()).await?;
+            if change.parents.is_empty() {
+                change.seen = link.namespace.tables().leases.clock();
+                return Ok(Ok(change));
+            }
+        }
+    }
+
+    /// Claims these inodes, in place of what was claimed before.
+    async fn claim(&mut self, inos: Vec<InodeNo>) -> Result<(), NotLeading> {
+        let (namespace, session) = (&self.link.namespace, self.link.session);
+        if let Some(before) = self.claim.take() {
+            namespace.tables().end_claim(before, namespace.now());
+        }
+        if !inos.is_empty() {
+            let what = if self.parents.is_empty() { What::Change } else { What::Names };
+            let (id, waiting) = namespace.tables().claim(session, what, inos, namespace.now());
+            self.claim = Some(id);
+            if let Some(waiting) = waiting {
+                waiting.await.map_err(|_| NotLeading::default())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Proposes the change. Whoever stops waiting for it leaves it to itself: what it holds is let go when it was applied.
+    /// `turn` is dropped as soon as those that come later can only be applied after it.
+    pub async fn propose<T: Send + 'static>(
+        self,
+        command: Box<Command>,
+        turn: T,
+    ) -> Result<(Applied, Self), NotLeading> {
+        let master = Arc::clone(&self.link.namespace.leader.master);
+        let proposal = async move { master.propose_in_turn(command, turn).await };
+        Proposed { proposal: Some(Box::pin(proposal)), change: Some(self) }.await
+    }
+
+    /// It was applied. Answers since when nobody else has changed what it touched, and the inodes of which the session gets
+    /// leases with the answer.
+    pub fn end(mut self, answer: &Answer, opened: bool) -> (Clock, Vec<InodeNo>) {
+        let mut tables = self.link.namespace.tables();
+        let now = self.link.namespace.now();
+        if let Some(claim) = self.claim.take() {
+            tables.end_claim(claim, now);
+        }
+        let mut granted = Vec::new();
+        let mut grant = |tables: &mut SessionTables, ino: InodeNo, kind: Kind| {
+            // A stream that was replaced tells nobody of a lease.
+            let given = tables.serves(self.link.session, self.link.generation)
+                && tables.leases.grant(self.link.session, ino, kind, self.seen);
+            if given {
+                granted.push(ino);
+            }
+            given
+        };
+        let (attrs, failed) = match &answer.body {
+            Some(Body::Entry(entry)) => ([entry.attr, None], false),
+            Some(Body::Unlinked(unlinked)) => ([unlinked.attr, None], false),
+            Some(Body::Renamed(renamed)) => ([renamed.moved, renamed.replaced], false),
+            Some(Body::Copied(copied)) => ([copied.attr, None], false),
+            _ => ([None, None], true),
+        };
+        let told = attrs.into_iter().flatten().filter(|_| self.on_parents.is_some());
+        for attr in told.filter(|attr| attr.nlink > 0 || opened) {
+            let (ino, writes) = (InodeNo(attr.ino), opened && attr.kind() == v1::Kind::File);
+            let _ = (writes && grant(&mut tables, ino, Kind::Write)) || grant(&mut tables, ino, Kind::Read);
+        }
+        for ino in attrs.into_iter().flatten().filter(|attr| attr.nlink == 0).map(|attr| InodeNo(attr.ino)) {
+            // The client knows it from the answer.
+            if !tables.opens.is_open(ino) {
+                tables.leases.forget(self.link.session, ino, now);
+            }
+        }
+        for parent in self.parents.iter().filter(|_| !failed) {
+            let writes = self.on_parents == Some(Kind::Write);
+            let _ = (writes && grant(&mut tables, *parent, Kind::Write))
+                || grant(&mut tables, *parent, Kind::Read);
+        }
+        tables.dispatch();
+        drop(tables);
+        (self.seen, granted)
+    }
+}
+
+impl Drop for Change {
+    fn drop(&mut self) {
+        let mut tables = self.link.namespace.tables();
+        if let Some(claim) = self.claim.take() {
+            tables.end_claim(claim, self.link.namespace.now());
+        }
+        if let Some(turn) = self.turn.take() {
+            tables.names.give_back_names(turn);
+        }
+    }
+}
+
+/// A change that was proposed.
+struct Proposed {
+    proposal: Option<BoxFuture<'static, Result<Applied, NotLeading>>>,
+    change: Option<Change>,
+}
+
+impl Future for Proposed {
+    type Output = Result<(Applied, Change), NotLeading>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(proposal) = &mut self.proposal else { return Poll::Pending };
+        let Poll::Ready(applied) = proposal.as_mut().poll(context) else { return Poll::Pending };
+        self.proposal = None;
+        match (applied, self.change.take()) {
+            (Ok(applied), Some(change)) => Poll::Ready(Ok((applied, change))),
+            (Err(gone), _) => Poll::Ready(Err(gone)),
+            (Ok(_), None) => Poll::Pending,
+        }
+    }
+}
+
+impl Drop for Proposed {
+    fn drop(&mut self) {
+        // Its client has gone, but it may be applied all the same.
+        if let Some(proposal) = self.proposal.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let change = self.change.take();
+            runtime.spawn(async move {
+                if proposal.await.is_err() {
+                    tracing::debug!("a change whose client has gone was not applied by this master");
+                }
+                drop(change);
+            });
+        }
+    }
+}

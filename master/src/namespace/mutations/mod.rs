@@ -1,0 +1,346 @@
+//! Mutations: the request path of a change. It checks the request, recalls conflicting leases, proposes the command, and grants
+//! leases with the response.
+
+pub(crate) mod change;
+mod name_locks;
+pub(crate) mod name_queue;
+mod steps;
+
+use super::leases::table::Kind;
+use super::link::{SessionLink, not_opened, opened};
+use super::opens::{Access, Ticket};
+use super::reply::{Done, Shown, failed, leased, not_understood, reply};
+use crate::chunks::allocate::place;
+use crate::chunks::locations::Appends;
+use crate::chunks::write_quorum;
+use crate::leader::{NotLeading, store_failed};
+use crate::state::lease_hints::{NEIGHBOURS, bucket_of};
+use crate::state::{self, Applied};
+use change::{Change, Names};
+use dfs_proto::limits::EARLIER_SESSIONS_MAX;
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, Answer, Command, Cred, ErrorCode, Mutation, command, mutation};
+use dfs_proto::{FsError, InodeNo, SessionId};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often it is looked whether the earlier sessions of a client have ended.
+const EARLIER_TICK: Duration = Duration::from_millis(50);
+
+// ---- mutations ----
+
+/// What comes with a change.
+pub struct Asked {
+    pub seq: u64,
+    pub lowest_unanswered: u64,
+    pub cred: Cred,
+    pub earlier: Vec<v1::EarlierSession>,
+    pub behind: Option<v1::Behind>,
+    pub wish: Names,
+}
+
+/// Has a change applied.
+pub async fn mutate(
+    link: Arc<SessionLink>,
+    asked: Asked,
+    mut mutation: Mutation,
+) -> Result<Done, NotLeading> {
+    let Asked { seq, lowest_unanswered, cred, earlier, behind, wish } = asked;
+    if earlier.len() > EARLIER_SESSIONS_MAX {
+        let error = FsError::new(ErrorCode::ErrorInvalid, format!("{} earlier sessions", earlier.len()));
+        return Ok(Done::Reply(reply(seq, failed(error))));
+    }
+    let Some(op) = &mutation.op else { return Ok(Done::Reply(not_understood(seq))) };
+    if let mutation::Op::Commit(commit) = op {
+        let (ino, now) = (InodeNo(commit.ino), link.namespace.now());
+        link.namespace.tables().leases.progress(link.session, ino, now);
+    }
+    // They are polled in the order in which they came, so they get their turns in that order.
+    let turn = if behind.is_some() { Some(Arc::clone(&link.lane).lock_owned().await) } else { None };
+    // In its turn, as what was sent before may open the file.
+    if let Err(error) = check_opens(&link, op) {
+        // What was to open it may have been held back with this.
+        let needs = behind.as_ref().map_or(0, |behind| behind.needs);
+        let held_back =
+            needs != 0 && !state::is_made(&*link.namespace.kv(), link.session, needs).unwrap_or(true);
+        let error = if held_back { ErrorCode::ErrorHeldBack.into() } else { error };
+        return Ok(Done::Reply(reply(seq, failed(error))));
+    }
+    if behind.is_some() {
+        // Sent again one by one they would lose their order.
+        ended(&link, &earlier).await;
+    }
+    let makes = match (&behind, op) {
+        (Some(behind), mutation::Op::Create(_)) => {
+            let ino = InodeNo(behind.ino);
+            // Whoever names another one gets no right to it.
+            let may = state::may_number(&*link.namespace.kv(), link.session, &earlier, seq, ino);
+            match may {
+                Ok(may) => may.then_some(ino),
+                Err(error) => {
+                    return Ok(Done::Reply(reply(seq, failed(store_failed("looking for a number", &error)))));
+                }
+            }
+        }
+        _ => None,
+    };
+    if let Some(ino) = makes.filter(|_| earlier.is_empty()) {
+        born(&link, ino).await?;
+    }
+    let at_once = behind.as_ref().and_then(|behind| Change::at_once(&link, op, behind));
+    let alone = at_once.is_some();
+    let change = match at_once {
+        Some(change) => change,
+        None => match Change::begin(&link, op, behind.as_ref(), wish).await? {
+            Ok(change) => change,
+            Err(error) => return Ok(Done::Reply(reply(seq, failed(error)))),
+        },
+    };
+    // What it answers then may be old: others have changed things since.
+    let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
+    // What is changed alone brings no leases, old or new.
+    let repeated =
+        match if alone { Ok(false) } else { state::is_answered(&*link.namespace.kv(), sessions, seq) } {
+            Ok(repeated) => repeated,
+            Err(error) => {
+                return Ok(Done::Reply(reply(seq, failed(store_failed("looking for an answer", &error)))));
+            }
+        };
+    if let Some(mutation::Op::Commit(commit)) = &mutation.op
+        && commit.prepare
+        && let Err(error) = check_prepared(&link, commit, repeated)
+    {
+        return Ok(Done::Reply(reply(seq, failed(error))));
+    }
+    let mut appends = Appends::None;
+    let (mut creating, mut committing) = (None, None);
+    match &mut mutation.op {
+        Some(mutation::Op::AllocChunks(alloc)) => {
+            appends = Appends::All;
+            if let Err(error) = place(&link.namespace.chunks, alloc).await {
+                return Ok(Done::Reply(reply(seq, failed(error))));
+            }
+        }
+        Some(mutation::Op::Create(create)) if create.open => {
+            creating = Some(Creating::begin(&link, makes));
+        }
+        Some(mutation::Op::CopyRange(copy)) if !repeated => {
+            if let Err(error) = write_quorum::check_copy(&link.namespace.chunks, copy) {
+                return Ok(Done::Reply(reply(seq, failed(error))));
+            }
+        }
+        Some(mutation::Op::Commit(commit)) => committing = Some(commit.ino),
+        Some(
+            mutation::Op::Create(_)
+            | mutation::Op::CopyRange(_)
+            | mutation::Op::Unlink(_)
+            | mutation::Op::Rename(_)
+            | mutation::Op::Link(_)
+            | mutation::Op::SetAttr(_)
+            | mutation::Op::SetXattr(_)
+            | mutation::Op::RemoveXattr(_)
+            | mutation::Op::Fallocate(_)
+            | mutation::Op::Touch(_)
+            | mutation::Op::ReserveInos(_),
+        )
+        | None => {}
+    }
+    let opening = creating.is_some();
+    let linking = matches!(mutation.op, Some(mutation::Op::Link(_)));
+    let command = Box::new(Command {
+        session: link.session.get(),
+        seq,
+        lowest_unanswered,
+        cred: Some(cred),
+        body: Some(command::Body::Mutation(mutation)),
+        earlier,
+        behind,
+        ..Command::default()
+    });
+    let (applied, change) = steps::propose(&link, change, command, turn).await?;
+    let mut answer = match applied {
+        Applied::Answer(answer) => answer,
+        Applied::System(_) => {
+            failed(FsError::new(ErrorCode::ErrorIo, "the state machine took a request for a system command"))
+        }
+    };
+    if let Some(ino) = committing {
+        link.quorum_retries.limit(ino, &mut answer, link.namespace.now());
+    }
+    settle(&link, &answer, creating, linking);
+    if let Some(Body::Inos(range)) = &answer.body {
+        note_reserved(&link, range);
+    }
+    let created = matches!(&answer.body, Some(Body::Entry(entry)) if entry.created);
+    if repeated {
+        drop(change);
+        link.namespace.chunks.complete(link.session, &mut answer, appends);
+        return Ok(Done::Reply(reply(seq, answer)));
+    }
+    let (seen, leases) = change.end(&answer, opening && created);
+    link.namespace.chunks.complete(link.session, &mut answer, appends);
+    Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
+}
+
+/// Refuses to prepare what could not be made later, or what others would miss.
+fn check_prepared(link: &SessionLink, commit: &v1::Commit, repeated: bool) -> Result<(), FsError> {
+    if overlap(&commit.slices) {
+        // Its chunk could never be sealed.
+        return Err(FsError::new(ErrorCode::ErrorInvalid, "slices of one commit share bytes of a chunk"));
+    }
+    let held = || link.namespace.tables().leases.held(link.session, InodeNo(commit.ino));
+    if !repeated && held() != Some(Kind::Write) {
+        // They would look at the file as it is without what is prepared.
+        return Err(FsError::new(
+            ErrorCode::ErrorWouldBlock,
+            "a commit is prepared under a write lease only",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether two slices have a byte of a chunk in common.
+fn overlap(slices: &[v1::CommitSlice]) -> bool {
+    let span = |slice: &v1::CommitSlice| (slice.chunk, slice.chunk_offset, slice.length);
+    let mut places: Vec<_> = slices.iter().map(span).collect();
+    places.sort_unstable();
+    places.windows(2).any(|pair| pair[0].0 == pair[1].0 && pair[0].1.saturating_add(pair[0].2) > pair[1].1)
+}
+
+/// Waits until the sessions that a client had before have ended: a silent one does so by itself.
+async fn ended(link: &SessionLink, earlier: &[v1::EarlierSession]) {
+    let kv = link.namespace.kv();
+    let lives = |before: &v1::EarlierSession| {
+        state::session(&*kv, SessionId(before.session)).is_ok_and(|row| row.is_some())
+    };
+    while earlier.iter().any(lives) {
+        tokio::time::sleep(EARLIER_TICK).await;
+    }
+}
+
+/// The session makes an inode under a number of its own, and has the lease on it from before it is there. The log keeps its
+/// note of the bucket while there are numbers left in it; so none is used up while notes of the session are being taken back.
+async fn born(link: &SessionLink, ino: InodeNo) -> Result<(), NotLeading> {
+    loop {
+        let mut forgotten = {
+            let mut tables = link.namespace.tables();
+            if !tables.hints.forgets_notes_of(link.session) {
+                tables.leases.born(link.session, ino);
+                return Ok(());
+            }
+            tables.hints.tell_when_noted()
+        };
+        forgotten.changed().await.map_err(|_| NotLeading::default())?;
+    }
+}
+
+/// The log has noted where the session will make inodes.
+fn note_reserved(link: &SessionLink, range: &v1::InoRange) {
+    let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
+    for first in (range.from..range.to).step_by(usize::try_from(NEIGHBOURS).unwrap_or(usize::MAX)) {
+        for kind in [Kind::Read, Kind::Write] {
+            tables.leases.noted(link.session, kind, bucket_of(InodeNo(first)), now);
+        }
+    }
+    tables.dispatch();
+}
+
+/// Refuses what only an open file allows, and this session has not opened it for that.
+fn check_opens(link: &SessionLink, op: &mutation::Op) -> Result<(), FsError> {
+    let has = |ino: u64, wanted: fn(Access) -> bool| {
+        if wanted(opened(link, ino)?) { Ok(()) } else { Err(not_opened(ino)) }
+    };
+    let description = op.describe();
+    description.reads.map_or(Ok(()), |ino| has(ino.get(), |access| access.read))?;
+    description.needs_open_for_write.map_or(Ok(()), |ino| has(ino.get(), |access| access.write))
+}
+
+/// Keeps the open table in step with what was applied.
+fn settle(link: &SessionLink, answer: &Answer, creating: Option<Creating>, linking: bool) {
+    let orphan = match &answer.body {
+        Some(Body::Entry(v1::Entry { attr: Some(attr), created, .. })) => {
+            if let Some(creating) = creating {
+                creating.end(attr, *created);
+            } else if linking {
+                // O_TMPFILE and linkat: it was without a name, and has its first one now.
+                link.namespace.tables().opens.named(InodeNo(attr.ino));
+            }
+            return;
+        }
+        Some(Body::Unlinked(unlinked)) => unlinked.attr.as_ref(),
+        Some(Body::Renamed(renamed)) => renamed.replaced.as_ref(),
+        _ => None,
+    };
+    if let Some(creating) = creating {
+        creating.fail();
+    }
+    if let Some(attr) = orphan
+        && attr.nlink == 0
+    {
+        link.namespace.tables().opens.orphaned(InodeNo(attr.ino));
+    }
+}
+
+/// A Create that opens, from before it is proposed until its open is counted; see `namespace/opens.rs`.
+struct Creating {
+    link: Arc<SessionLink>,
+    ticket: Option<Ticket>,
+    /// What it makes, if that is known: then its open is counted from the beginning, for what the client sends after it.
+    opened: Option<InodeNo>,
+}
+
+impl Creating {
+    fn begin(link: &Arc<SessionLink>, makes: Option<InodeNo>) -> Self {
+        let mut tables = link.namespace.tables();
+        let ticket = tables.opens.creating();
+        let opened = makes.filter(|ino| {
+            let opened =
+                tables.serves(link.session, link.generation) && tables.opens.open(link.session, *ino);
+            if opened {
+                tables.opens.allow(link.session, *ino, Access { read: true, write: true });
+            }
+            opened
+        });
+        drop(tables);
+        Self { link: Arc::clone(link), ticket: Some(ticket), opened }
+    }
+
+    /// `created`: it was made, not found: who made it may do everything. (Who found it has yet to ask.)
+    fn end(mut self, attr: &v1::Attr, created: bool) {
+        let Some(ticket) = self.ticket.take() else { return };
+        let (session, ino) = (self.link.session, InodeNo(attr.ino));
+        let mut tables = self.link.namespace.tables();
+        // A stream that was replaced meanwhile counts nothing: its client asks again through the new one.
+        let serves = tables.serves(session, self.link.generation);
+        if serves && (self.opened == Some(ino) || tables.opens.open(session, ino)) {
+            tables.opens.allow(session, ino, Access { read: created, write: created });
+            if attr.nlink == 0 {
+                tables.opens.orphaned(ino);
+            }
+            tables.opens.created(ticket);
+        } else {
+            let now = self.link.namespace.now();
+            tables.abandon(ticket, now);
+        }
+    }
+
+    fn fail(mut self) {
+        let Some(ticket) = self.ticket.take() else { return };
+        let mut tables = self.link.namespace.tables();
+        if let Some(ino) = self.opened
+            && tables.serves(self.link.session, self.link.generation)
+        {
+            tables.opens.close(self.link.session, ino);
+        }
+        tables.opens.created(ticket);
+    }
+}
+
+impl Drop for Creating {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket.take() {
+            let now = self.link.namespace.now();
+            self.link.namespace.tables().abandon(ticket, now);
+        }
+    }
+}

@@ -1,0 +1,490 @@
+//! The write-ahead log on disk, built on the `raft-log` library.
+//!
+//! `raft-log` writes records into chunk files, fdatasyncs them on its own thread before it calls back, and fsyncs the directory
+//! when it creates or removes a file (docs/adr/0001-raft-log.md). This crate adds three things:
+//!
+//! * a checksum on each payload's length (`storage/log_record.rs`);
+//! * detection of torn writes before the log is opened (`torn_tail.rs`);
+//! * preallocated blocks beyond the end of the last file, so that admitted entries still fit when another process fills the disk.
+
+use super::torn_tail::cut_torn_tail;
+use crate::raft::startup::REMEDY;
+use crate::raft::types::{self, StorageIOError};
+use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
+use crate::storage::files::{drop_from_page_cache, invalid};
+use crate::storage::log_record::{NoUserData, StoredId, StoredPayload, StoredVote};
+use crate::storage::raft_meta::{LogId, Vote};
+use openraft::storage::LogFlushed;
+use raft_log::api::raft_log_writer::RaftLogWriter;
+use raft_log::{RaftLog, Segment, Types};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
+use tokio::sync::oneshot;
+
+/// A log file is closed at this size; entries of the open one are also kept in memory.
+const FILE_BYTES: usize = 32 << 20;
+/// So many bytes beyond what is written the last file has blocks for.
+const AHEAD_BYTES: u64 = 1 << 20;
+/// A record without its payload, and a note of what is committed, take less.
+const SMALL_BYTES: u64 = 128;
+/// Memory for entries of closed files.
+const CACHE_BYTES: usize = 16 << 20;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogTypes;
+
+/// Who waits for a flush.
+pub enum Flushed {
+    Raft(LogFlushed<types::TypeConfig>),
+    Caller(oneshot::Sender<io::Result<()>>),
+}
+
+impl raft_log::Callback for Flushed {
+    fn send(self, result: io::Result<()>) {
+        match self {
+            Self::Raft(callback) => callback.log_io_completed(result),
+            // A caller that went away needs no answer.
+            Self::Caller(sender) => drop(sender.send(result)),
+        }
+    }
+}
+
+impl Types for LogTypes {
+    type LogId = StoredId;
+    type LogPayload = StoredPayload;
+    type Vote = StoredVote;
+    type Callback = Flushed;
+    type UserData = NoUserData;
+
+    fn log_index(id: &StoredId) -> u64 {
+        id.2
+    }
+
+    fn payload_size(payload: &StoredPayload) -> u64 {
+        payload.data.len() as u64
+    }
+}
+
+/// The log and the file that it writes.
+struct Open {
+    log: RaftLog<LogTypes>,
+    /// Where what it has ends, in bytes since it began.
+    end: u64,
+    /// The last file and where that begins; None: not looked up yet.
+    last: Option<(fs::File, u64)>,
+    room: Arc<DiskReserve>,
+}
+
+impl Open {
+    /// Has something that takes up to so many bytes written and synced, into blocks that are the log's already.
+    fn write(
+        &mut self,
+        bytes: u64,
+        done: Flushed,
+        encode: impl FnOnce(&mut RaftLog<LogTypes>) -> io::Result<Segment>,
+    ) -> io::Result<()> {
+        self.try_to_hold(bytes);
+        let written = encode(&mut self.log)?;
+        self.end = written.offset + written.size;
+        if self.last.as_ref().is_some_and(|(_, begin)| self.end >= begin + FILE_BYTES as u64) {
+            // A new file has begun, and is not written before the old one is synced.
+            self.try_to_hold(0);
+        }
+        self.log.flush(true, Some(done))
+    }
+
+    fn try_to_hold(&mut self, bytes: u64) {
+        if let Err(error) = self.hold(bytes) {
+            // The write itself may find room yet, and says so if it does not.
+            tracing::warn!(%error, "no room is held for the Raft log");
+        }
+    }
+
+    fn hold(&mut self, bytes: u64) -> io::Result<()> {
+        let (file, begin) = match self.last.take().filter(|(_, begin)| self.end < begin + FILE_BYTES as u64) {
+            Some(last) => last,
+            None => {
+                let stat = self.log.stat().open_chunk;
+                let path = self.log.config().wal.chunk_path(stat.chunk_id);
+                (fs::OpenOptions::new().append(true).open(path)?, stat.global_start)
+            }
+        };
+        let upto = self.end + bytes - begin;
+        if upto >= FILE_BYTES as u64 {
+            // A new file begins with these bytes, and has nothing of its own for a moment. If there is little room, the ballast is it.
+            self.room.look();
+        }
+        let held = self.room.hold(&file, upto + AHEAD_BYTES, SpaceLevel::None);
+        self.last = Some((file, begin));
+        held
+    }
+}
+
+/// The open log. Its lock is held while records are encoded or looked up, never while they are synced.
+#[derive(Clone)]
+pub struct DiskLog {
+    open: Arc<Mutex<Option<Open>>>,
+    /// What Raft has committed; written with the next entries. Never locked together with `log`.
+    committed: Arc<Mutex<Option<StoredId>>>,
+}
+
+fn closed() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "the Raft log is closed")
+}
+
+impl DiskLog {
+    /// Opens the log in a directory, made when it is missing, on a disk that has so much room.
+    ///
+    /// # Errors
+    /// When a file cannot be read or written, or holds damage that is not a torn last write.
+    pub fn open(dir: &Path, room: &Arc<DiskReserve>) -> io::Result<Self> {
+        fs::create_dir_all(dir)?;
+        fs::File::open(dir.parent().unwrap_or(dir))?.sync_all()?;
+        let files = log_files(dir)?;
+        // A process that was killed may have left bytes in the page cache that nobody synced; from here on they count. Those of
+        // a sync that failed the kernel calls clean and may show all the same: they are forgotten, so that what is read is
+        // what the disk has.
+        for path in &files {
+            let file = fs::File::open(path)?;
+            file.sync_data()?;
+            drop_from_page_cache(&file);
+        }
+        fs::File::open(dir)?.sync_all()?;
+        // raft-log creates a file before it has synced the previous one, and writes to it only afterwards. So the last write went
+        // to the last file that is not empty.
+        for path in files.iter().rev() {
+            if fs::metadata(path)?.len() > 0 {
+                cut_torn_tail(path)?;
+                break;
+            }
+        }
+        let mut config =
+            raft_log::Config::new(dir.to_str().ok_or_else(|| invalid("a path that is not UTF-8"))?);
+        config.log_cache_capacity = Some(CACHE_BYTES);
+        config.wal.read_buffer_size = Some(1 << 20);
+        config.wal.chunk_max_size = Some(FILE_BYTES);
+        // Batches are made before the log sees them; waiting for more here would only add to every fsync.
+        config.wal.flush_batch_wait = Some(std::time::Duration::ZERO);
+        let log = RaftLog::open(Arc::new(config)).map_err(|error| {
+            // The cause in full: what raft-log was doing, and where.
+            io::Error::new(
+                error.kind(),
+                format!("the Raft log in {} is damaged or cannot be read ({error}): {REMEDY}", dir.display()),
+            )
+        })?;
+        let end = log.stat().open_chunk.global_end;
+        let open = Open { log, end, last: None, room: Arc::clone(room) };
+        Ok(Self { open: Arc::new(Mutex::new(Some(open))), committed: Arc::default() })
+    }
+
+    fn with_open<T>(&self, act: impl FnOnce(&mut Open) -> io::Result<T>) -> io::Result<T> {
+        let mut guard: MutexGuard<'_, _> = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        act(guard.as_mut().ok_or_else(closed)?)
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&RaftLog<LogTypes>) -> io::Result<T>) -> io::Result<T> {
+        self.with_open(|open| act(&open.log))
+    }
+
+    /// The last purged and the last log id.
+    pub fn ends(&self) -> io::Result<(Option<LogId>, Option<LogId>)> {
+        self.with(|log| {
+            let state = log.log_state();
+            let purged: Option<LogId> = state.purged().map(Into::into);
+            Ok((purged, state.last().map(Into::into).or(purged)))
+        })
+    }
+
+    pub fn vote(&self) -> io::Result<Option<Vote>> {
+        self.with(|log| Ok(log.log_state().vote().map(|vote| vote.0)))
+    }
+
+    /// The last entry that the log knows to be committed; later ones may be, too.
+    pub fn committed(&self) -> io::Result<Option<LogId>> {
+        self.with(|log| Ok(log.log_state().committed().map(Into::into)))
+    }
+
+    /// Has it noted what is committed, when the next entries are written: a sync of its own is not worth it.
+    pub fn save_committed(&self, committed: &LogId) {
+        *self.committed.lock().unwrap_or_else(PoisonError::into_inner) = Some(committed.into());
+    }
+
+    /// Changes the log and waits until the change is on disk.
+    async fn synced(
+        &self,
+        act: impl FnOnce(&mut RaftLog<LogTypes>) -> io::Result<Segment>,
+    ) -> io::Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.with_open(|open| open.write(SMALL_BYTES, Flushed::Caller(sender), act))?;
+        receiver.await.map_err(|_| closed())?
+    }
+
+    pub async fn save_vote(&self, vote: Vote) -> io::Result<()> {
+        self.synced(|log| log.save_vote(StoredVote(vote))).await
+    }
+
+    /// Keeps what is below `index`.
+    pub async fn truncate(&self, index: u64) -> io::Result<()> {
+        self.synced(|log| log.truncate(index)).await
+    }
+
+    /// Forgets everything up to and with `upto`.
+    pub async fn purge(&self, upto: &LogId) -> io::Result<()> {
+        self.synced(|log| log.purge(upto.into())).await
+    }
+
+    /// Appends entries; `done` is called when they are on disk.
+    pub fn append(&self, entries: Vec<(StoredId, StoredPayload)>, done: Flushed) -> io::Result<()> {
+        let committed = *self.committed.lock().unwrap_or_else(PoisonError::into_inner);
+        let bytes = entries.iter().map(|(_, payload)| SMALL_BYTES + payload.data.len() as u64).sum();
+        self.with_open(|open| {
+            open.write(bytes, done, |log| {
+                let mut end = log.append(entries)?;
+                // Behind the entries: before them, a power loss could tear it and leave whole entries after the damage.
+                if let Some(committed) = committed {
+                    let state = log.log_state();
+                    if state.committed() < Some(&committed) && Some(&committed) <= state.last() {
+                        end = log.commit(committed)?;
+                    }
+                }
+                Ok(end)
+            })
+        })
+    }
+
+    /// Entries in `[from, to)`, no more once they have `max_bytes` together.
+    pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<(LogId, StoredPayload)>> {
+        self.with(|log| {
+            let (mut found, mut bytes) = (Vec::new(), 0);
+            for entry in log.read(from, to) {
+                let (id, payload) = entry?;
+                bytes += payload.data.len();
+                found.push(((&id).into(), payload));
+                if bytes >= max_bytes {
+                    break;
+                }
+            }
+            Ok(found)
+        })
+    }
+
+    /// Syncs what is left and releases the directory.
+    pub fn close(&self) {
+        drop(self.open.lock().unwrap_or_else(PoisonError::into_inner).take());
+    }
+}
+
+/// Shorthand for openraft's error about reading the log.
+pub fn read_error(error: &io::Error) -> types::StorageError {
+    StorageIOError::read_logs(openraft::AnyError::new(error)).into()
+}
+
+/// Shorthand for openraft's error about writing the log.
+pub fn write_error(error: &io::Error) -> types::StorageError {
+    StorageIOError::write_logs(openraft::AnyError::new(error)).into()
+}
+
+fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files: Vec<PathBuf> = fs::read_dir(dir)?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .filter(|path| path.as_ref().is_ok_and(|path| path.extension().is_some_and(|e| e == "wal")))
+        .collect::<Result<_, _>>()?;
+    files.sort();
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::log::torn_tail::SECTOR;
+    use proptest::prelude::*;
+    use raft_log::codeq::{Decode, Encode};
+
+    fn open(dir: &Path) -> io::Result<DiskLog> {
+        DiskLog::open(dir, &Arc::new(DiskReserve::unlimited()))
+    }
+
+    fn id(index: u64) -> StoredId {
+        StoredId(1, 1, index)
+    }
+
+    async fn append(log: &DiskLog, indices: std::ops::Range<u64>, size: usize) {
+        for index in indices {
+            let (sender, receiver) = oneshot::channel();
+            let data = vec![u8::try_from(index % 250).unwrap() + 1; size].into();
+            log.append(vec![(id(index), StoredPayload { kind: 1, data })], Flushed::Caller(sender)).unwrap();
+            receiver.await.unwrap().unwrap();
+        }
+    }
+
+    fn indices(log: &DiskLog) -> Vec<u64> {
+        log.read(0, u64::MAX, usize::MAX).unwrap().iter().map(|(id, _)| id.index).collect()
+    }
+
+    async fn filled(entries: u64, size: usize) -> (tempfile::TempDir, PathBuf) {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(dir.path()).unwrap();
+        log.save_vote(Vote::new_committed(1, 1)).await.unwrap();
+        append(&log, 0..entries, size).await;
+        log.close();
+        let file = log_files(dir.path()).unwrap().pop().unwrap();
+        (dir, file)
+    }
+
+    #[tokio::test]
+    async fn what_was_synced_is_there_after_reopening() {
+        let (dir, _) = filled(10, 100).await;
+        let log = open(dir.path()).unwrap();
+        assert_eq!(log.vote().unwrap(), Some(Vote::new_committed(1, 1)));
+        assert_eq!(indices(&log), (0..10).collect::<Vec<_>>());
+        log.purge(&(&id(3)).into()).await.unwrap();
+        log.truncate(8).await.unwrap();
+        log.close();
+        let log = open(dir.path()).unwrap();
+        assert_eq!(indices(&log), [4, 5, 6, 7]);
+        assert_eq!(log.ends().unwrap(), (Some((&id(3)).into()), Some((&id(7)).into())));
+    }
+
+    #[tokio::test]
+    async fn the_file_that_is_written_has_blocks_ahead_of_its_end_also_after_a_new_one_began() {
+        let dir = tempfile::tempdir().unwrap();
+        let room = Arc::new(DiskReserve::open(&dfs_env::Env::real(), dir.path(), 4 << 20));
+        let place = dir.path().join("log");
+        let log = DiskLog::open(&place, &room).unwrap();
+        let ahead = || {
+            let file = fs::metadata(log_files(&place).unwrap().pop().unwrap()).unwrap();
+            std::os::unix::fs::MetadataExt::blocks(&file) * 512 - file.len()
+        };
+        for megabyte in 0..34 {
+            append(&log, megabyte..megabyte + 1, 1 << 20).await;
+            assert!(ahead() >= AHEAD_BYTES, "after {megabyte} MiB");
+        }
+        assert_eq!(log_files(&place).unwrap().len(), 2);
+        log.close();
+        let log = DiskLog::open(&place, &room).unwrap();
+        assert_eq!(indices(&log), (0..34).collect::<Vec<_>>());
+    }
+
+    #[tokio::test]
+    async fn a_last_record_cut_short_anywhere_loses_only_itself() {
+        for cut in [1, 3, 20, 50, 115] {
+            let (dir, file) = filled(5, 100).await;
+            let length = fs::metadata(&file).unwrap().len();
+            fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(length - cut).unwrap();
+            let log = open(dir.path()).unwrap();
+            assert_eq!(indices(&log), [0, 1, 2, 3], "cut {cut}");
+            append(&log, 4..6, 10).await;
+            log.close();
+            assert_eq!(indices(&open(dir.path()).unwrap()), (0..6).collect::<Vec<_>>());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_last_record_with_an_unwritten_sector_is_cut_off() {
+        let (dir, file) = filled(3, 3000).await;
+        let mut bytes = fs::read(&file).unwrap();
+        let sector = (bytes.len() - 1500) / SECTOR * SECTOR;
+        bytes[sector..sector + SECTOR].fill(0);
+        fs::write(&file, &bytes).unwrap();
+        assert_eq!(indices(&open(dir.path()).unwrap()), [0, 1]);
+    }
+
+    #[tokio::test]
+    async fn a_torn_record_that_filled_a_file_is_cut_off_only_while_the_next_file_is_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(dir.path()).unwrap();
+        append(&log, 0..1, FILE_BYTES - 2000).await;
+        append(&log, 1..2, 3000).await;
+        log.close();
+        let [full, next] = log_files(dir.path()).unwrap().try_into().unwrap();
+        let mut bytes = fs::read(&full).unwrap();
+        let sector = (bytes.len() - 1500) / SECTOR * SECTOR;
+        bytes[sector..].fill(0);
+        fs::write(&full, &bytes).unwrap();
+        assert!(open(dir.path()).is_err(), "the record was synced before the next file was written");
+        fs::write(&next, []).unwrap();
+        let log = open(dir.path()).unwrap();
+        assert_eq!(indices(&log), [0]);
+        append(&log, 1..3, 3000).await;
+        log.close();
+        assert_eq!(indices(&open(dir.path()).unwrap()), [0, 1, 2]);
+    }
+
+    #[tokio::test]
+    async fn a_flipped_bit_is_refused_wherever_it_is() {
+        let (dir, file) = filled(6, 64).await;
+        let whole = fs::read(&file).unwrap();
+        // Every byte of the last three records; 52 bytes stand around a payload.
+        let from = whole.len() - 3 * (52 + 64);
+        for at in from..whole.len() {
+            let mut bytes = whole.clone();
+            bytes[at] ^= 0x10;
+            fs::write(&file, &bytes).unwrap();
+            let error = match open(dir.path()) {
+                Err(error) => error.to_string(),
+                // In the last record's type, a change may make a record that wants more bytes than are there.
+                Ok(log) => {
+                    assert!(indices(&log).len() >= 5, "byte {at}: {:?}", indices(&log));
+                    log.close();
+                    for file in log_files(dir.path()).unwrap() {
+                        fs::remove_file(file).unwrap();
+                    }
+                    assert!(at >= whole.len() - (52 + 64), "byte {at} of {} was not refused", whole.len());
+                    continue;
+                }
+            };
+            assert!(error.contains("damaged") && !error.contains('\n'), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_committed_is_noted_with_the_next_entries_and_hides_no_damage_before_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = open(dir.path()).unwrap();
+        append(&log, 0..3, 64).await;
+        log.save_committed(&(&id(1)).into());
+        assert_eq!(log.committed().unwrap(), None);
+        append(&log, 3..4, 64).await;
+        // One that the log does not have yet is not believed.
+        log.save_committed(&(&id(9)).into());
+        append(&log, 4..5, 64).await;
+        log.save_committed(&(&id(3)).into());
+        append(&log, 5..6, 64).await;
+        log.close();
+        let file = log_files(dir.path()).unwrap().pop().unwrap();
+        let whole = fs::read(&file).unwrap();
+        let log = open(dir.path()).unwrap();
+        assert_eq!((log.committed().unwrap(), indices(&log)), (Some((&id(3)).into()), (0..6).collect()));
+        log.close();
+        for later in log_files(dir.path()).unwrap().into_iter().filter(|path| *path > file) {
+            fs::remove_file(later).unwrap();
+        }
+        // The last entry and the note behind it: type, log id, checksum.
+        for at in whole.len() - (52 + 64) - 36..whole.len() {
+            let mut bytes = whole.clone();
+            bytes[at] ^= 0x10;
+            fs::write(&file, &bytes).unwrap();
+            let error = open(dir.path()).err().map(|error| error.to_string()).unwrap_or_default();
+            assert!(error.contains("damaged"), "byte {at} of {}: {error:?}", whole.len());
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn records_survive_the_way_through_bytes(numbers: (u64, u64, u64), kind in 0_u32..3, data: Vec<u8>, committed: bool) {
+            let mut bytes = Vec::new();
+            let id = StoredId(numbers.0, numbers.1, numbers.2);
+            let payload = StoredPayload { kind, data: data.into() };
+            let vote = StoredVote(if committed { Vote::new_committed(numbers.0, numbers.1) } else { Vote::new(numbers.0, numbers.1) });
+            id.encode(&mut bytes).unwrap();
+            payload.encode(&mut bytes).unwrap();
+            vote.encode(&mut bytes).unwrap();
+            let mut rest = bytes.as_slice();
+            prop_assert_eq!(StoredId::decode(&mut rest).unwrap(), id);
+            prop_assert_eq!(StoredPayload::decode(&mut rest).unwrap(), payload);
+            prop_assert_eq!(StoredVote::decode(&mut rest).unwrap(), vote);
+            prop_assert!(rest.is_empty());
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Group commit: one task packs all waiting commands into one log entry.
+//!
+//! Two entries are in flight at a time. While the first is synced and replicated, the second is ready to follow without a pause,
+//! and new commands collect for the third. A deeper pipeline would only make the entries smaller.
+
+use super::replica::ReplicaState;
+use super::types::{Payload, Raft, TypeConfig};
+use super::{Leadership, NotLeader};
+use crate::commands::{Added, Command, Outcome, Packer, full_disk_refusal};
+use crate::state::Kv;
+use crate::storage::disk_reserve::SpaceLevel;
+use dfs_env::Env;
+use dfs_proto::limits;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use openraft::error::ClientWriteError;
+use openraft::raft::ClientWriteResult;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+
+/// Entries under way at a time.
+const PIPELINE: usize = 2;
+/// How long an entry may take to be committed and applied before its callers are told that nobody knows. Nearly as long as the cluster's own
+/// changes are waited for (`SYSTEM_WAIT` in `leader/context.rs`): a task of the leader that is told so ends, and the term with it, and with that
+/// what it knows of all sessions. A leader that has lost its majority hears of that sooner, and so do they.
+const COMMIT_TIME: Duration = Duration::from_secs(25);
+
+/// A command and who waits for its answer.
+pub struct Proposal {
+    pub command: Box<Command>,
+    pub answer: oneshot::Sender<Result<Outcome, NotLeader>>,
+}
+
+type Waiters = Vec<oneshot::Sender<Result<Outcome, NotLeader>>>;
+
+/// The group commit task.
+pub struct Proposer {
+    pub env: Env,
+    pub raft: Raft,
+    pub kv: Arc<dyn Kv>,
+    pub leadership: watch::Receiver<Leadership>,
+    pub proposals: mpsc::Receiver<Proposal>,
+    pub shared: Arc<ReplicaState>,
+    /// This master is the only one.
+    pub alone: Arc<AtomicBool>,
+}
+
+/// What is not taken because there is no room on the disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Refuses {
+    Nothing,
+    /// Those of clients.
+    Changes,
+    Everything,
+}
+
+impl Proposer {
+    /// Runs until nobody can propose any more.
+    pub async fn run(mut self) {
+        let mut waiting: VecDeque<Proposal> = VecDeque::new();
+        let mut arrived = Vec::new();
+        let mut under_way: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+        let mut packer = Packer::new();
+        loop {
+            tokio::select! {
+                biased;
+                changed = self.leadership.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let now = self.leadership.borrow_and_update().clone();
+                    if !now.leading || now.term != packer.term() {
+                        // Dropping them tells their callers that the outcome is unknown.
+                        under_way.clear();
+                        waiting.clear();
+                    }
+                }
+                Some(()) = under_way.next(), if !under_way.is_empty() => {}
+                count = self.proposals.recv_many(&mut arrived, limits::BATCH_COMMANDS_MAX),
+                    if under_way.len() < PIPELINE && waiting.is_empty() =>
+                {
+                    if count == 0 {
+                        return;
+                    }
+                    waiting.extend(arrived.drain(..));
+                }
+            }
+            while under_way.len() < PIPELINE && !waiting.is_empty() {
+                let refuses = self.refuses();
+                if refuses == Refuses::Nothing {
+                    // What came since belongs into the same entry.
+                    while waiting.len() < limits::BATCH_COMMANDS_MAX {
+                        let Ok(proposal) = self.proposals.try_recv() else { break };
+                        waiting.push_back(proposal);
+                    }
+                } else if under_way.is_empty() {
+                    self.refuse_for_want_of_room(refuses, &mut waiting);
+                } else {
+                    // What is under way may be what a command that is repeated did.
+                    break;
+                }
+                if waiting.is_empty() {
+                    break;
+                }
+                match self.pack(&mut waiting, &mut packer) {
+                    Ok(None) => {}
+                    Ok(Some((batch, waiters))) => match self.raft.client_write_ff(batch).await {
+                        Ok(result) => {
+                            let (metrics, shared) = (self.raft.metrics(), Arc::clone(&self.shared));
+                            let given_up = move || {
+                                let last = metrics.borrow().last_log_index.unwrap_or(0);
+                                shared.owed.fetch_max(last, Ordering::AcqRel);
+                            };
+                            under_way.push(Box::pin(deliver(result, waiters, given_up)));
+                        }
+                        Err(_) => refuse(waiters, &self.not_leader(false)),
+                    },
+                    Err(error) => {
+                        tracing::error!(%error, "cannot read the cluster's row from the state store");
+                        let refusal = self.not_leader(false);
+                        refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
+                    }
+                }
+            }
+        }
+    }
+
+    /// What there is no room for on the disks.
+    fn refuses(&self) -> Refuses {
+        let crowded = self.shared.crowded.load(Ordering::Acquire);
+        match self.shared.room.look() {
+            SpaceLevel::None => Refuses::Everything,
+            // Of several masters another one may have room, and lead soon.
+            SpaceLevel::Short if crowded || self.alone.load(Ordering::Acquire) => Refuses::Changes,
+            SpaceLevel::Short | SpaceLevel::Plenty if crowded => Refuses::Changes,
+            SpaceLevel::Short | SpaceLevel::Plenty => Refuses::Nothing,
+        }
+    }
+
+    /// Answers what there is no room for. Nothing is under way.
+    fn refuse_for_want_of_room(&self, refuses: Refuses, waiting: &mut VecDeque<Proposal>) {
+        let everything = refuses == Refuses::Everything;
+        let metrics = self.raft.metrics();
+        let settled = {
+            let now = metrics.borrow();
+            now.last_applied.map(|id| id.index) >= now.last_log_index
+        };
+        if !settled {
+            // An entry whose callers wait no more may still be applied: what it did must not be refused.
+            let refusal = self.not_leader(true);
+            return refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
+        }
+        for proposal in std::mem::take(waiting) {
+            match full_disk_refusal(&*self.kv, &proposal.command, everything) {
+                Some(refusal) => drop(proposal.answer.send(Ok(refusal))),
+                None => waiting.push_back(proposal),
+            }
+        }
+    }
+
+    fn not_leader(&self, unknown: bool) -> NotLeader {
+        NotLeader { leader: self.leadership.borrow().leader.clone(), unknown }
+    }
+
+    /// Packs as many waiting commands as an entry holds; None when all that were looked at were refused.
+    fn pack(
+        &self,
+        waiting: &mut VecDeque<Proposal>,
+        packer: &mut Packer,
+    ) -> io::Result<Option<(Payload, Waiters)>> {
+        let leadership = self.leadership.borrow().clone();
+        if !leadership.leading {
+            let refusal = NotLeader { leader: leadership.leader, unknown: false };
+            refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
+            return Ok(None);
+        }
+        let first = waiting.front().map(|first| &*first.command);
+        let mut batch = packer.begin(&*self.kv, leadership.term, &*self.env.clock, first)?;
+        let mut waiters = Vec::new();
+        while let Some(mut proposal) = waiting.pop_front() {
+            match batch.add(&mut proposal.command) {
+                Added::Yes => waiters.push(proposal.answer),
+                Added::Refused(refusal) => drop(proposal.answer.send(Ok(refusal))),
+                Added::NextEntry => {
+                    waiting.push_front(proposal);
+                    break;
+                }
+            }
+        }
+        Ok((!waiters.is_empty()).then(|| (Payload(batch.finish()), waiters)))
+    }
+}
+
+fn refuse(
+    waiters: impl IntoIterator<Item = oneshot::Sender<Result<Outcome, NotLeader>>>,
+    refusal: &NotLeader,
+) {
+    for waiter in waiters {
+        // A caller that went away needs no answer.
+        drop(waiter.send(Err(refusal.clone())));
+    }
+}
+
+/// Waits until an entry is applied and hands out its answers; `given_up` is called before they are told that nobody knows.
+async fn deliver(
+    result: oneshot::Receiver<ClientWriteResult<TypeConfig>>,
+    waiters: Waiters,
+    given_up: impl FnOnce(),
+) {
+    match tokio::time::timeout(COMMIT_TIME, result).await {
+        Ok(Ok(Ok(response))) => {
+            let answers = response.data.0;
+            if answers.len() != waiters.len() {
+                tracing::error!(
+                    answers = answers.len(),
+                    commands = waiters.len(),
+                    "a batch was not answered one by one"
+                );
+                return;
+            }
+            for (waiter, answer) in waiters.into_iter().zip(answers) {
+                drop(waiter.send(Ok(answer)));
+            }
+        }
+        // Refused before it was proposed, or its entry was taken out of the log: either way it is not applied, but
+        // callers repeat by operation id anyway, so there is no need to tell the cases apart.
+        Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
+            let leader = forward.leader_node.map(|node| node.addr);
+            refuse(waiters, &NotLeader { leader, unknown: true });
+        }
+        Ok(Ok(Err(ClientWriteError::ChangeMembershipError(_))) | Err(_)) | Err(_) => {
+            given_up();
+            refuse(waiters, &NotLeader { leader: None, unknown: true });
+        }
+    }
+}

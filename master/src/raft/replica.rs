@@ -1,0 +1,284 @@
+//! The local replica: the state store, its applied index and its checkpoints, shared by all Raft tasks of one master.
+
+use super::checkpointer::{CheckpointBuilder, Next};
+use super::service::backpressure::Backlog;
+use super::types::{Answers, Entry, Payload};
+use super::voter::candidacy::Elections;
+use super::voter::high_water_marks::Marks;
+use super::voter::joining::Joining;
+use super::voter::rollback_check::RollbackCheck;
+use crate::commands::{self, Decoded};
+use crate::state::{self, WriteSet, keys};
+use crate::storage::checkpoint::{self, CheckpointData, CheckpointWriter, Checkpoints, Kept};
+use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::identity::KnownLevel;
+use crate::storage::raft_meta::{self, AppliedRow, LogId, SnapshotMeta, StoredMembership};
+use crate::storage::state_store::export::{Exports, Piece};
+use crate::storage::state_store::{StateStore, applied_key};
+use dfs_env::Env;
+use dfs_env::defect::{self, Defect};
+use openraft::EntryPayload;
+use prost::Message;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
+
+/// The local replica, and the state that the Raft tasks of one master share.
+///
+/// The node owns it; the state machine, the checkpoint builder, the proposer and the RPC service hold references. Only the state
+/// machine changes the store. `applied` and `last_snapshot` are leaf locks. `exports` is locked before the store's own locks.
+/// `appending` is an async lock and is held across a call into openraft.
+pub struct ReplicaState {
+    pub env: Env,
+    pub cluster: String,
+    pub store: Arc<StateStore>,
+    pub snapshots: Checkpoints,
+    pub joining: Arc<Joining>,
+    pub rollback: Arc<RollbackCheck>,
+    /// What the other masters have acknowledged to this one.
+    pub marks: Arc<Marks>,
+    pub room: Arc<DiskReserve>,
+    /// So many masters have no room on their disks that changes are not taken; as the leader sees it.
+    pub crowded: AtomicBool,
+    /// The last entry when a caller was last told that nobody knows what becomes of his, which may yet be applied.
+    pub owed: AtomicU64,
+    /// Whether this master may want to lead.
+    pub elections: Arc<Elections>,
+    /// What it has to apply as a follower.
+    pub backlog: Backlog,
+    /// Held while Raft has an append from another master.
+    pub appending: tokio::sync::Mutex<()>,
+    level: Arc<KnownLevel>,
+    pub(crate) exports: Exports,
+    export_number: AtomicU64,
+    pub(super) applied: Mutex<(Option<LogId>, StoredMembership)>,
+    /// Up to where the log may be purged.
+    pub(crate) purge: watch::Sender<Option<u64>>,
+    /// Entries between two snapshots, at least.
+    snapshot_every: u64,
+    /// Up to which entry the state is in a snapshot or will be, and how long the last snapshot was.
+    last_snapshot: Mutex<(u64, u64)>,
+    /// Told the last applied index whenever it is time for a snapshot.
+    due: watch::Sender<u64>,
+}
+
+/// A large state is written less often: at most about so many bytes of snapshot for each entry.
+const SNAPSHOT_BYTES_PER_ENTRY: u64 = 2048;
+
+impl ReplicaState {
+    /// Over a store that is ready for use.
+    ///
+    /// # Errors
+    /// When the store cannot say what was applied last.
+    pub fn new(
+        env: Env,
+        cluster: String,
+        store: Arc<StateStore>,
+        snapshots: Checkpoints,
+        joining: Joining,
+        room: Arc<DiskReserve>,
+        snapshot_every: u64,
+    ) -> io::Result<Self> {
+        let applied = Mutex::new(store.applied()?);
+        let (exports, export_number) = (Exports::default(), AtomicU64::new(1));
+        let (purge, due) = (watch::Sender::new(None), watch::Sender::new(0));
+        let last_snapshot = match snapshots.list()?.first() {
+            Some((meta, data)) => (meta.last_log_id.map_or(0, |id| id.index), data.length()?),
+            None => (0, 0),
+        };
+        let last_snapshot = Mutex::new(last_snapshot);
+        Ok(Self {
+            env,
+            cluster,
+            store,
+            snapshots,
+            joining: Arc::new(joining),
+            rollback: Arc::default(),
+            marks: Arc::default(),
+            room,
+            crowded: AtomicBool::new(false),
+            owed: AtomicU64::new(0),
+            elections: Arc::default(),
+            backlog: Backlog::default(),
+            appending: tokio::sync::Mutex::default(),
+            level: Arc::default(),
+            exports,
+            export_number,
+            applied,
+            purge,
+            snapshot_every,
+            last_snapshot,
+            due,
+        })
+    }
+
+    /// Keeps `level` at or above the feature level of the state from now on.
+    ///
+    /// # Errors
+    /// When the store cannot be read, or is of a level that this program does not support.
+    pub fn with_level(self, level: Arc<KnownLevel>) -> io::Result<Self> {
+        level.raise(state::feature_level::current(&*self.store)?);
+        Ok(Self { level, ..self })
+    }
+
+    /// What was applied last.
+    pub fn applied(&self) -> (Option<LogId>, StoredMembership) {
+        self.applied.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Told up to where the log may be purged, whenever that changes.
+    pub fn purges(&self) -> watch::Receiver<Option<u64>> {
+        self.purge.subscribe()
+    }
+
+    /// Told whenever it is time for a snapshot.
+    pub fn snapshots_due(&self) -> watch::Receiver<u64> {
+        self.due.subscribe()
+    }
+
+    fn check_whether_a_snapshot_is_due(&self, applied: u64) {
+        let mut last = self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let every = self.snapshot_every.max(last.1 / SNAPSHOT_BYTES_PER_ENTRY);
+        if applied.saturating_sub(last.0) >= every {
+            last.0 = applied;
+            self.due.send_replace(applied);
+        }
+    }
+
+    pub(crate) fn note_snapshot(&self, (meta, data): &Kept) -> io::Result<()> {
+        let index = meta.last_log_id.map_or(0, |id| id.index);
+        let mut last = self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = (last.0.max(index), data.length()?);
+        Ok(())
+    }
+
+    /// `batch`: its commands, if they were decoded already.
+    pub(crate) fn apply_entry(&self, entry: Entry, batch: Option<Decoded>) -> io::Result<Answers> {
+        let (_, mut members) = self.applied();
+        let (mut writes, answers) = match entry.payload {
+            EntryPayload::Blank => (WriteSet::new(), Vec::new()),
+            EntryPayload::Membership(membership) => {
+                members = StoredMembership::new(Some(entry.log_id), membership);
+                (WriteSet::new(), Vec::new())
+            }
+            EntryPayload::Normal(Payload(bytes)) => {
+                let (writes, outcomes, level) = commands::apply(&*self.store, bytes, batch)?;
+                self.level.raise(level);
+                (writes, outcomes)
+            }
+        };
+        let row = raft_meta::applied_row(Some(&entry.log_id), &members);
+        writes.insert(applied_key().into(), Some(row.encode_to_vec()));
+        self.exports.apply(&*self.store, writes)?;
+        *self.applied.lock().unwrap_or_else(PoisonError::into_inner) = (Some(entry.log_id), members);
+        self.check_whether_a_snapshot_is_due(entry.log_id.index);
+        Ok(Answers(answers))
+    }
+
+    /// Whether there is room for another snapshot like the last one.
+    pub fn has_room_for_a_snapshot(&self) -> bool {
+        let length = self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner).1;
+        self.room.has(length + length / 4 + (1 << 20))
+    }
+
+    /// Begins a snapshot of the state as it is now.
+    pub fn begin_snapshot(self: &Arc<Self>) -> CheckpointBuilder {
+        let (last_log_id, last_membership) = self.applied();
+        let number = self.export_number.fetch_add(1, Ordering::Relaxed);
+        self.exports.begin(number);
+        let snapshot_id = checkpoint::snapshot_id(last_log_id.as_ref());
+        CheckpointBuilder {
+            shared: Arc::clone(self),
+            number,
+            meta: SnapshotMeta { last_log_id, last_membership, snapshot_id },
+        }
+    }
+
+    /// Adds the next piece of an export to its snapshot. Blocks.
+    pub(crate) fn write_piece(&self, number: u64, writer: &mut CheckpointWriter) -> io::Result<Next> {
+        let mut rows = match self.exports.next(&*self.store, number, checkpoint::BLOCK_BYTES)? {
+            Piece::Rows(rows) => rows,
+            Piece::End => return Ok(Next::Finish),
+            Piece::Cancelled => return Ok(Next::GiveUp),
+        };
+        if defect::has(Defect::AnswersLost) {
+            rows.retain(|(key, _)| key.first() != Some(&keys::tag::ANSWER));
+        }
+        writer.block(&rows)?;
+        // The log grows until the snapshot is in place.
+        let gives_way = self.exports.should_give_way(number) && self.has_room_for_a_snapshot();
+        Ok(if gives_way { Next::GiveWay } else { Next::GoOn })
+    }
+
+    /// The state as it is now, to be read piece by piece while entries go on being applied.
+    pub fn export(self: &Arc<Self>) -> StateExport {
+        let number = self.export_number.fetch_add(1, Ordering::Relaxed);
+        self.exports.begin(number);
+        StateExport { shared: Arc::clone(self), number }
+    }
+
+    /// The same, and the header of a snapshot of it.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn export_with_header(self: &Arc<Self>) -> io::Result<(StateExport, AppliedRow)> {
+        let number = self.export_number.fetch_add(1, Ordering::Relaxed);
+        let row = self.exports.begin_with(&*self.store, number, &applied_key())?;
+        let export = StateExport { shared: Arc::clone(self), number };
+        let row = row.map_or_else(|| Ok(AppliedRow::default()), |bytes| AppliedRow::read(&bytes))?;
+        let last_log_id = row.last();
+        let snapshot_id = checkpoint::snapshot_id(last_log_id.as_ref());
+        let meta = SnapshotMeta { last_log_id, last_membership: row.membership(), snapshot_id };
+        Ok((export, AppliedRow::of_snapshot(&meta, &self.cluster)))
+    }
+
+    pub(crate) fn newest(&self) -> io::Result<Option<Kept>> {
+        Ok(self.snapshots.list()?.into_iter().next())
+    }
+
+    pub(crate) fn install(&self, data: &CheckpointData) -> io::Result<()> {
+        self.exports.cancel();
+        if !self.snapshots.holds(data) {
+            let mut draft = self.snapshots.draft("install")?;
+            let mut at = 0;
+            loop {
+                let part = data.read_at(at, checkpoint::BLOCK_BYTES)?;
+                if part.is_empty() {
+                    break;
+                }
+                io::Write::write_all(&mut draft, &part)?;
+                at += part.len() as u64;
+            }
+            self.snapshots.keep(draft, &self.cluster)?;
+        }
+        self.store.replace(Some(data))?;
+        let applied = self.store.applied()?;
+        *self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner) =
+            (applied.0.map_or(0, |id| id.index), data.length()?);
+        *self.applied.lock().unwrap_or_else(PoisonError::into_inner) = applied;
+        Ok(())
+    }
+}
+
+/// A consistent view of the state.
+pub struct StateExport {
+    shared: Arc<ReplicaState>,
+    number: u64,
+}
+
+impl Drop for StateExport {
+    fn drop(&mut self) {
+        self.shared.exports.end(self.number);
+    }
+}
+
+impl StateExport {
+    /// Some more rows. Blocks.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn next(&self) -> io::Result<Piece> {
+        self.shared.exports.next(&*self.shared.store, self.number, checkpoint::BLOCK_BYTES)
+    }
+}

@@ -1,0 +1,187 @@
+//! Message dispatch: handles one authenticated message from another master.
+
+use super::backpressure::{self, Run};
+use crate::raft::codec::{self, AppendRow, Body, VoteRequestRow};
+use crate::raft::membership::admission::{self, Accepted};
+use crate::raft::membership::{bootstrap, leadership_transfer, reconfigure, rollback};
+use crate::raft::replica::ReplicaState;
+use crate::raft::transport::auth::Auth;
+use crate::raft::transport::log_position;
+use crate::raft::transport::network::unreachable;
+use crate::raft::types::{Raft, TypeConfig};
+use crate::raft::voter::candidacy::Bar;
+use crate::raft::voter::high_water_marks::Mark;
+use crate::storage::disk_reserve::SpaceLevel;
+use crate::storage::files;
+use crate::storage::raft_meta::{self, LogId};
+use dfs_env::defect::{self, Defect};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use std::io;
+use std::sync::Arc;
+
+/// Raft has stopped: this end of the stream is of no more use.
+fn stopped(error: impl std::fmt::Display) -> io::Error {
+    unreachable(io::Error::other(error.to_string()))
+}
+
+/// Nothing may be written that does not fit: the leader, or the candidate, asks again.
+fn check_room(shared: &ReplicaState) -> io::Result<()> {
+    if shared.room.look() == SpaceLevel::None {
+        return Err(io::Error::new(io::ErrorKind::StorageFull, "there is no room on this master's disk"));
+    }
+    Ok(())
+}
+
+/// What a message between masters makes this master do.
+///
+/// # Errors
+/// `NotConnected` when Raft has stopped; another when the message is malformed.
+pub async fn dispatch(
+    raft: &Raft,
+    shared: &Arc<ReplicaState>,
+    auth: &Auth,
+    from: u64,
+    body: Option<Body>,
+) -> io::Result<Body> {
+    match body {
+        Some(Body::Vote(row)) if log_position::is_query(&row) => {
+            Ok(Body::Voted(log_position::answer(raft, shared, from).await.map_err(stopped)?))
+        }
+        Some(Body::Append(row)) => {
+            shared.rollback.first_round().await;
+            rollback::compare(raft, shared, auth.id, from, row.mark.as_ref().map(Into::into)).await?;
+            append(raft, shared, auth.id, from, row).await
+        }
+        Some(Body::Vote(row)) => {
+            shared.rollback.first_round().await;
+            rollback::compare(raft, shared, auth.id, from, row.mark.as_ref().map(Into::into)).await?;
+            vote(raft, shared, from, row).await
+        }
+        Some(Body::Probe(row)) => {
+            let initialized = raft.is_initialized().await.map_err(stopped)?;
+            let (joining, looks_at) = (shared.joining.active(), auth.addresses.get(&row.about));
+            let looks_at = looks_at.cloned().unwrap_or_default();
+            Ok(Body::Probed(codec::ProbedRow {
+                initialized,
+                id: auth.id,
+                joining,
+                looks_at,
+                short: shared.room.level() != SpaceLevel::Plenty,
+            }))
+        }
+        Some(Body::Expect(row)) => {
+            leadership_transfer::expect(raft, codec::vote(row.vote.as_ref())?).await.map_err(stopped)?;
+            Ok(Body::Expecting(codec::ExpectingRow {}))
+        }
+        Some(Body::TakeOver(row)) => {
+            leadership_transfer::take_over(raft, shared, &codec::vote(row.vote.as_ref())?).await?;
+            Ok(Body::TakingOver(codec::TakingOverRow {}))
+        }
+        _ => Err(files::invalid("a message of an unknown kind")),
+    }
+}
+
+async fn append(
+    raft: &Raft,
+    shared: &Arc<ReplicaState>,
+    id: u64,
+    from: u64,
+    row: AppendRow,
+) -> io::Result<Body> {
+    let mut request = AppendEntriesRequest::<TypeConfig> {
+        vote: codec::vote(row.vote.as_ref())?,
+        prev_log_id: raft_meta::log_id(row.previous.as_ref()),
+        leader_commit: raft_meta::log_id(row.commit.as_ref()),
+        entries: row.entries.into_iter().map(TryInto::try_into).collect::<io::Result<_>>()?,
+    };
+    let had_entries = !request.entries.is_empty();
+    if had_entries {
+        check_room(shared)?;
+    }
+    let (leader, commit, previous) = (request.vote, request.leader_commit, request.prev_log_id);
+    // The first entries of all have none before them that could be named as the last one taken.
+    let may_wait = had_entries && previous.is_some();
+    let held_back = may_wait && !backpressure::has_room(shared, commit.map(|id| id.index)).await;
+    if held_back {
+        request.entries.clear();
+    }
+    let taken = Run::of(&request.entries);
+    let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+    // Read before Raft accepts the leader: an admission after that is for a leader that may be a later one.
+    let was_admitted = shared.joining.is_admitted();
+    let mut answer = codec::AppendedRow::default();
+    let matched = match raft.append_entries(request).await.map_err(stopped)? {
+        AppendEntriesResponse::Success if held_back => {
+            answer.partial = true;
+            answer.matched = raft_meta::log_id_row(previous.as_ref());
+            Ok(previous)
+        }
+        AppendEntriesResponse::Success => {
+            answer.success = true;
+            if let Some(run) = taken {
+                shared.backlog.add(run);
+            }
+            Ok(last)
+        }
+        AppendEntriesResponse::PartialSuccess(matched) => {
+            answer.partial = true;
+            answer.matched = raft_meta::log_id_row(matched.as_ref());
+            Ok(matched)
+        }
+        AppendEntriesResponse::Conflict => Err(()),
+        AppendEntriesResponse::HigherVote(vote) => {
+            answer.higher = Some((&vote).into());
+            return Ok(Body::Appended(answer));
+        }
+    };
+    // A leader that sends appends has this master in its membership.
+    shared.elections.lift(Bar::Removed);
+    shared.elections.lift(Bar::Starting);
+    // A leader's log holds all that it has committed.
+    shared.marks.raise(from, Mark { leader, committed: commit });
+    if let Some(lost) = previous.filter(|_| !had_entries && matched.is_err()) {
+        let evidence = format!("it had acknowledged entry {}", lost.index);
+        rollback::detected(raft, shared, id, from, &evidence).await?;
+    }
+    let admitted = was_admitted && shared.joining.is_admitted();
+    if !admitted {
+        let accepted = Accepted { leader, commit, had_entries, matched };
+        if let Some(refusal) = admission::refusal(raft, shared, accepted).await.map_err(stopped)? {
+            return Err(io::Error::other(refusal));
+        }
+    }
+    let unchecked = defect::has(Defect::WipedMasterCounts);
+    if (admitted || unchecked) && shared.joining.active() {
+        let _transition = shared.joining.transition.lock().await;
+        if (shared.joining.is_admitted() || unchecked)
+            && shared.joining.caught_up(&leader, commit.as_ref(), shared.applied().0.as_ref())
+        {
+            bootstrap::end_joining(shared).await?;
+            tracing::info!("caught up with the other masters: this one votes from now on");
+        }
+    }
+    Ok(Body::Appended(answer))
+}
+
+async fn vote(raft: &Raft, shared: &Arc<ReplicaState>, from: u64, row: VoteRequestRow) -> io::Result<Body> {
+    let last: Option<LogId> = raft_meta::log_id(row.last.as_ref());
+    if !shared.joining.may_vote(last.as_ref()) {
+        return Err(io::Error::other("this master is new here and does not vote before it has caught up"));
+    }
+    check_room(shared)?;
+    if reconfigure::was_removed(&shared.applied().1, from, last.as_ref()) {
+        return Ok(Body::Voted(codec::VotedRow { vote: row.vote, removed: true, ..Default::default() }));
+    }
+    let request = VoteRequest::new(codec::vote(row.vote.as_ref())?, last);
+    let answer = raft.vote(request).await.map_err(stopped)?;
+    if answer.vote_granted && last.is_some_and(|last| last.index == 0) && !shared.joining.is_admitted() {
+        let joining = Arc::clone(&shared.joining);
+        shared.env.blocking(move || joining.admit_as_founding()).await?;
+    }
+    Ok(Body::Voted(codec::VotedRow {
+        vote: Some((&answer.vote).into()),
+        granted: answer.vote_granted,
+        last: raft_meta::log_id_row(answer.last_log_id.as_ref()),
+        ..Default::default()
+    }))
+}

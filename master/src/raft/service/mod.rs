@@ -1,0 +1,280 @@
+//! The Raft RPC service: the server side of `raft.proto`.
+
+pub(crate) mod backpressure;
+mod dispatch;
+
+use super::codec::{self, Body, Envelope, InstalledRow, SnapshotRow};
+use super::replica::ReplicaState;
+use super::transport::auth::Auth;
+use super::types::{Raft, TypeConfig};
+use super::voter::candidacy::Elections;
+use crate::storage::checkpoint;
+use crate::storage::disk_reserve::SpaceLevel;
+use crate::storage::raft_meta::Vote;
+use dfs_env::Seldom;
+use dfs_env::defect::{self, Defect};
+use dfs_proto::v1;
+use dispatch::dispatch;
+use futures::{Stream, StreamExt};
+use openraft::Snapshot;
+use openraft::error::Fatal;
+use openraft::raft::SnapshotResponse;
+use prost::Message;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+/// Replies of one stream that may wait to be sent.
+const REPLIES_MAX: usize = 256;
+/// How long the next part of a snapshot may take to come.
+const PART_TIME: Duration = Duration::from_secs(30);
+/// How soon after a snapshot was installed a leader that lives is heard again.
+const HEARD_AGAIN: Duration = Duration::from_secs(2);
+
+/// The service; serve it beside the master's others.
+pub struct RaftService {
+    pub(crate) raft: Raft,
+    pub(crate) auth: Auth,
+    pub(crate) shared: Arc<ReplicaState>,
+}
+
+fn note_refusal(status: &Status) {
+    static REFUSED: Seldom = Seldom::new();
+    if let Some(unsaid) = REFUSED.now() {
+        tracing::warn!(error = status.message(), unsaid, "a message to this master was refused");
+    }
+}
+
+async fn answer(
+    raft: &Raft,
+    shared: &Arc<ReplicaState>,
+    auth: &Auth,
+    envelope: Envelope,
+) -> Result<v1::RaftMessage, Status> {
+    let body = match dispatch(raft, shared, auth, envelope.from, envelope.body).await {
+        Ok(body) => body,
+        // Ends the stream: the master may be back behind a new one.
+        Err(error) if error.kind() == std::io::ErrorKind::NotConnected => {
+            return Err(Status::unavailable(error.to_string()));
+        }
+        Err(error) => Body::Failed(error.to_string()),
+    };
+    Ok(auth.seal(envelope.from, envelope.call, body))
+}
+
+/// Answers the messages of one stream in order: each append follows on the one before it.
+async fn serve(
+    raft: Raft,
+    shared: Arc<ReplicaState>,
+    auth: Auth,
+    mut messages: impl Stream<Item = Result<v1::RaftMessage, Status>> + Unpin,
+    sender: mpsc::Sender<Result<v1::RaftMessage, Status>>,
+) {
+    while let Some(Ok(message)) = messages.next().await {
+        let reply = match auth.open(message).inspect_err(note_refusal) {
+            Ok(envelope) => {
+                // While the disk hangs the leader hears nothing, and opens one stream after the other. Raft takes whatever it
+                // is given: all those appends would stay in memory.
+                let _turn = if matches!(envelope.body, Some(Body::Append(_))) {
+                    tokio::select! {
+                        biased;
+                        turn = shared.appending.lock() => Some(turn),
+                        () = sender.closed() => return,
+                    }
+                } else {
+                    None
+                };
+                answer(&raft, &shared, &auth, envelope).await
+            }
+            Err(status) => Err(status),
+        };
+        let refused = reply.is_err();
+        if sender.send(reply).await.is_err() || refused {
+            return;
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl v1::raft_server::Raft for RaftService {
+    type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::RaftMessage, Status>> + Send>>;
+
+    async fn append(
+        &self,
+        request: Request<Streaming<v1::RaftMessage>>,
+    ) -> Result<Response<Self::AppendStream>, Status> {
+        let (raft, shared, auth) = (self.raft.clone(), Arc::clone(&self.shared), self.auth.clone());
+        let (sender, receiver) = mpsc::channel(REPLIES_MAX);
+        tokio::spawn(serve(raft, shared, auth, request.into_inner(), sender));
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+    }
+
+    async fn vote(&self, request: Request<v1::RaftMessage>) -> Result<Response<v1::RaftMessage>, Status> {
+        let envelope = self.auth.open(request.into_inner()).inspect_err(note_refusal)?;
+        answer(&self.raft, &self.shared, &self.auth, envelope).await.map(Response::new)
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<v1::SnapshotPart>>,
+    ) -> Result<Response<v1::RaftMessage>, Status> {
+        let mut parts = request.into_inner();
+        let first = next_part(&mut parts).await?;
+        let head = v1::RaftMessage::decode(first.meta.clone())
+            .map_err(|error| Status::invalid_argument(format!("a snapshot without its head: {error}")))?;
+        let head = self.auth.open(head).inspect_err(note_refusal)?;
+        let Some(Body::Snapshot(SnapshotRow { vote, meta: Some(_) })) = head.body else {
+            return Err(Status::invalid_argument("a snapshot without its head"));
+        };
+        let vote = codec::vote(vote.as_ref()).map_err(refuse)?;
+        // A leader of the first release sends no heartbeats meanwhile.
+        let _receiving = (!defect::has(Defect::SilentTransfer)).then(|| self.shared.elections.installing());
+        let (meta, data) = self.receive(head.call, first, parts).await?;
+        let snapshot = Snapshot { meta, snapshot: Box::new(data) };
+        let body = match install(&self.raft, &self.shared.elections, vote, snapshot).await {
+            Ok(Ok(response)) => Body::Installed(InstalledRow { vote: Some((&response.vote).into()) }),
+            Ok(Err(error)) => Body::Failed(error.to_string()),
+            Err(_) => return Err(Status::unavailable("this master stops")),
+        };
+        Ok(Response::new(self.auth.seal(head.from, head.call, body)))
+    }
+}
+
+/// Has Raft install a snapshot, and goes on with that if the answer is not waited for. Until it is installed
+/// openraft answers no message, and the leader is not heard: this master would begin one election after the
+/// other, and the last of those terms would unseat a leader that is well.
+fn install(
+    raft: &Raft,
+    elections: &Arc<Elections>,
+    vote: Vote,
+    snapshot: Snapshot<TypeConfig>,
+) -> oneshot::Receiver<Result<SnapshotResponse<u64>, Fatal<u64>>> {
+    let (raft, installing) = (raft.clone(), elections.installing());
+    let (answer, answered) = oneshot::channel();
+    tokio::spawn(async move {
+        drop(answer.send(raft.install_full_snapshot(vote, snapshot).await));
+        sleep(HEARD_AGAIN).await;
+        drop(installing);
+    });
+    answered
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "used as a function for map_err")]
+fn refuse(error: std::io::Error) -> Status {
+    Status::internal(error.to_string())
+}
+
+async fn next_part(parts: &mut Streaming<v1::SnapshotPart>) -> Result<v1::SnapshotPart, Status> {
+    match tokio::time::timeout(PART_TIME, parts.message()).await {
+        Ok(Ok(Some(part))) => Ok(part),
+        Ok(Ok(None)) => Err(Status::aborted("the snapshot ended before its last part")),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded("no further part of the snapshot came")),
+    }
+}
+
+impl RaftService {
+    /// Writes the parts to a snapshot of this master's own. It is in place, durably, before Raft hears of it: Raft
+    /// purges the log up to it at once, and a crash must find it.
+    async fn receive(
+        &self,
+        call: u64,
+        first: v1::SnapshotPart,
+        mut parts: Streaming<v1::SnapshotPart>,
+    ) -> Result<checkpoint::Kept, Status> {
+        let env = &self.shared.env;
+        let short = || Status::resource_exhausted("there is no room for a snapshot on this master's disk");
+        if self.shared.room.look() != SpaceLevel::Plenty {
+            return Err(short());
+        }
+        let shared = Arc::clone(&self.shared);
+        let name = format!("receive-{call:016x}");
+        let mut draft = env.blocking(move || shared.snapshots.draft(&name)).await.map_err(refuse)?;
+        let (mut part, mut at) = (first, 0);
+        loop {
+            self.auth.open_part(call, at, &part)?;
+            if part.last {
+                break;
+            }
+            at += part.data.len() as u64;
+            let data = part.data;
+            draft = env
+                .blocking(move || std::io::Write::write_all(&mut draft, &data).map(|()| draft))
+                .await
+                .map_err(refuse)?;
+            part = next_part(&mut parts).await?;
+        }
+        // The state is built anew from it before the old one goes.
+        if !self.shared.room.has(2 * at) {
+            return Err(short());
+        }
+        let shared = Arc::clone(&self.shared);
+        let (kept, _) =
+            env.blocking(move || shared.snapshots.keep(draft, &shared.cluster)).await.map_err(refuse)?;
+        Ok(kept)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::codec::AppendRow;
+    use crate::raft::tests::{alone, auth, until};
+    use crate::raft::{Node, RaftConfig};
+    use crate::storage::Storage;
+    use crate::storage::checkpoint::CheckpointData;
+    use crate::storage::raft_meta::SnapshotMeta;
+    use crate::storage::sim::SimStorage;
+    use dfs_env::Env;
+    use tokio::time::timeout;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn while_the_disk_hangs_raft_has_one_append_and_ended_streams_leave_nothing() {
+        let home = tempfile::tempdir().unwrap();
+        let storage = SimStorage::new();
+        let place = Storage::Sim(Arc::clone(&storage));
+        let settings = RaftConfig { storage: place, join: true, ..alone(home.path()) };
+        let node = Node::start(Env::real(), settings).await.unwrap();
+        storage.set_sync_time(Duration::from_secs(3600));
+        let open = |term| {
+            let vote = Vote::new_committed(term, 2);
+            let row = AppendRow { vote: Some((&vote).into()), ..AppendRow::default() };
+            let messages = futures::stream::iter([Ok(auth(2).seal(1, term, Body::Append(row)))]);
+            let (sender, receiver) = mpsc::channel(1);
+            let (raft, shared) = (node.raft.clone(), Arc::clone(&node.shared));
+            (tokio::spawn(serve(raft, shared, auth(1), messages, sender)), receiver)
+        };
+        let (hangs, _answer) = open(1);
+        until("Raft has the first append", || node.shared.appending.try_lock().is_err()).await;
+        for term in 2..10 {
+            let (served, answer) = open(term);
+            drop(answer);
+            timeout(Duration::from_secs(30), served).await.unwrap().unwrap();
+        }
+        assert!(!hangs.is_finished());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_master_wants_no_election_until_its_leader_is_heard_after_a_snapshot() {
+        let home = tempfile::tempdir().unwrap();
+        let place = Storage::Sim(SimStorage::new());
+        let settings = RaftConfig { storage: place, ..alone(home.path()) };
+        let node = Node::start(Env::real(), settings).await.unwrap();
+        let elections = &node.shared.elections;
+        assert!(elections.allowed());
+        // One of nothing: Raft has all of it already.
+        let snapshot =
+            Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(CheckpointData::empty()) };
+        let installed = install(&node.raft, elections, Vote::default(), snapshot);
+        assert!(!elections.allowed());
+        installed.await.unwrap().unwrap();
+        assert!(!elections.allowed());
+        assert!(elections.may_take_over(), "a leader may hand over to it at once");
+        until("it may want to lead again", || elections.allowed()).await;
+        node.shutdown().await;
+    }
+}

@@ -1,0 +1,241 @@
+//! Crash recovery at startup: opens the log, the checkpoints and the state store, and reconciles them.
+//!
+//! The log and the checkpoints are authoritative. The state store is reused only if it is trusted, reaches the start of the log,
+//! and is not older than the newest checkpoint. Otherwise it is rebuilt.
+//!
+//! If the log starts after everything that is readable, a master with peers is treated as having lost its disk. Its log is moved
+//! aside, and it gets everything from the others.
+
+use super::RaftConfig;
+use super::log::LogStore;
+use super::log::disk::DiskLog;
+#[cfg(any(test, feature = "sim"))]
+use super::log::sim::SimLog;
+use super::voter::joining::Joining;
+use crate::error::StartError;
+use crate::storage::checkpoint::Checkpoints;
+use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::files::{invalid, sync_dir};
+use crate::storage::raft_meta::Vote;
+#[cfg(any(test, feature = "sim"))]
+use crate::storage::sim::SimStorage;
+use crate::storage::state_store::memtable::Memtable;
+use crate::storage::state_store::sled_kv::SledKv;
+use crate::storage::state_store::{StateStore, applied_in};
+use crate::storage::{Storage, identity, join_marker};
+use dfs_env::Env;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+pub(super) async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, StartError> {
+    let others = config.join || config.peers.len() > 1;
+    match &config.storage {
+        #[cfg(any(test, feature = "sim"))]
+        Storage::Sim(storage) => open_sim(storage, &config.cluster_id, config.id, others),
+        Storage::Disk => {
+            let (disks, dir, cluster) = (env.clone(), config.dir.clone(), config.cluster_id.clone());
+            let (id, cache, reserve) = (config.id, config.state_cache_bytes, config.reserve_bytes);
+            env.blocking(move || Ok(open_disk(&disks, &dir, &cluster, id, others, cache, reserve)))
+                .await
+                .unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))
+        }
+    }
+}
+
+const LOG: &str = "log";
+/// The log that is to take the place of one that is put aside, and where that is kept.
+const NEXT_LOG: &str = "log.next";
+const OLD_LOG: &str = "log.old";
+
+/// What an operator does about a data directory that is damaged beyond repair. An older copy of the directory is no remedy: the
+/// master would vote with what it knew then.
+pub const REMEDY: &str = "if a majority of the masters is intact, move the data directory away and start this master on an empty \
+    one (with `peers` or `join = true` in its settings); otherwise run `dfs-master recover` on an intact master, or `dfs-master \
+    restore` with a backup; never put back an older copy of the directory";
+
+/// A master's storage, open.
+pub struct Opened {
+    pub log: LogStore,
+    pub store: Arc<StateStore>,
+    pub snapshots: Checkpoints,
+    pub joining: Joining,
+    /// Which restore or recovery began the group; 0: none.
+    pub group: u64,
+    pub room: Arc<DiskReserve>,
+    /// Keeps other processes out; None in the simulator.
+    pub lock: Option<fs::File>,
+}
+
+fn failed(dir: &Path) -> impl Fn(io::Error) -> StartError {
+    let dir = dir.display().to_string();
+    move |error| {
+        let text = error.to_string().replace('\n', " ");
+        StartError::Failed(if text.contains(&dir) { text } else { format!("{dir}: {text}") })
+    }
+}
+
+/// Opens a data directory; `others`: the cluster has more masters than this one. Blocks, also
+/// until there is room on the disk.
+///
+/// # Errors
+/// When it is somebody else's, in use, or damaged beyond what log and snapshots can repair.
+pub fn open_disk(
+    env: &Env,
+    dir: &Path,
+    cluster: &str,
+    node: u64,
+    others: bool,
+    cache_bytes: u64,
+    reserve_bytes: u64,
+) -> Result<Opened, StartError> {
+    let identity::Claimed { lock, group } = identity::claim(dir, cluster, node, others)?;
+    let failed = failed(dir);
+    // Opening writes, too.
+    let room = Arc::new(DiskReserve::open(env, dir, reserve_bytes));
+    room.wait();
+    let mut joining = Joining::of_dir(dir).map_err(&failed)?;
+    let mut log = open_log(dir, &room).map_err(&failed)?;
+    let snapshots = Checkpoints::open(dir.join("snapshots")).map_err(&failed)?;
+    let (store, usable) = SledKv::open(dir, cache_bytes).map_err(&failed)?;
+    // Before there is a table in front of it, which would take nothing more after such an error.
+    let usable = usable.and_then(|()| applied_in(&store).map(drop).map_err(|error| error.to_string()));
+    let store = Arc::new(StateStore::Disk(Memtable::new(store, Arc::clone(&room)).map_err(&failed)?));
+    let damaged = snapshots.put_unreadable_aside().map_err(&failed)?;
+    let hole = bring_in_line(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
+    if let Some(hole) = hole.map_err(&failed)? {
+        // One that never voted is like none: all masters together might form a new cluster.
+        let vote = log.vote().map_err(&failed)?.filter(|vote| others && *vote != Vote::default());
+        let Some(vote) = vote else { return Err(failed(refusal(&hole))) };
+        tracing::error!(
+            "{hole}: it is put aside as {OLD_LOG}, and this master gets everything from the others"
+        );
+        log = begin_anew(dir, &log, &snapshots, &vote, &room).map_err(&failed)?;
+        joining = Joining::of_dir(dir).map_err(&failed)?;
+        store.replace(None).map_err(&failed)?;
+    }
+    let log = LogStore::Disk(log);
+    Ok(Opened { log, store, snapshots, joining, group, room, lock: Some(lock) })
+}
+
+/// Opens simulated storage.
+///
+/// # Errors
+/// When it is another master's.
+#[cfg(any(test, feature = "sim"))]
+pub fn open_sim(
+    storage: &Arc<SimStorage>,
+    cluster: &str,
+    node: u64,
+    others: bool,
+) -> Result<Opened, StartError> {
+    storage.claim(cluster, node, others).map_err(StartError::Usage)?;
+    let log = LogStore::Sim(SimLog::open(Arc::clone(storage)));
+    let snapshots = Checkpoints::Sim(Arc::clone(storage));
+    let store = Arc::new(StateStore::Sim(Arc::clone(storage)));
+    let hole = bring_in_line(&log, &snapshots, &store, Ok(()), false);
+    hole.and_then(|hole| hole.map_or(Ok(()), |hole| Err(refusal(&hole))))
+        .map_err(|error| StartError::Failed(error.to_string()))?;
+    let joining = Joining::of_sim(storage);
+    Ok(Opened {
+        log,
+        store,
+        snapshots,
+        joining,
+        group: 0,
+        room: Arc::new(DiskReserve::unlimited()),
+        lock: None,
+    })
+}
+
+fn refusal(hole: &str) -> io::Error {
+    invalid(format!("{hole}: {REMEDY}"))
+}
+
+fn open_log(dir: &Path, room: &Arc<DiskReserve>) -> io::Result<DiskLog> {
+    let (log, next) = (dir.join(LOG), dir.join(NEXT_LOG));
+    if next.exists() && !log.exists() {
+        // A stop in `begin_anew`.
+        fs::rename(next, &log)?;
+        sync_dir(dir)?;
+    }
+    DiskLog::open(&log, room)
+}
+
+/// Puts log and snapshots aside. Of them the master keeps only for whom it voted; it neither votes nor leads until it has
+/// caught up with the others. A stop anywhere leaves a directory with which the next start does the same, or goes on.
+fn begin_anew(
+    dir: &Path,
+    log: &DiskLog,
+    snapshots: &Checkpoints,
+    vote: &Vote,
+    room: &Arc<DiskReserve>,
+) -> io::Result<DiskLog> {
+    join_marker::create(dir)?;
+    for (_, data) in snapshots.list()? {
+        snapshots.put_aside(&data)?;
+    }
+    let (place, next, old) = (dir.join(LOG), dir.join(NEXT_LOG), dir.join(OLD_LOG));
+    for left in [&next, &old] {
+        match fs::remove_dir_all(left) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    let fresh = DiskLog::open(&next, room)?;
+    // Not as a leader, if it was one: it has nothing to lead with.
+    let vote = Vote::new(vote.leader_id().term, vote.leader_id().node_id);
+    let saved = futures::executor::block_on(fresh.save_vote(vote));
+    fresh.close();
+    saved?;
+    log.close();
+    fs::rename(&place, old)?;
+    fs::rename(next, &place)?;
+    sync_dir(dir)?;
+    DiskLog::open(&place, room)
+}
+
+/// Brings the state store in line with log and snapshots; or answers why that cannot be done: nothing that can be read
+/// reaches the log's beginning. `damaged`: a snapshot was put aside already.
+fn bring_in_line(
+    log: &LogStore,
+    snapshots: &Checkpoints,
+    store: &StateStore,
+    usable: Result<(), String>,
+    mut damaged: bool,
+) -> io::Result<Option<String>> {
+    let (purged, last) = log.ends()?;
+    let kept = snapshots.list()?;
+    let newest = kept.first().and_then(|(meta, _)| meta.last_log_id);
+    let reason = match usable.and_then(|()| store.applied().map_err(|error| error.to_string())) {
+        Err(reason) => reason,
+        Ok((applied, _)) if applied < purged => "it ends before the log begins".to_owned(),
+        Ok((applied, _)) if applied < newest => "it is older than the newest snapshot".to_owned(),
+        Ok(_) => return Ok(None),
+    };
+    for (meta, data) in kept.iter().filter(|(meta, _)| meta.last_log_id >= purged) {
+        match data.verify() {
+            Ok(_) => {
+                tracing::info!(%reason, snapshot = %meta.snapshot_id, "building the state store again from snapshot and log");
+                return store.replace(Some(data)).map(|()| None);
+            }
+            Err(error) => {
+                tracing::warn!(snapshot = %meta.snapshot_id, %error, "cannot use a snapshot, putting it aside");
+                snapshots.put_aside(data)?;
+                damaged = true;
+            }
+        }
+    }
+    let hole = format!("the state store cannot be used ({reason}) and no readable snapshot reaches the log");
+    if let Some(purged) = purged {
+        return Ok(Some(format!("{hole}, which begins at entry {}", purged.index + 1)));
+    }
+    if damaged && last.is_none() {
+        // As a restore has left it: what was in the snapshot is nowhere else.
+        return Err(refusal(&hole));
+    }
+    if last.is_some() {
+        tracing::info!(%reason, "building the state store again from the log");
+    }
+    store.replace(None).map(|()| None)
+}

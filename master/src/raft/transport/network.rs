@@ -1,0 +1,575 @@
+//! Peer connections: long-lived streams to each other master, opened on demand and reopened after a failure.
+
+use super::auth::{Auth, reply_body};
+use super::replication::{Replication, higher_vote, send_heartbeat};
+use crate::raft::codec::{self, AppendRow, Body, SnapshotRow, VoteRequestRow};
+use crate::raft::replica;
+use crate::raft::types::TypeConfig;
+use crate::raft::voter::candidacy::{Bar, Elections};
+use crate::raft::voter::high_water_marks::Marks;
+use crate::raft::voter::joining::{Joining, LOG_MISSING, NOT_ADMITTED};
+use crate::raft::voter::rollback_check::RollbackCheck;
+use crate::storage::files;
+use crate::storage::raft_meta::{self, AppliedRow, Vote};
+use dfs_env::Env;
+use dfs_env::rpc::{self, Tuning};
+use dfs_proto::v1::raft_client::RaftClient;
+use dfs_proto::{limits, v1};
+use openraft::error::{
+    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
+};
+use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::{BasicNode, OptionalSend, Snapshot};
+use prost::Message;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::io;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+use tonic::transport::Channel;
+
+/// Calls that wait for one master at most.
+const CALLS_MAX: usize = 256;
+/// A stream on which nothing was answered for so long is made again.
+pub const SILENCE: Duration = Duration::from_secs(3);
+/// The slowest link that time-outs allow for, in bytes a second: 2 Mbit/s.
+const SLOWEST_LINK: u64 = 250_000;
+/// Between two attempts to connect.
+const RECONNECT: Duration = Duration::from_millis(50);
+/// A part of a snapshot, in bytes, and how long one may take beyond the transfer of the parts before it.
+const PART_BYTES: usize = 512 << 10;
+const PART_TIME: Duration = Duration::from_secs(10);
+/// How long a follower may take to install a snapshot that it has received.
+const INSTALL_TIME: Duration = Duration::from_secs(600);
+
+/// How long so many bytes take on the slowest link.
+pub fn transfer_time(bytes: u64) -> Duration {
+    Duration::from_millis(bytes.saturating_mul(1000) / SLOWEST_LINK)
+}
+
+/// Which of the two connections to a master a call uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    Control,
+    /// Large appends.
+    Bulk,
+}
+
+struct Call {
+    body: Body,
+    reply: oneshot::Sender<io::Result<Body>>,
+}
+
+/// The links to all masters; clones share them.
+#[derive(Clone)]
+pub struct Network {
+    shared: Arc<Connections>,
+}
+
+struct Connections {
+    env: Env,
+    auth: Auth,
+    links: Mutex<BTreeMap<(u64, String, Lane), mpsc::Sender<Call>>>,
+    /// When each master answered last, or was first asked.
+    heard: Mutex<BTreeMap<u64, Instant>>,
+    elections: Arc<Elections>,
+    joining: Arc<Joining>,
+    rollback: Arc<RollbackCheck>,
+    marks: Arc<Marks>,
+    heartbeat: Duration,
+    /// This master's latest candidacy, and the time since boot of its first vote request.
+    candidacy: Mutex<(Vote, Duration)>,
+}
+
+/// A client of openraft: the way to one master, and the appends that are in flight on it.
+pub struct Client {
+    peer: Peer,
+    replication: Replication,
+}
+
+/// The way to one master.
+#[derive(Clone)]
+pub struct Peer {
+    network: Network,
+    id: u64,
+    address: String,
+}
+
+impl Network {
+    pub fn new(auth: Auth, node: &replica::ReplicaState, heartbeat: Duration) -> Self {
+        let shared = Connections {
+            env: node.env.clone(),
+            auth,
+            links: Mutex::default(),
+            heard: Mutex::default(),
+            elections: Arc::clone(&node.elections),
+            joining: Arc::clone(&node.joining),
+            rollback: Arc::clone(&node.rollback),
+            marks: Arc::clone(&node.marks),
+            heartbeat,
+            candidacy: Mutex::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// How long ago this master first asked for `vote`.
+    fn age_of_candidacy(&self, vote: Vote) -> Duration {
+        let now = self.shared.env.clock.boot();
+        let mut candidacy = self.shared.candidacy.lock().unwrap_or_else(PoisonError::into_inner);
+        if vote > candidacy.0 {
+            *candidacy = (vote, now);
+        }
+        now.saturating_sub(candidacy.1)
+    }
+
+    /// The addresses that this master's own settings give.
+    pub fn settings(&self) -> &BTreeMap<u64, String> {
+        &self.shared.auth.addresses
+    }
+
+    /// Where a master is; `known` is what the membership says.
+    pub fn address(&self, id: u64, known: &str) -> String {
+        self.settings().get(&id).map_or(known, String::as_str).to_owned()
+    }
+
+    /// The way to a master.
+    pub fn peer(&self, id: u64, known: &str) -> Peer {
+        Peer { network: self.clone(), id, address: self.address(id, known) }
+    }
+
+    /// Whether a master that is asked has answered nothing for a while. A leader asks all of them all the time.
+    pub fn is_silent(&self, id: u64) -> bool {
+        let heard = self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        heard.get(&id).is_some_and(|heard| heard.elapsed() > SILENCE)
+    }
+
+    fn heard(&self, id: u64, answered: bool) {
+        let mut heard = self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = heard.entry(id).or_insert_with(Instant::now);
+        if answered {
+            *last = Instant::now();
+        }
+    }
+
+    /// This master has a history from here on.
+    pub fn begins(&self) {
+        self.shared.auth.group.begins();
+    }
+
+    /// The way to a master at an address that is known; 0 for whichever is there.
+    pub fn peer_at(&self, id: u64, address: &str) -> Peer {
+        Peer { network: self.clone(), id, address: address.to_owned() }
+    }
+
+    /// Ends all streams. Later calls fail.
+    pub fn close(&self) {
+        self.shared.links.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    fn link(&self, id: u64, address: &str, lane: Lane) -> mpsc::Sender<Call> {
+        let mut links = self.shared.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let link = links.entry((id, address.to_owned(), lane)).or_insert_with(|| {
+            let (sender, receiver) = mpsc::channel(CALLS_MAX);
+            let (env, auth) = (self.shared.env.clone(), self.shared.auth.clone());
+            tokio::spawn(run_link(env, auth, id, address.to_owned(), lane, receiver));
+            sender
+        });
+        link.clone()
+    }
+}
+
+/// An error of the connection, not of the request.
+pub fn unreachable(error: io::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, error)
+}
+
+/// Whether the error of [`Peer::call`] is the other master's answer.
+pub fn is_refusal(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Other
+}
+
+impl Peer {
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub fn marks(&self) -> &Marks {
+        &self.network.shared.marks
+    }
+
+    /// Refuses to act as a leader or a candidate while this master's data directory is in doubt (`membership/rollback.rs`).
+    ///
+    /// # Errors
+    /// When it is.
+    pub fn check_may_send(&self) -> io::Result<()> {
+        // In this order: a detected rollback makes the master joining before it lifts the other restriction.
+        if !self.network.shared.rollback.may_send(self.id) || self.network.shared.joining.active() {
+            let text = format!("master {} has not confirmed this master's data directory", self.id);
+            return Err(unreachable(io::Error::other(text)));
+        }
+        Ok(())
+    }
+
+    /// Asks the master something; waits for `bound` at most.
+    ///
+    /// # Errors
+    /// When it cannot be reached, does not answer in time or refuses.
+    pub async fn call(&self, body: Body, bound: Duration) -> io::Result<Body> {
+        self.call_on(Lane::Control, body, bound).await
+    }
+
+    /// [`Self::call`] on a given connection.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn call_on(&self, lane: Lane, body: Body, bound: Duration) -> io::Result<Body> {
+        let (reply, answer) = oneshot::channel();
+        let link = self.network.link(self.id, &self.address, lane);
+        let full = |_| unreachable(io::Error::other(format!("too many calls wait for master {}", self.id)));
+        link.try_send(Call { body, reply }).map_err(full)?;
+        let result = match timeout(bound, answer).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(unreachable(io::Error::other("the connection was closed"))),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {bound:?}"))),
+        };
+        let joining = |error: &io::Error| [NOT_ADMITTED, LOG_MISSING].contains(&error.to_string().as_str());
+        self.network.heard(self.id, result.as_ref().err().is_none_or(joining));
+        result
+    }
+
+    /// openraft sends no heartbeats to a follower that is being sent a snapshot.
+    async fn send_heartbeats(&self, vote: Vote) -> std::convert::Infallible {
+        let mut heartbeats = JoinSet::new();
+        loop {
+            sleep(self.network.shared.heartbeat).await;
+            send_heartbeat(&mut heartbeats, self, vote);
+        }
+    }
+
+    async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot<TypeConfig>) -> io::Result<Vote> {
+        self.check_may_send()?;
+        if let Some(higher) = higher_vote(self, vote).await {
+            return Ok(higher);
+        }
+        let Connections { env, auth, .. } = &*self.network.shared;
+        // Buffers on the way hold up to a flow control window, which delays pings and further parts.
+        let queued = transfer_time(snapshot.snapshot.length()?.min(limits::STREAM_WINDOW.into()));
+        let channel = rpc::connect_queued(env, &self.address, Tuning::default(), queued).await?;
+        let mut client = RaftClient::new(channel);
+        let call = env.random();
+        let meta = AppliedRow::of_snapshot(&snapshot.meta, &auth.cluster);
+        let head = auth.seal(
+            self.id,
+            call,
+            Body::Snapshot(SnapshotRow { vote: Some((&vote).into()), meta: Some(meta) }),
+        );
+        let (sender, receiver) = mpsc::channel(2);
+        let feed = async {
+            let (mut head, mut at) = (bytes::Bytes::from(head.encode_to_vec()), 0);
+            loop {
+                let data = snapshot.snapshot.as_ref().clone();
+                let part = env.blocking(move || data.read_at(at, PART_BYTES)).await?;
+                let (length, last) = (part.len() as u64, part.is_empty());
+                let part = auth.seal_part(call, at, part, std::mem::take(&mut head), last);
+                match timeout(PART_TIME + queued, sender.send(part)).await {
+                    Ok(Ok(())) => {}
+                    // The follower has ended the transfer: its answer says why.
+                    Ok(Err(_)) => return Ok(()),
+                    Err(_) => {
+                        return Err(io::Error::new(io::ErrorKind::TimedOut, "no progress with the snapshot"));
+                    }
+                }
+                if last {
+                    drop(sender);
+                    return Ok(());
+                }
+                at += length;
+            }
+        };
+        let answer = transfer(feed, client.snapshot(ReceiverStream::new(receiver))).await?;
+        let answer = answer.map_err(|status| io::Error::other(status.message().to_owned()))?;
+        match reply_body(auth.open(answer.into_inner()).map_err(io::Error::other)?)? {
+            Body::Installed(row) => codec::vote(row.vote.as_ref()),
+            _ => Err(files::invalid("an unexpected answer to a snapshot")),
+        }
+    }
+}
+
+/// What the follower answers to a snapshot. A long one may be on its way for as long as it gets on: `feed` has
+/// bounds of its own, and the time to install begins when it has ended.
+async fn transfer<T>(
+    feed: impl Future<Output = io::Result<()>>,
+    answer: impl Future<Output = T>,
+) -> io::Result<T> {
+    let mut answer = pin!(answer);
+    tokio::select! {
+        answered = &mut answer => return Ok(answered),
+        fed = feed => fed?,
+    }
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the snapshot was not installed in time");
+    timeout(INSTALL_TIME, answer).await.map_err(late)
+}
+
+async fn open_stream(
+    env: &Env,
+    address: &str,
+    lane: Lane,
+) -> io::Result<(mpsc::Sender<v1::RaftMessage>, Streaming<v1::RaftMessage>, Channel)> {
+    let queued = match lane {
+        Lane::Control => Duration::ZERO,
+        Lane::Bulk => transfer_time(limits::MESSAGE_MAX as u64),
+    };
+    let channel = rpc::connect_queued(env, address, Tuning::default(), queued).await?;
+    let mut client = RaftClient::new(channel.clone())
+        .max_decoding_message_size(limits::MESSAGE_MAX)
+        .max_encoding_message_size(limits::MESSAGE_MAX);
+    let (sender, receiver) = mpsc::channel(CALLS_MAX);
+    let bound = Duration::from_millis(limits::CONNECT_MS);
+    match timeout(bound, client.append(ReceiverStream::new(receiver))).await {
+        Ok(Ok(answer)) => Ok((sender, answer.into_inner(), channel)),
+        Ok(Err(status)) => Err(io::Error::other(format!("{address}: {}", status.message()))),
+        Err(_) => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, format!("{address}: no answer within {bound:?}")))
+        }
+    }
+}
+
+/// Owns the stream to one master until nobody calls any more.
+async fn run_link(
+    env: Env,
+    auth: Auth,
+    to: u64,
+    address: String,
+    lane: Lane,
+    mut calls: mpsc::Receiver<Call>,
+) {
+    // The same cause is told once, until something was answered.
+    let mut told = String::new();
+    while let Some(first) = calls.recv().await {
+        match open_stream(&env, &address, lane).await {
+            Ok((sender, replies, _channel)) => {
+                let mut answered = false;
+                let served =
+                    serve_stream(&auth, to, &sender, replies, first, &mut calls, &mut answered).await;
+                if answered {
+                    told.clear();
+                }
+                if let Err(error) = served {
+                    let text = error.to_string();
+                    if text != told {
+                        tracing::info!(master = to, %address, error = text, "lost the connection to a master");
+                        told = text;
+                    }
+                }
+            }
+            Err(error) => {
+                let text = error.to_string();
+                if text != told {
+                    tracing::info!(master = to, error = text, "cannot reach a master");
+                    told = text;
+                }
+                let mut waiting = Some(first);
+                while let Some(call) = waiting {
+                    let copy = io::Error::new(io::ErrorKind::NotConnected, error.to_string());
+                    drop(call.reply.send(Err(copy)));
+                    waiting = calls.try_recv().ok();
+                }
+            }
+        }
+        sleep(RECONNECT).await;
+    }
+}
+
+async fn serve_stream(
+    auth: &Auth,
+    to: u64,
+    sender: &mpsc::Sender<v1::RaftMessage>,
+    mut replies: Streaming<v1::RaftMessage>,
+    first: Call,
+    calls: &mut mpsc::Receiver<Call>,
+    answered: &mut bool,
+) -> io::Result<()> {
+    // Dropped at the end, with which every call that still waits fails.
+    let mut waiting: BTreeMap<u64, oneshot::Sender<io::Result<Body>>> = BTreeMap::new();
+    let (mut number, mut next, mut heard) = (0, Some(first), Instant::now());
+    // What the messages since the stream was last idle may take to arrive.
+    let mut in_transit = Duration::ZERO;
+    loop {
+        if let Some(call) = next.take() {
+            number += 1;
+            if waiting.is_empty() {
+                (heard, in_transit) = (Instant::now(), Duration::ZERO);
+            }
+            if waiting.len() >= CALLS_MAX {
+                // Read barriers go on at the speed of the nearest majority. They must not end the stream to a distant follower.
+                waiting.retain(|_, reply| !reply.is_closed());
+            }
+            if waiting.len() >= CALLS_MAX {
+                drop(call.reply.send(Err(unreachable(io::Error::other("too many calls without an answer")))));
+                continue;
+            }
+            waiting.insert(number, call.reply);
+            let message = auth.seal(to, number, call.body);
+            in_transit = in_transit.max(transfer_time(message.body.len() as u64));
+            sender.try_send(message).map_err(|_| io::Error::other("the connection takes nothing more"))?;
+        }
+        tokio::select! {
+            reply = replies.message() => match reply {
+                Ok(Some(message)) => {
+                    heard = Instant::now();
+                    *answered = true;
+                    let envelope = auth.open(message).map_err(|status| io::Error::other(status.message().to_owned()))?;
+                    if let Some(reply) = waiting.remove(&envelope.call) {
+                        drop(reply.send(reply_body(envelope)));
+                    }
+                }
+                Ok(None) => return Err(io::Error::other("closed by the other side")),
+                Err(status) => return Err(io::Error::other(status.message().to_owned())),
+            },
+            call = calls.recv() => match call {
+                // Whoever gave up waiting has sent it again.
+                Some(call) => next = Some(call).filter(|call| !call.reply.is_closed()),
+                None => return Ok(()),
+            },
+            () = sleep_until(heard + SILENCE + in_transit), if !waiting.is_empty() => return Err(io::Error::other("no answer")),
+        }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Client {
+        Client { peer: self.peer(target, &node.addr), replication: Replication::default() }
+    }
+}
+
+type RpcError = RPCError<u64, BasicNode, RaftError<u64>>;
+
+fn rpc_error(error: &io::Error) -> RpcError {
+    if error.kind() == io::ErrorKind::TimedOut {
+        RPCError::Network(NetworkError::new(error))
+    } else {
+        // openraft waits for the backoff below before it tries again; after any other error it would do so at once.
+        RPCError::Unreachable(Unreachable::new(error))
+    }
+}
+
+impl RaftNetwork<TypeConfig> for Client {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+        let row = AppendRow {
+            vote: Some((&request.vote).into()),
+            previous: raft_meta::log_id_row(request.prev_log_id.as_ref()),
+            commit: raft_meta::log_id_row(request.leader_commit.as_ref()),
+            entries: request.entries.iter().map(codec::entry_row).collect(),
+            mark: None,
+        };
+        self.replication.append(&self.peer, row).await.map_err(|error| rpc_error(&error))
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<u64>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<u64>, RpcError> {
+        let row = VoteRequestRow {
+            vote: Some((&request.vote).into()),
+            last: raft_meta::log_id_row(request.last_log_id.as_ref()),
+            mark: self.peer.marks().row(self.peer.id),
+        };
+        let Peer { network, id, .. } = &self.peer;
+        self.peer.check_may_send().map_err(|error| rpc_error(&error))?;
+        let bound = option.hard_ttl().saturating_sub(network.age_of_candidacy(request.vote));
+        match self.peer.call(Body::Vote(row), bound).await {
+            // Also if this process was paused. Admission relies on it: the voter may have lost its disk since.
+            Ok(_) if network.age_of_candidacy(request.vote) > option.hard_ttl() => {
+                Err(rpc_error(&io::Error::new(io::ErrorKind::TimedOut, "the vote came too late")))
+            }
+            Ok(Body::Voted(row)) if row.removed => {
+                if network.shared.elections.bar(Bar::Removed) {
+                    tracing::warn!(
+                        by = id,
+                        "this master was removed from the group: it is of no more use, unless a leader takes it in again"
+                    );
+                }
+                Err(rpc_error(&io::Error::other("this master is none of the others' group any more")))
+            }
+            Ok(Body::Voted(row)) => {
+                let vote = codec::vote(row.vote.as_ref()).map_err(|error| rpc_error(&error))?;
+                Ok(VoteResponse {
+                    vote,
+                    vote_granted: row.granted,
+                    last_log_id: raft_meta::log_id(row.last.as_ref()),
+                })
+            }
+            Ok(_) => Err(rpc_error(&files::invalid("an unexpected answer to a vote"))),
+            Err(error) => Err(rpc_error(&error)),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<TypeConfig>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            never = self.peer.send_heartbeats(vote) => match never {},
+            sent = self.peer.send_snapshot(vote, snapshot) => match sent {
+                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Err(error) => {
+                    // A failed transfer is tried again; not at once.
+                    sleep(Duration::from_millis(500)).await;
+                    Err(StreamingError::Network(NetworkError::new(&error)))
+                }
+            },
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(Duration::from_millis(100)))
+    }
+}
+
+/// How a master is that can be reached, and where it looks for the master `about`.
+///
+/// # Errors
+/// When it cannot be asked within `bound`.
+pub async fn probe(peer: &Peer, about: u64, bound: Duration) -> io::Result<codec::ProbedRow> {
+    match peer.call(Body::Probe(codec::ProbeRow { about }), bound).await? {
+        Body::Probed(row) => Ok(row),
+        _ => Err(files::invalid("an unexpected answer to a probe")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_may_be_on_its_way_for_longer_than_it_may_take_to_install() {
+        let feed = async {
+            sleep(2 * INSTALL_TIME).await;
+            Ok(())
+        };
+        let answer = sleep(2 * INSTALL_TIME + INSTALL_TIME / 2);
+        transfer(feed, answer).await.unwrap();
+        let hangs = transfer(async { Ok(()) }, std::future::pending::<()>()).await;
+        assert_eq!(hangs.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+}

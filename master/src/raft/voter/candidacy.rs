@@ -1,0 +1,132 @@
+//! Candidacy: the conditions that bar this master from standing for election.
+
+use crate::raft::types::Raft;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// Why a master does not want to lead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bar {
+    /// It has not caught up (joining.rs).
+    Joining = 1,
+    /// The others say that it was removed from the group.
+    Removed = 2,
+    /// It has just handed over, and stops.
+    Leaving = 4,
+    /// Its disk is full.
+    NoRoom = 8,
+    /// It has just started: it asks the others whether its directory is an older copy, or waits for their leader (`membership/rollback.rs`).
+    Starting = 16,
+}
+
+#[derive(Default)]
+struct Down {
+    bars: u8,
+    /// How many snapshots are being installed. There may be two: a leader that was not answered in time, or the next
+    /// one, sends another.
+    installing: u32,
+}
+
+impl Down {
+    fn is_empty(&self) -> bool {
+        self.bars == 0 && self.installing == 0
+    }
+}
+
+/// The bars that are down. While there is one, openraft holds no election of its own accord.
+#[derive(Default)]
+pub struct Elections {
+    down: Mutex<Down>,
+    /// Known once Raft runs.
+    raft: OnceLock<Raft>,
+}
+
+impl Elections {
+    /// Puts what was decided so far, and from now on, into effect.
+    pub fn govern(&self, raft: &Raft) {
+        drop(self.raft.set(raft.clone()));
+        self.change(|_| {});
+    }
+
+    /// This master does not want to lead for this reason; answers whether that is new.
+    pub fn bar(&self, bar: Bar) -> bool {
+        self.change(|down| {
+            let new = down.bars & bar as u8 == 0;
+            down.bars |= bar as u8;
+            new
+        })
+    }
+
+    /// The reason is gone; answers whether it was there.
+    pub fn lift(&self, bar: Bar) -> bool {
+        self.change(|down| {
+            let was = down.bars & bar as u8 != 0;
+            down.bars &= !(bar as u8);
+            was
+        })
+    }
+
+    /// This master does not want to lead while it installs a leader's snapshot: until the answer is dropped.
+    pub fn installing(self: &Arc<Self>) -> Installing {
+        self.change(|down| down.installing += 1);
+        Installing(Arc::clone(self))
+    }
+
+    /// Whether there is no bar.
+    #[cfg(test)]
+    pub fn allowed(&self) -> bool {
+        self.down().is_empty()
+    }
+
+    /// Whether this master may lead when its leader asks it to. The pause after a snapshot does not count: it only waits for the
+    /// leader to be heard again.
+    pub fn may_take_over(&self) -> bool {
+        self.down().bars == 0
+    }
+
+    fn down(&self) -> MutexGuard<'_, Down> {
+        self.down.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes what is down, and tells openraft before anybody else does so: it is to hear of the last change last.
+    fn change<T>(&self, change: impl FnOnce(&mut Down) -> T) -> T {
+        let mut down = self.down();
+        let answer = change(&mut down);
+        if let Some(raft) = self.raft.get() {
+            raft.runtime_config().elect(down.is_empty());
+        }
+        answer
+    }
+}
+
+/// A leader's snapshot is being installed.
+pub struct Installing(Arc<Elections>);
+
+impl Drop for Installing {
+    fn drop(&mut self) {
+        self.0.change(|down| down.installing -= 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_reason_is_enough_and_each_is_lifted_by_itself() {
+        let elections = Elections::default();
+        assert!(elections.allowed());
+        assert!(elections.bar(Bar::Joining) && elections.bar(Bar::Removed) && !elections.bar(Bar::Removed));
+        assert!(elections.lift(Bar::Joining) && !elections.allowed());
+        assert!(elections.lift(Bar::Removed) && !elections.lift(Bar::Removed) && elections.allowed());
+    }
+
+    #[test]
+    fn a_snapshot_that_is_installed_does_not_speak_for_the_next_one() {
+        let elections = Arc::new(Elections::default());
+        let (first, second) = (elections.installing(), elections.installing());
+        drop(first);
+        assert!(!elections.allowed());
+        drop(second);
+        assert!(elections.allowed());
+    }
+}

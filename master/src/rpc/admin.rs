@@ -1,0 +1,286 @@
+//! The Admin service: status, and signed operator requests such as drain, backup, fsck, upgrade and membership changes.
+
+use super::status::{add_levels_and_clocks, overview, sessions};
+use crate::backup::{retention, stream};
+use crate::chunks::gc;
+use crate::leader::context::MasterContext;
+use crate::leader::signatures::Bad;
+use crate::leader::state::LeaderState;
+use crate::leader::supervisor::Supervisor;
+use crate::leader::{NotLeading, not_here, upgrade};
+use crate::raft::ChangeError;
+use crate::subsystems::Subsystems;
+use crate::{config, fsck};
+use bytes::Bytes;
+use dfs_env::Seldom;
+use dfs_proto::limits::BACKUP_KEEP_S;
+use dfs_proto::v1::change_master_request::Change as MasterChange;
+use dfs_proto::v1::change_node_request::Change;
+use dfs_proto::v1::{self, ChangeMasterReply, ChangeMasterRequest, StatusReply, StatusRequest, system};
+use dfs_proto::{FeatureLevel, NodeId, SessionId};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+/// Carries out an order; see admin.proto.
+async fn change_master(
+    service: &AdminService,
+    request: ChangeMasterRequest,
+) -> Result<ChangeMasterReply, Status> {
+    let ChangeMasterRequest { id, now_ms, ref address, ref proof, .. } = request;
+    let node = &service.master.node;
+    let changed = match request.change() {
+        MasterChange::Add => {
+            let term = service.obeying(&format!("add master {address}"), 0, now_ms, proof.clone()).await?;
+            check_address(address)?;
+            let _changing = term.leader.upgrades.changing.lock().await;
+            upgrade::check_new_master(&service.master, address).await?;
+            node.add_master(address).await.map(|(id, done)| ChangeMasterReply { id, done, known: true })
+        }
+        MasterChange::Remove => {
+            service.obeying("remove master", id, now_ms, proof.clone()).await?;
+            node.remove_master(id).await.map(|known| ChangeMasterReply { id, done: true, known })
+        }
+        MasterChange::None => return Err(Status::invalid_argument("this master does not know the order")),
+    };
+    changed.map_err(|error| match error {
+        ChangeError::Refused(reason) => Status::failed_precondition(reason),
+        ChangeError::Elsewhere(_) => not_here(),
+    })
+}
+
+fn check_address(address: &str) -> Result<(), Status> {
+    config::check_address("the address", address).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// For how long after a wish for it compaction waits for nothing.
+const HURRY: Duration = Duration::from_secs(60);
+
+/// Answers `Admin`.
+pub struct AdminService {
+    master: Arc<MasterContext>,
+    supervisor: Arc<Supervisor<Subsystems>>,
+}
+
+impl AdminService {
+    pub fn new(supervisor: Arc<Supervisor<Subsystems>>) -> Self {
+        Self { master: Arc::clone(&supervisor.master), supervisor }
+    }
+}
+
+#[tonic::async_trait]
+impl v1::admin_server::Admin for AdminService {
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+        let term = match self.supervisor.term().await {
+            Ok(term) => term,
+            Err(gone) => return elsewhere(gone),
+        };
+        if let Err(gone) = self.master.confirm().await {
+            return elsewhere(gone);
+        }
+        let mut reply = overview(&term)?;
+        if request.get_ref().sessions {
+            reply.sessions = sessions(&term, |_| true);
+        }
+        add_levels_and_clocks(&term, &mut reply)?;
+        Ok(Response::new(reply))
+    }
+
+    async fn evict(&self, request: Request<v1::EvictRequest>) -> Result<Response<v1::EvictReply>, Status> {
+        let v1::EvictRequest { session, now_ms, proof } = request.into_inner();
+        let term = self.obeying("evict", session, now_ms, proof).await?;
+        let id = SessionId(session);
+        self.master.confirm().await.map_err(|_| not_here())?;
+        if !term.namespace.tables().fence(id) {
+            return Err(Status::not_found(format!("there is no session {id}")));
+        }
+        Ok(Response::new(v1::EvictReply {}))
+    }
+
+    type FsckStream = ReceiverStream<Result<v1::FsckReply, Status>>;
+
+    async fn fsck(&self, request: Request<v1::FsckRequest>) -> Result<Response<Self::FsckStream>, Status> {
+        let v1::FsckRequest { deep, now_ms, proof, repair } = request.into_inner();
+        let what = if repair { "fsck repair" } else { "fsck" };
+        let term = self.obeying(what, 0, now_ms, proof).await?;
+        let alone = Arc::clone(&term.fsck).try_acquire_owned();
+        let alone = alone.map_err(|_| Status::resource_exhausted("another check is under way"))?;
+        let (replies, outgoing) = mpsc::channel(1);
+        tokio::spawn(fsck::run(Arc::clone(&term.namespace), fsck::Options { deep, repair }, replies, alone));
+        Ok(Response::new(ReceiverStream::new(outgoing)))
+    }
+
+    type BackupStream = ReceiverStream<Result<v1::BackupPart, Status>>;
+
+    async fn backup(
+        &self,
+        request: Request<v1::BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        let v1::BackupRequest { now_ms, proof } = request.into_inner();
+        let term = self.obeying("backup", 0, now_ms, proof).await?;
+        // A cluster at level 1 cannot hold chunks. Its backups still work, and the last part shows no hold.
+        let level = self.master.level().map_err(|error| Status::internal(error.to_string()))?;
+        stream::start(
+            Arc::clone(&term.backups),
+            now_ms,
+            if level >= FeatureLevel::V2 { BACKUP_KEEP_S } else { 0 },
+        )
+        .map(Response::new)
+    }
+
+    type BackupAndKeepStream = Self::BackupStream;
+
+    async fn backup_and_keep(
+        &self,
+        request: Request<v1::BackupAndKeepRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        let v1::BackupAndKeepRequest { keep_s, now_ms, proof } = request.into_inner();
+        let term = self.obeying("backup and keep", keep_s, now_ms, proof).await?;
+        stream::start(Arc::clone(&term.backups), now_ms, keep_s).map(Response::new)
+    }
+
+    async fn release_backup(
+        &self,
+        request: Request<v1::ReleaseBackupRequest>,
+    ) -> Result<Response<v1::ReleaseBackupReply>, Status> {
+        let v1::ReleaseBackupRequest { id, now_ms, proof } = request.into_inner();
+        let term = self.obeying("release backup", id, now_ms, proof).await?;
+        let existed = retention::release(&term.backups, id, "an operator's command").await?;
+        Ok(Response::new(v1::ReleaseBackupReply { existed }))
+    }
+
+    async fn forget_newer(
+        &self,
+        request: Request<v1::ForgetNewerRequest>,
+    ) -> Result<Response<v1::ForgetNewerReply>, Status> {
+        let v1::ForgetNewerRequest { now_ms, proof } = request.into_inner();
+        let term = self.obeying("forget newer", 0, now_ms, proof).await?;
+        let op = system::Op::ForgetNewer(v1::ForgetNewer {});
+        if let Err(error) = self.master.system(op).await.map_err(|_| not_here())? {
+            return Err(Status::failed_precondition(error.message));
+        }
+        // They come back at once, and say what they have.
+        term.chunks.nodes.detach_all();
+        tracing::info!("what was made after the restored backup is kept no longer");
+        Ok(Response::new(v1::ForgetNewerReply {}))
+    }
+
+    async fn gc(&self, request: Request<v1::GcRequest>) -> Result<Response<v1::GcReply>, Status> {
+        let v1::GcRequest { dry_run, now_ms, proof } = request.into_inner();
+        let term = if dry_run {
+            self.supervisor.term().await.map_err(|_| not_here())?
+        } else {
+            self.obeying("gc", 0, now_ms, proof).await?
+        };
+        self.master.confirm().await.map_err(|_| not_here())?;
+        let reply = gc::survey(&term.chunks).await.map_err(|error| Status::internal(error.to_string()))?;
+        if !dry_run {
+            term.chunks.compactions.hurry(term.leader.now() + HURRY);
+            term.chunks.walk.notify_one();
+            tracing::info!("half-dead chunks are compacted at once");
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn change_node(
+        &self,
+        request: Request<v1::ChangeNodeRequest>,
+    ) -> Result<Response<v1::ChangeNodeReply>, Status> {
+        let request = request.into_inner();
+        let (change, node) = (request.change(), NodeId(request.node));
+        let what = match change {
+            Change::Drain => "drain node",
+            Change::Undrain => "undrain node",
+            Change::Remove => "remove node",
+            Change::None => return Err(Status::invalid_argument("this master does not know the order")),
+        };
+        let term = self.obeying(what, request.node, request.now_ms, request.proof).await?;
+        let op = if change == Change::Remove {
+            if !term.chunks.nodes.is_gone(node) {
+                let text = format!("chunk daemon {:016x} is not dead: stop it first", node.get());
+                return Err(Status::failed_precondition(text));
+            }
+            system::Op::RemoveNode(v1::RemoveNode { node: node.get() })
+        } else {
+            system::Op::DrainNode(v1::DrainNode { node: node.get(), drain: change == Change::Drain })
+        };
+        if let Err(error) = self.master.system(op).await.map_err(|_| not_here())? {
+            return Err(Status::failed_precondition(error.message));
+        }
+        match change {
+            Change::Remove => term.chunks.nodes.remove(node),
+            Change::Drain | Change::Undrain => term.chunks.nodes.set_draining(node, change == Change::Drain),
+            Change::None => {}
+        }
+        tracing::info!(node = format_args!("{:016x}", node.get()), "{what}");
+        Ok(Response::new(v1::ChangeNodeReply {}))
+    }
+
+    async fn describe(&self, _: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeReply>, Status> {
+        Ok(Response::new(upgrade::describe(&self.master)))
+    }
+
+    async fn upgrade(
+        &self,
+        request: Request<v1::UpgradeRequest>,
+    ) -> Result<Response<v1::UpgradeReply>, Status> {
+        let v1::UpgradeRequest { now_ms, proof } = request.into_inner();
+        let term = self.obeying("upgrade cluster", 0, now_ms, proof).await?;
+        upgrade::raise(&term.leader, || term.chunks.daemons()).await.map(Response::new)
+    }
+
+    async fn change_master(
+        &self,
+        request: Request<v1::ChangeMasterRequest>,
+    ) -> Result<Response<v1::ChangeMasterReply>, Status> {
+        change_master(self, request.into_inner()).await.map(Response::new)
+    }
+}
+
+impl AdminService {
+    /// The term that this master leads, for whoever orders something in it and shows that he has the cluster key, now and once.
+    async fn obeying(
+        &self,
+        what: &str,
+        number: u64,
+        at_ms: u64,
+        proof: Bytes,
+    ) -> Result<Arc<Subsystems>, Status> {
+        let term = self.supervisor.term().await.map_err(|_| not_here())?;
+        self.judge(&term.leader, what, number, at_ms, proof).inspect_err(|status| {
+            static REFUSED: Seldom = Seldom::new();
+            if let Some(unsaid) = REFUSED.now() {
+                tracing::warn!(what, error = status.message(), unsaid, "an order was refused");
+            }
+        })?;
+        Ok(term)
+    }
+
+    fn judge(
+        &self,
+        leader: &LeaderState,
+        what: &str,
+        number: u64,
+        at_ms: u64,
+        proof: Bytes,
+    ) -> Result<(), Status> {
+        if !self.master.key.verify_proof(what, number, at_ms, leader.challenge, &proof) {
+            return Err(Status::unauthenticated("the proof is wrong: another cluster key?"));
+        }
+        let now_ms = self.master.env.clock.system_ms();
+        let taken = leader.proofs.lock().unwrap_or_else(PoisonError::into_inner).take(now_ms, at_ms, proof);
+        taken.map_err(|bad| match bad {
+            Bad::OtherTime => Status::unauthenticated("the proof is of another time: are the clocks set?"),
+            Bad::Used => Status::aborted("the proof was used already"),
+        })
+    }
+}
+
+fn elsewhere(gone: NotLeading) -> Result<Response<StatusReply>, Status> {
+    if gone.leader.is_empty() {
+        return Err(Status::unavailable("no master leads at the moment"));
+    }
+    Ok(Response::new(StatusReply { leader: gone.leader, ..StatusReply::default() }))
+}

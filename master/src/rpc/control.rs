@@ -1,0 +1,434 @@
+//! The Control service: chunk daemons register, send heartbeats and chunk reports, and receive orders.
+//!
+//! As for sessions, one future per stream reads, works and writes. It *is* the response stream, and the connection polls it. The
+//! message size bounds the input, and the order queue bounds the output.
+
+use super::HELLO_WAIT;
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::nodes::admission::{self, Admission};
+use crate::chunks::nodes::{self, Attached};
+use crate::chunks::queue::Job;
+use crate::chunks::reconcile::{Report, judge};
+use crate::chunks::repair;
+use crate::leader::context::MasterContext;
+use crate::leader::supervisor::Supervisor;
+use crate::leader::{NotLeading, store_failed};
+use crate::state;
+use crate::subsystems::Subsystems;
+use dfs_env::Seldom;
+use dfs_proto::limits::HEARTBEAT_MS;
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::{self, ErrorCode, NodeFrame, NodeHello, NodeRow, NodeWelcome, Order, OrderFrame, system};
+use dfs_proto::{ChunkId, FeatureLevel, FsError, NodeId, Versions};
+use futures::Stream;
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tonic::{Request, Response, Status, Streaming};
+
+/// How many chunks that a daemon should have are read at once.
+const MISSING_PAGE: usize = 4096;
+/// How long a daemon on probation may take for its first report.
+const PROBATION_WAIT: Duration = Duration::from_secs(60);
+
+/// Answers `Control`.
+pub struct ControlService {
+    supervisor: Arc<Supervisor<Subsystems>>,
+}
+
+impl ControlService {
+    pub fn new(supervisor: Arc<Supervisor<Subsystems>>) -> Self {
+        Self { supervisor }
+    }
+}
+
+type Frames = Pin<Box<dyn Stream<Item = Result<OrderFrame, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl v1::control_server::Control for ControlService {
+    type AttachStream = Frames;
+
+    async fn attach(&self, request: Request<Streaming<NodeFrame>>) -> Result<Response<Frames>, Status> {
+        let start = Stage::Hello(Arc::clone(&self.supervisor), Box::new(request.into_inner()));
+        let frames = futures::stream::unfold(start, |stage| async move {
+            match stage {
+                Stage::Hello(supervisor, inbound) => hello(supervisor, *inbound).await,
+                Stage::Probation(probation) => probation.finish().await,
+                Stage::Attached(mut link) => {
+                    let frame = link.next_frame().await?;
+                    let over = frame.as_ref().map_or(true, |frame| frame.refusal.is_some());
+                    Some((frame, if over { Stage::Over } else { Stage::Attached(link) }))
+                }
+                Stage::Over => None,
+            }
+        });
+        Ok(Response::new(Box::pin(frames)))
+    }
+}
+
+enum Stage {
+    Hello(Arc<Supervisor<Subsystems>>, Box<Streaming<NodeFrame>>),
+    Probation(Box<Probation>),
+    Attached(Box<NodeLink>),
+    Over,
+}
+
+type Step = (Result<OrderFrame, Status>, Stage);
+
+/// Why a daemon is not served.
+enum Refusal {
+    NotLeading(NotLeading),
+    Failed(FsError),
+}
+
+impl From<NotLeading> for Refusal {
+    fn from(gone: NotLeading) -> Self {
+        Self::NotLeading(gone)
+    }
+}
+
+impl From<FsError> for Refusal {
+    fn from(error: FsError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+fn refusal(master: &MasterContext, refusal: Refusal) -> OrderFrame {
+    let (failure, leader) = match refusal {
+        Refusal::NotLeading(gone) => (gone.failure(), gone.leader),
+        Refusal::Failed(error) => (error.into(), String::new()),
+    };
+    OrderFrame { refusal: Some(failure), leader, masters: master.node.voters(), ..OrderFrame::default() }
+}
+
+async fn hello(supervisor: Arc<Supervisor<Subsystems>>, mut inbound: Streaming<NodeFrame>) -> Option<Step> {
+    let hello = match tokio::time::timeout(HELLO_WAIT, inbound.message()).await {
+        Ok(Ok(Some(NodeFrame { hello: Some(hello), .. }))) => hello,
+        Ok(Ok(Some(_))) => {
+            return Some((Err(Status::invalid_argument("the first frame must be a hello")), Stage::Over));
+        }
+        Ok(Ok(None) | Err(_)) => return None,
+        Err(_) => return Some((Err(Status::deadline_exceeded("no hello")), Stage::Over)),
+    };
+    let node = hello.node;
+    Some(admit(&supervisor, hello, inbound).await.unwrap_or_else(|why| refuse(&supervisor.master, node, why)))
+}
+
+fn refuse(master: &MasterContext, node: u64, why: Refusal) -> Step {
+    if let Refusal::Failed(error) = &why {
+        static REFUSED: Seldom = Seldom::new();
+        if let Some(unsaid) = REFUSED.now() {
+            tracing::warn!(node = format_args!("{node:016x}"), %error, unsaid, "a chunk daemon was refused");
+        }
+    }
+    (Ok(refusal(master, why)), Stage::Over)
+}
+
+/// Checks who a daemon is, and makes it known to the cluster if it is new or has moved.
+async fn admit(
+    supervisor: &Supervisor<Subsystems>,
+    hello: NodeHello,
+    inbound: Streaming<NodeFrame>,
+) -> Result<Step, Refusal> {
+    let master = &supervisor.master;
+    let version = check(master, &hello)?;
+    let manager = Arc::clone(&supervisor.term().await?.chunks);
+    let id = NodeId(hello.node);
+    manager.nodes.admit(id, hello.instance)?;
+    let known = state::node(&*manager.kv(), id)
+        .map_err(|error| store_failed("reading a chunk daemon's row", &error))?;
+    let admission = admission::check(&manager, &hello, known.is_some())
+        .inspect_err(|error| manager.refusals.add(&hello, error, manager.now()))?;
+    let mut frame = OrderFrame {
+        welcome: Some(NodeWelcome { term: manager.leader.number, heartbeat_ms: HEARTBEAT_MS }),
+        level: master.level()?.get(),
+        version,
+        history: manager.leader.history.clone(),
+        ..OrderFrame::default()
+    };
+    if admission == Admission::AfterReport {
+        return Ok((Ok(frame), Stage::Probation(Box::new(Probation { manager, hello, inbound }))));
+    }
+    let row = register(&manager, &hello, known).await?;
+    // Another process may have come in between.
+    manager.nodes.admit(id, hello.instance)?;
+    tracing::info!(node = nodes::hex(id), address = row.address, "a chunk daemon attached");
+    manager.refusals.clear(&row.address, manager.now());
+    let max_level = FeatureLevel::of(hello.max_level);
+    let Attached { generation, orders } = manager.nodes.attach(row, hello.instance, max_level);
+    let ended = manager.leader.ended();
+    manager.repairs.returned(id);
+    frame.masters = master.node.voters();
+    let link = NodeLink {
+        manager,
+        node: id,
+        max_level,
+        generation,
+        inbound,
+        orders,
+        ended,
+        reported: Some(ChunkId(0)),
+    };
+    Ok((Ok(frame), Stage::Attached(Box::new(link))))
+}
+
+/// Writes the daemon's row, unless `known` is up to date.
+async fn register(
+    manager: &ChunkManager,
+    hello: &NodeHello,
+    known: Option<NodeRow>,
+) -> Result<NodeRow, Refusal> {
+    let NodeHello { node, address, host, rack, .. } = hello.clone();
+    let draining = known.as_ref().is_some_and(|known| known.draining);
+    let row = NodeRow { node, address: address.clone(), host: host.clone(), rack: rack.clone(), draining };
+    if known.as_ref() != Some(&row) {
+        manager
+            .leader
+            .master
+            .system(system::Op::RegisterNode(v1::RegisterNode { node, address, host, rack }))
+            .await??;
+    }
+    Ok(row)
+}
+
+/// The stream of a daemon that is admitted [`Admission::AfterReport`]. It gets no orders and no chunks.
+struct Probation {
+    manager: Arc<ChunkManager>,
+    hello: NodeHello,
+    inbound: Streaming<NodeFrame>,
+}
+
+impl Probation {
+    /// Refuses the daemon, or registers it and ends the stream: it reconnects as a registered one.
+    async fn finish(mut self) -> Option<Step> {
+        let judged = tokio::time::timeout(PROBATION_WAIT, self.judge()).await.ok()?;
+        judged.err().map(|why| refuse(&self.manager.leader.master, self.hello.node, why))
+    }
+
+    async fn judge(&mut self) -> Result<(), Refusal> {
+        let (manager, hello) = (&self.manager, &self.hello);
+        while let Ok(Some(frame)) = self.inbound.message().await {
+            let Some(report) = frame.report else { continue };
+            admission::check_report(&manager.leader.master.cluster()?, hello.node, &report)
+                .inspect_err(|error| manager.refusals.add(hello, error, manager.now()))?;
+            if report.last {
+                let row = register(manager, hello, None).await?;
+                manager.nodes.add(row);
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Authenticates a daemon; the negotiated protocol version.
+fn check(master: &MasterContext, hello: &NodeHello) -> Result<u32, FsError> {
+    let (offered, ours) = (Versions::offered(hello.version, hello.max_version), Versions::SUPPORTED);
+    let Some(version) = ours.negotiate(offered) else {
+        let text = format!("the daemon speaks protocol version {offered}, this master version {ours}");
+        return Err(FsError::new(ErrorCode::ErrorVersion, text));
+    };
+    if hello.cluster_id != master.cluster_id {
+        return Err(FsError::new(
+            ErrorCode::ErrorWrongCluster,
+            format!("the daemon belongs to cluster {}, this is {}", hello.cluster_id, master.cluster_id),
+        ));
+    }
+    let mut message = hello.node.to_le_bytes().to_vec();
+    message.extend(hello.instance.to_le_bytes());
+    if !master.key.verify("node hello", &message, &hello.proof) {
+        return Err(FsError::new(ErrorCode::ErrorBadToken, "the daemon does not have this cluster's key"));
+    }
+    if hello.node == 0 || hello.address.is_empty() {
+        return Err(FsError::new(ErrorCode::ErrorInvalid, "the daemon has no node id or no address"));
+    }
+    Ok(version)
+}
+
+/// One daemon's stream.
+struct NodeLink {
+    manager: Arc<ChunkManager>,
+    node: NodeId,
+    max_level: FeatureLevel,
+    generation: u64,
+    inbound: Streaming<NodeFrame>,
+    orders: mpsc::Receiver<Order>,
+    ended: watch::Receiver<bool>,
+    /// Up to where the first report, which names everything, has come.
+    reported: Option<ChunkId>,
+}
+
+impl Drop for NodeLink {
+    fn drop(&mut self) {
+        self.manager.nodes.detach(self.node, self.generation);
+    }
+}
+
+impl NodeLink {
+    /// The next frame to send; None ends the stream.
+    async fn next_frame(&mut self) -> Option<Result<OrderFrame, Status>> {
+        loop {
+            let frame = tokio::select! {
+                biased;
+                _ = self.ended.wait_for(|ended| *ended) => {
+                    let master = &self.manager.leader.master;
+                    return Some(Ok(refusal(master, Refusal::NotLeading(master.leader()))));
+                }
+                order = self.orders.recv() => {
+                    // Without a sender left a newer stream of this daemon has taken over.
+                    return order.map(|order| Ok(OrderFrame { order: Some(order), ..OrderFrame::default() }));
+                }
+                frame = self.inbound.message() => frame,
+            };
+            match frame {
+                Ok(Some(frame)) => match self.accept(frame).await {
+                    Ok(Some(heartbeat)) => {
+                        // A daemon that attached while the level was being raised is refused when it reconnects.
+                        let level = self
+                            .manager
+                            .leader
+                            .master
+                            .level()
+                            .ok()
+                            .filter(|level| *level <= self.max_level)?
+                            .get();
+                        let masters = self.manager.leader.master.node.voters();
+                        return Some(Ok(OrderFrame { heartbeat, masters, level, ..OrderFrame::default() }));
+                    }
+                    Ok(None) => {}
+                    Err(Over) => return None,
+                },
+                Ok(None) => {
+                    tracing::info!(node = nodes::hex(self.node), "a chunk daemon detached");
+                    return None;
+                }
+                Err(status) => {
+                    tracing::info!(
+                        node = nodes::hex(self.node),
+                        error = status.message(),
+                        "a chunk daemon is gone"
+                    );
+                    return None;
+                }
+            }
+        }
+    }
+
+    /// Takes in one frame; the number of the heartbeat to answer.
+    async fn accept(&mut self, frame: NodeFrame) -> Result<Option<u64>, Over> {
+        let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);
+        if !self.manager.nodes.seen(self.node, self.generation, frame.heartbeat) {
+            return Err(Over);
+        }
+        if let Some(done) = frame.done {
+            self.manager.nodes.done(self.node, self.generation, done);
+        }
+        if let Some(report) = frame.report {
+            self.report(report).await?;
+        }
+        // It says everything only when it comes back.
+        if self.reported.is_none() && self.manager.jobs.wants_report(self.node) {
+            return Err(Over);
+        }
+        Ok(seq)
+    }
+
+    /// Compares what the daemon has with what was applied. It says everything once: what cannot be compared now would never be heard of
+    /// again, so it is to come back.
+    async fn report(&mut self, report: v1::ChunkReport) -> Result<(), Over> {
+        // The state must not be older than the report: a chunk allocated by an earlier leader would look unknown.
+        if self.manager.leader.master.confirm().await.is_err() {
+            tracing::warn!(node = nodes::hex(self.node), "what a chunk daemon reports cannot be judged now");
+            return Err(Over);
+        }
+        let kv = self.manager.kv();
+        let cluster = match state::cluster_row(&*kv) {
+            Ok(row) => row.unwrap_or_default(),
+            Err(error) => {
+                store_failed("reading the cluster's counters", &error);
+                return Err(Over);
+            }
+        };
+        let mut unknown = 0;
+        for replica in &report.chunks {
+            let id = ChunkId(replica.chunk);
+            // What compaction is making is judged when that is over. Looked at first: it may become a chunk at any moment.
+            let read = state::is_reserved(&*kv, id)
+                .and_then(|reserved| Ok((reserved, state::chunk_state(&*kv, id)?)));
+            let chunk = match read {
+                Ok((true, _)) => continue,
+                Ok((false, chunk)) => chunk,
+                Err(error) => {
+                    store_failed("reading a chunk", &error);
+                    continue;
+                }
+            };
+            match judge(self.node, replica, chunk.as_ref(), &cluster) {
+                // A write may have been lost when its disk hung: an order tells whether all of it is durable.
+                Report::Fine if self.manager.repairs.is_away(id, self.node) => {
+                    self.manager.jobs.add(Job::Mend { node: self.node, chunk: id }, false);
+                }
+                Report::Fine => self.manager.repairs.is_there(id, self.node),
+                Report::Job(job) => self.manager.jobs.add(job, false),
+                Report::Stray => {
+                    self.manager.strays.add(id, self.node);
+                    self.manager.jobs.seal(id, false);
+                }
+                Report::Unknown => unknown += 1,
+                Report::Damaged => {
+                    if replica.away {
+                        self.manager.repairs.hangs(id, self.node);
+                    } else if self.manager.repairs.flawed(id, self.node, false) {
+                        tracing::error!(chunk = %id, node = nodes::hex(self.node), "a replica is damaged");
+                    }
+                    if chunk.is_some_and(|chunk| chunk.phase() != Phase::Sealed) {
+                        self.manager.jobs.seal(id, false);
+                    }
+                    repair::consider(&self.manager, id);
+                }
+            }
+        }
+        self.manager.nodes.unknown(self.node, unknown);
+        self.find_missing(&report);
+        if report.last {
+            self.manager.nodes.reported(self.node);
+            self.manager.jobs.unpark();
+        }
+        Ok(())
+    }
+
+    /// Compares the first report, which is complete and in order, with what the daemon should have. What seems missing may
+    /// only have come after the report: an order for it tells.
+    fn find_missing(&mut self, report: &v1::ChunkReport) {
+        let Some(mut after) = self.reported else { return };
+        let upto = if report.last { u64::MAX } else { report.chunks.last().map_or(0, |last| last.chunk) };
+        let there: BTreeSet<u64> = report.chunks.iter().map(|found| found.chunk).collect();
+        let kv = self.manager.kv();
+        while after.get() < upto {
+            let listed = match state::chunks_on(&*kv, self.node, after, MISSING_PAGE) {
+                Ok(listed) => listed,
+                Err(error) => {
+                    store_failed("reading a daemon's chunks", &error);
+                    return;
+                }
+            };
+            for chunk in listed.iter().filter(|chunk| chunk.get() <= upto && !there.contains(&chunk.get())) {
+                // What is known to be missing must not take the room of what is not.
+                if self.manager.repairs.flaws(*chunk).get(&self.node).is_some_and(|flaw| flaw.missing) {
+                    continue;
+                }
+                self.manager.jobs.add(Job::Mend { node: self.node, chunk: *chunk }, false);
+            }
+            after = match listed.last() {
+                Some(last) if listed.len() == MISSING_PAGE && last.get() < upto => *last,
+                _ => ChunkId(upto),
+            };
+        }
+        self.reported = (!report.last).then_some(after);
+    }
+}
+
+/// This stream ends: a newer one of the same daemon serves, or the daemon is to say again what it has.
+struct Over;

@@ -1,0 +1,321 @@
+//! The session stream: reads one client's requests, runs them concurrently, and batches the responses.
+//!
+//! Reading, working and writing are one future, which the HTTP/2 connection polls as the response stream. A create goes from its
+//! frame to Raft and back without a task or a channel in between. Mutations reach Raft in order of arrival, because futures are
+//! first polled in the order in which they were added. After that any request may overtake any other. Responses that are ready
+//! together share a frame.
+//!
+//! Bounds: a client with twice [`SESSION_WINDOW`] unanswered requests is refused, and a frame holds at most
+//! [`FRAME_REQUESTS_MAX`]. The stream is always read, so lease returns and keep-alives arrive while requests wait. The output
+//! holds only responses to those requests, and HTTP/2 stops polling while the client does not read.
+
+use super::session::gone;
+use crate::leader::context::RAFT_WAIT;
+use crate::leader::{NotLeading, clock_skew};
+use crate::namespace::leases::table::{self, Kind};
+use crate::namespace::link::{self, Rights, SessionLink};
+use crate::namespace::locks::requests;
+use crate::namespace::locks::table::Lock;
+use crate::namespace::mutations::change::Names;
+use crate::namespace::reply::{self, Answered, Done, Running};
+use crate::namespace::state::Answers;
+use crate::namespace::{mutations, queries};
+use crate::state::feature_level;
+use dfs_proto::InodeNo;
+use dfs_proto::limits::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, SESSION_WINDOW};
+use dfs_proto::v1::{ClientFrame, LeaseKind, MasterFrame, Recall, Timestamp, hold, request};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use prost::Message;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::{Notify, watch};
+use tokio::task::coop::unconstrained;
+use tonic::{Status, Streaming};
+
+/// One client's stream.
+pub struct Connection {
+    link: Arc<SessionLink>,
+    rights: Rights,
+    inbound: Streaming<ClientFrame>,
+    running: FuturesUnordered<Running>,
+    /// Requests that came in and whose answers did not go out yet.
+    unanswered: usize,
+    replies: VecDeque<Answered>,
+    /// There is something to ask the client for.
+    wake: Arc<Notify>,
+    keep_alive: u64,
+    lowest_unanswered: u64,
+    ended: watch::Receiver<bool>,
+    replaced: watch::Receiver<u64>,
+    /// The client said goodbye.
+    leaving: bool,
+}
+
+impl Connection {
+    /// Serves an attached session; `first` is what its first frame held beside the hello. None: that was nonsense.
+    pub fn new(
+        link: SessionLink,
+        rights: Rights,
+        inbound: Streaming<ClientFrame>,
+        first: ClientFrame,
+    ) -> Option<Self> {
+        let (ended, replaced) = (link.namespace.leader.ended(), link.replaced.clone());
+        let wake = link.namespace.tables().sessions.get(&link.session)?.wake.clone();
+        let mut connection = Self {
+            link: Arc::new(link),
+            rights,
+            inbound,
+            running: FuturesUnordered::new(),
+            unanswered: 0,
+            replies: VecDeque::new(),
+            wake,
+            keep_alive: 0,
+            lowest_unanswered: 0,
+            ended,
+            replaced,
+            leaving: false,
+        };
+        connection.accept(first).is_ok().then_some(connection)
+    }
+
+    /// The next frame to send; None ends the stream.
+    pub async fn next_frame(&mut self) -> Option<Result<MasterFrame, Status>> {
+        let generation = self.link.generation;
+        loop {
+            // Takes everything that has ended by now, so that it shares a frame; starts what was just added.
+            while let Some(Some(result)) = self.running.next().now_or_never() {
+                if let Err(why) = self.finish(result) {
+                    return Some(Ok(gone(why)));
+                }
+            }
+            if let Some(frame) = self.take_frame() {
+                return Some(Ok(frame));
+            }
+            if self.leaving && self.running.is_empty() {
+                return self.leave().await;
+            }
+            tokio::select! {
+                biased;
+                () = async { drop(self.ended.wait_for(|ended| *ended).await) } => {
+                    return Some(Ok(gone(self.link.namespace.leader.master.leader())));
+                }
+                () = async { drop(self.replaced.wait_for(|now| *now != generation).await) } => return None,
+                Some(result) = self.running.next(), if !self.running.is_empty() => {
+                    if let Err(why) = self.finish(result) {
+                        return Some(Ok(gone(why)));
+                    }
+                }
+                // What there is to ask for goes out with the next frame.
+                () = self.wake.notified() => {}
+                frame = self.inbound.message(), if !self.leaving => {
+                    match frame {
+                        Ok(Some(frame)) => {
+                            if let Err(status) = self.accept(frame) {
+                                return Some(Err(status));
+                            }
+                        }
+                        Ok(None) | Err(_) => {
+                            tracing::debug!(session = %self.link.session, "detached");
+                            return None;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Starts what a frame asks for.
+    fn accept(&mut self, frame: ClientFrame) -> Result<(), Status> {
+        let namespace = &self.link.namespace;
+        namespace.tables().heard(self.link.session, frame.requests.len(), namespace.now());
+        if frame.hello.is_some() || frame.requests.len() > FRAME_REQUESTS_MAX {
+            return Err(Status::invalid_argument("a second hello, or too many requests in one frame"));
+        }
+        if self.unanswered + frame.requests.len() > 2 * SESSION_WINDOW {
+            return Err(Status::resource_exhausted("too many requests that are not answered yet"));
+        }
+        self.lowest_unanswered = self.lowest_unanswered.max(frame.lowest_unanswered);
+        if frame.goodbye.is_some() {
+            self.leaving = true;
+            namespace.tables().locks.cancel_waits(self.link.session);
+        }
+        if !frame.locks.is_empty() || !frame.returned.is_empty() {
+            let (mut tables, now) = (namespace.tables(), namespace.now());
+            if !tables.serves(self.link.session, self.link.generation) {
+                // What is held is told anew on the stream that has replaced this one.
+                return Ok(());
+            }
+            // Before the leases are given back that let the client decide about them.
+            for file in &frame.locks {
+                let held = |lock| requests::held(self.link.session, lock);
+                let locks: Vec<Lock> = file.locks.iter().filter_map(held).collect();
+                tables.locks.assert_locks(InodeNo(file.ino), self.link.session, &locks);
+            }
+            for returned in &frame.returned {
+                let keep = match returned.keep() {
+                    LeaseKind::LeaseNone => None,
+                    LeaseKind::LeaseRead => Some(Kind::Read),
+                    LeaseKind::LeaseWrite => Some(Kind::Write),
+                };
+                let ino = InodeNo(returned.ino);
+                if returned.flushing {
+                    tables.leases.flushing(self.link.session, ino, returned.grant, now);
+                } else {
+                    tables.leases.returned(self.link.session, ino, returned.grant, keep, now);
+                }
+            }
+            tables.dispatch();
+        }
+        for told in frame.told {
+            namespace.tables().callbacks.told(self.link.session, told);
+        }
+        if let Some(offset) = clock_skew::offset_ms(frame.now_ms, &*namespace.leader.master.env.clock)
+            && let Some(session) = namespace.tables().sessions.get_mut(&self.link.session)
+        {
+            session.clock_offset_ms = Some(offset);
+        }
+        if frame.keep_alive != 0 {
+            self.running.push(alive(Arc::clone(&self.link), frame.keep_alive).boxed());
+        }
+        self.unanswered += frame.requests.len();
+        let mut reads = Vec::new();
+        for request in frame.requests {
+            let link = Arc::clone(&self.link);
+            let (seq, cred) = (request.seq, link::cred(request.cred, self.rights));
+            match request.op {
+                Some(request::Op::Mutation(mutation)) => {
+                    let wish = if request.wants_names { Names::Wanted } else { Names::Known };
+                    let asked = mutations::Asked {
+                        seq,
+                        lowest_unanswered: self.lowest_unanswered,
+                        cred,
+                        earlier: request.earlier,
+                        behind: request.behind,
+                        wish,
+                    };
+                    // All of a frame get into the log together; else a part would get an entry and a sync of its own.
+                    self.running.push(unconstrained(mutations::mutate(link, asked, mutation)).boxed());
+                }
+                Some(request::Op::Hold(hold)) => match hold.op {
+                    Some(hold::Op::Lock(lock)) => {
+                        self.running.push(requests::lock(link, seq, lock).boxed());
+                    }
+                    Some(hold::Op::GetLock(lock)) => {
+                        self.running.push(requests::get_lock(link, seq, lock).boxed());
+                    }
+                    Some(hold::Op::TakeLease(take)) => {
+                        self.running.push(queries::take_lease(link, seq, take).boxed());
+                    }
+                    Some(op) => reads.push(queries::Read { seq, cred, op: queries::ReadOp::Hold(op) }),
+                    None => self.replies.push_back(reply::not_understood(seq)),
+                },
+                Some(request::Op::Query(query)) => {
+                    let op = queries::ReadOp::Query(query);
+                    reads.push(queries::Read { seq, cred, op });
+                }
+                None => self.replies.push_back(reply::not_understood(seq)),
+            }
+        }
+        if !reads.is_empty() {
+            self.running.push(queries::read(Arc::clone(&self.link), reads).boxed());
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, result: Result<Done, NotLeading>) -> Result<(), NotLeading> {
+        match result? {
+            Done::Reply(reply) => self.replies.push_back(reply),
+            Done::Replies(replies, waiting) => {
+                self.replies.extend(replies);
+                self.running.extend(waiting);
+            }
+            Done::Alive(number) => self.keep_alive = self.keep_alive.max(number),
+        }
+        Ok(())
+    }
+
+    /// The answers that wait, as many as fit into a frame, and after them what the client is asked for.
+    fn take_frame(&mut self) -> Option<MasterFrame> {
+        let session = self.link.session;
+        let masters =
+            if self.keep_alive == 0 { Vec::new() } else { self.link.namespace.leader.master.node.voters() };
+        let mut tables = self.link.namespace.tables();
+        if !tables.serves(session, self.link.generation) {
+            // What there is to tell is for the stream that has replaced this one.
+            return None;
+        }
+        let (recalls, asks) = (tables.take_recalls(session), tables.take_asks(session));
+        let surplus = tables.take_surplus(session) as u64;
+        let news = !recalls.is_empty() || !asks.is_empty() || surplus > 0;
+        if self.replies.is_empty() && self.keep_alive == 0 && !news {
+            return None;
+        }
+        let mut frame = MasterFrame {
+            now: Some(Timestamp::from_system(self.link.namespace.leader.master.env.clock.system())),
+            masters,
+            keep_alive: std::mem::take(&mut self.keep_alive),
+            asks,
+            return_leases: surplus,
+            ..MasterFrame::default()
+        };
+        let mut bytes = 0;
+        while frame.replies.len() < FRAME_REQUESTS_MAX
+            && bytes < FRAME_BYTES_MAX
+            && let Some(Answered { mut reply, leases }) = self.replies.pop_front()
+        {
+            if !leases.is_empty() {
+                let (number, grants) = tables.leases.sent(session, &leases);
+                reply.grant = number;
+                for (ino, kind) in grants {
+                    match kind {
+                        Kind::Read => reply.read_leases.push(ino.get()),
+                        Kind::Write => reply.write_leases.push(ino.get()),
+                    }
+                }
+            }
+            bytes += reply.encoded_len();
+            frame.replies.push(reply);
+        }
+        // Leases that somebody wanted before this frame told of them.
+        tables.dispatch();
+        let late = tables.take_recalls(session);
+        frame.recalls = recalls.into_iter().chain(late).map(recall_of).collect();
+        drop(tables);
+        self.unanswered = self.unanswered.saturating_sub(frame.replies.len());
+        Some(frame)
+    }
+
+    /// The client said goodbye and has all its answers: the session is closed, then the stream.
+    async fn leave(&mut self) -> Option<Result<MasterFrame, Status>> {
+        let close = self.link.namespace.close_session(self.link.session, Answers::Forget);
+        match tokio::time::timeout(RAFT_WAIT, close).await {
+            Ok(Ok(())) => {
+                tracing::info!(session = %self.link.session, "closed");
+                None
+            }
+            Ok(Err(why)) => Some(Ok(gone(why))),
+            Err(_) => Some(Ok(gone(self.link.namespace.leader.master.leader()))),
+        }
+    }
+}
+
+fn recall_of(recall: table::Recall) -> Recall {
+    let keep = match recall.keep {
+        None => LeaseKind::LeaseNone,
+        Some(Kind::Read) => LeaseKind::LeaseRead,
+        Some(Kind::Write) => LeaseKind::LeaseWrite,
+    };
+    Recall { ino: recall.ino.get(), grant: recall.grant, keep: keep.into() }
+}
+
+/// A keep-alive counts only if a quorum confirmed this leader after it arrived.
+async fn alive(link: Arc<SessionLink>, number: u64) -> Result<Done, NotLeading> {
+    link.namespace.leader.master.confirm().await?;
+    let supported = link.namespace.tables().sessions.get(&link.session).and_then(|session| session.max_level);
+    if let (Some(supported), Ok(cluster)) = (supported, link.namespace.leader.master.cluster()) {
+        // A feature that the client lacks has come into use. The client reconnects, and its hello is refused with the reason.
+        feature_level::check_client(&cluster, supported).map_err(|_| NotLeading::default())?;
+    }
+    Ok(Done::Alive(number))
+}

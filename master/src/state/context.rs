@@ -1,0 +1,138 @@
+//! The apply context: the transaction, the cluster row and the caller that every operation receives, with common directory
+//! lookups.
+
+use super::keys;
+use super::kv::Tx;
+use super::rows::{Inode, OpResult, corrupt, refused};
+use dfs_proto::limits::NAME_MAX;
+use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp};
+use dfs_proto::{FeatureLevel, InodeNo, SessionId, cookie};
+use std::io;
+
+/// The state while a batch is applied.
+pub struct ApplyContext<'k> {
+    pub tx: Tx<'k>,
+    pub cluster: v1::ClusterRow,
+    /// The time of the command under way; it never runs backwards.
+    pub now: Timestamp,
+    pub hash_key: [u8; 16],
+    /// Chunks follow what files want of replicas: see `ops/data/replication_factor.rs`.
+    pub keeps_wishes: bool,
+    /// What takes long is done in part, and the rest by later commands.
+    pub takes_steps: bool,
+}
+
+/// On whose behalf a mutation runs.
+pub struct Caller<'c> {
+    pub cred: &'c Cred,
+    pub session: SessionId,
+    /// Sessions that he had before.
+    pub earlier: &'c [v1::EarlierSession],
+    /// He was told of it already, as it was here then.
+    pub behind: Option<&'c v1::Behind>,
+    /// A step of the mutation was taken before. He had the right to all of it then, whatever has become of the inode since.
+    pub begun: bool,
+    /// Further steps follow.
+    pub goes_on: bool,
+}
+
+impl Caller<'_> {
+    /// Refuses a change that was lost with its session, and made for an inode that somebody has changed since.
+    pub fn expects_unchanged(&self, inode: &Inode) -> OpResult<()> {
+        let made = self.behind.filter(|_| !self.earlier.is_empty()).and_then(|behind| behind.made);
+        match (made, inode.attr.ctime) {
+            (Some(made), Some(changed)) if changed.key() > made.key() => refused(
+                ErrorCode::ErrorConflict,
+                "somebody else has changed the inode since the session was lost",
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a change that was made for something else than what a name stands for now.
+    pub fn expects(
+        &self,
+        found: Option<&v1::DentryRow>,
+        expected: impl Fn(&v1::Behind) -> u64,
+    ) -> OpResult<()> {
+        match self.behind.map(expected) {
+            Some(ino) if ino != found.map_or(0, |dentry| dentry.ino) => {
+                refused(ErrorCode::ErrorConflict, "somebody else has changed what this name stands for")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl ApplyContext<'_> {
+    /// The cluster's feature level. An existing command may write a new row or field only from the level that introduced it.
+    pub const fn level(&self) -> FeatureLevel {
+        FeatureLevel::of(self.cluster.format)
+    }
+
+    pub fn find(&self, dir: InodeNo, name: &[u8]) -> io::Result<Option<v1::DentryRow>> {
+        find_dentry(&self.tx, &self.hash_key, dir, name)
+    }
+
+    pub fn dentry_key(&self, dir: InodeNo, name: &[u8]) -> Vec<u8> {
+        keys::dentry(dir, cookie::of_name(&self.hash_key, name), name)
+    }
+
+    pub fn put_dentry(&mut self, dir: InodeNo, name: &[u8], inode: &Inode) {
+        let row = v1::DentryRow { ino: inode.attr.ino, kind: inode.attr.kind };
+        self.tx.put_row(self.dentry_key(dir, name), &row);
+    }
+
+    /// The inode that a dentry names; it exists, or the state is broken.
+    pub fn named(&self, dentry: &v1::DentryRow) -> io::Result<Inode> {
+        let ino = InodeNo(dentry.ino);
+        self.tx.find_inode(ino)?.ok_or_else(|| corrupt(&keys::inode(ino), "named, but not there"))
+    }
+
+    /// Reads an inode that must exist, changes it and writes it back.
+    pub fn update(&mut self, ino: InodeNo, change: impl FnOnce(&mut Inode)) -> OpResult<()> {
+        let mut inode = self.tx.inode(ino)?;
+        change(&mut inode);
+        self.tx.put_inode(&inode);
+        Ok(())
+    }
+}
+
+/// The directory's entry of this name.
+pub fn find_dentry(
+    tx: &Tx<'_>,
+    hash_key: &[u8; 16],
+    dir: InodeNo,
+    name: &[u8],
+) -> io::Result<Option<v1::DentryRow>> {
+    tx.row(&keys::dentry(dir, cookie::of_name(hash_key, name), name))
+}
+
+/// The inode, which must be a directory.
+pub fn directory(tx: &Tx<'_>, ino: InodeNo) -> OpResult<Inode> {
+    let inode = tx.inode(ino)?;
+    if inode.is_dir() { Ok(inode) } else { Err(ErrorCode::ErrorNotDir.into()) }
+}
+
+/// Refuses what can not be a name. "." and ".." are the caller's to treat: each call answers them differently.
+pub fn check_name(name: &[u8]) -> OpResult<()> {
+    if name.is_empty() {
+        return refused(ErrorCode::ErrorNotFound, "an empty name");
+    }
+    if name.len() > NAME_MAX {
+        return Err(ErrorCode::ErrorNameTooLong.into());
+    }
+    if name.iter().any(|byte| matches!(byte, 0 | b'/')) {
+        return refused(ErrorCode::ErrorInvalid, "a name with a slash or a zero byte");
+    }
+    Ok(())
+}
+
+pub fn is_dots(name: &[u8]) -> bool {
+    matches!(name, b"." | b"..")
+}
+
+/// The answer that shows an inode as it is now.
+pub fn entry(inode: &Inode, created: bool) -> v1::answer::Body {
+    v1::answer::Body::Entry(v1::Entry { attr: Some(inode.attr), created, dir_version: 0 })
+}

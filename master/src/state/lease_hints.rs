@@ -1,0 +1,120 @@
+//! Lease hints: a coarse record in the log of where a session may hold leases.
+//!
+//! Leases themselves are only in the leader's memory. Before a session gets its first lease in a bucket of inodes, a command
+//! records the bucket. A new leader thus knows which inodes a session may hold before the session reclaims, and serves all other
+//! inodes at once. A hint that covers no lease is removed (`namespace/leases/table/unused_hints.rs`).
+
+use dfs_proto::InodeNo;
+use std::ops::Range;
+
+/// How many buckets there are.
+pub const BUCKETS: u32 = 4096;
+/// So many inodes that follow each other share a bucket: those that one client makes at a time do.
+pub const NEIGHBOURS: u64 = 512;
+
+/// A session that has read leases in so many has the log note `NOTED_TOGETHER` of them at a time: each command costs it a wait, and
+/// it holds up others at many places anyway if it has not reported after an election.
+pub const MANY_BUCKETS: u32 = 64;
+const NOTED_TOGETHER: u32 = 16;
+
+/// The bucket of an inode.
+#[must_use]
+pub fn bucket_of(ino: InodeNo) -> u32 {
+    let bucket = ino.get() / NEIGHBOURS % u64::from(BUCKETS);
+    u32::try_from(bucket).expect("below BUCKETS")
+}
+
+/// The buckets that are noted together with one for a session that reads in many.
+pub fn neighbours_of(bucket: u32) -> Range<u32> {
+    let first = bucket - bucket % NOTED_TOGETHER;
+    first..first + NOTED_TOGETHER
+}
+
+/// A set of buckets, a bit each.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HintBuckets(Vec<u8>);
+
+impl HintBuckets {
+    #[must_use]
+    pub fn has(&self, bucket: u32) -> bool {
+        self.0.get(bucket as usize / 8).is_some_and(|byte| byte & (1 << (bucket % 8)) != 0)
+    }
+
+    /// Adds a bucket; one that does not exist is left out.
+    pub fn add(&mut self, bucket: u32) {
+        if bucket >= BUCKETS {
+            return;
+        }
+        let at = bucket as usize / 8;
+        if self.0.len() <= at {
+            self.0.resize(at + 1, 0);
+        }
+        self.0[at] |= 1 << (bucket % 8);
+    }
+
+    /// Takes a bucket out.
+    pub fn remove(&mut self, bucket: u32) {
+        if let Some(byte) = self.0.get_mut(bucket as usize / 8) {
+            *byte &= !(1 << (bucket % 8));
+        }
+    }
+
+    /// Those that are in the set, in their order.
+    pub fn all(&self) -> impl Iterator<Item = u32> {
+        (0..BUCKETS).filter(move |bucket| self.has(*bucket))
+    }
+
+    /// How many are in the set.
+    #[must_use]
+    pub fn count(&self) -> u32 {
+        self.0.iter().map(|byte| byte.count_ones()).sum()
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|byte| *byte == 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn each_bucket_is_among_those_that_are_noted_with_it() {
+        for bucket in 0..BUCKETS {
+            let together = neighbours_of(bucket);
+            assert!(together.contains(&bucket) && together.end <= BUCKETS);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_set_is_what_was_added_and_not_removed(
+            added in prop::collection::btree_set(0..BUCKETS + 10, 0..50),
+            removed in prop::collection::btree_set(0..BUCKETS + 10, 0..50),
+        ) {
+            let mut buckets = HintBuckets::default();
+            added.iter().for_each(|bucket| buckets.add(*bucket));
+            // Some that are there, and some that are not.
+            let removed: BTreeSet<u32> = added.iter().copied().step_by(3).chain(removed).collect();
+            removed.iter().for_each(|bucket| buckets.remove(*bucket));
+            let found: BTreeSet<u32> = (0..BUCKETS + 10).filter(|bucket| buckets.has(*bucket)).collect();
+            let expected: BTreeSet<u32> =
+                added.difference(&removed).copied().filter(|bucket| *bucket < BUCKETS).collect();
+            prop_assert_eq!(buckets.is_empty(), expected.is_empty());
+            prop_assert_eq!(buckets.count() as usize, expected.len());
+            prop_assert_eq!(buckets.all().collect::<BTreeSet<u32>>(), found.clone());
+            prop_assert_eq!(found, expected);
+        }
+    }
+
+    #[test]
+    fn neighbours_share_a_bucket_and_every_number_has_one() {
+        assert_eq!(bucket_of(InodeNo(NEIGHBOURS)), bucket_of(InodeNo(2 * NEIGHBOURS - 1)));
+        assert_ne!(bucket_of(InodeNo(NEIGHBOURS - 1)), bucket_of(InodeNo(NEIGHBOURS)));
+        assert!(bucket_of(InodeNo(u64::MAX)) < BUCKETS);
+    }
+}

@@ -1,0 +1,48 @@
+//! Unlink and rmdir. An inode that loses its last name becomes an orphan, which `orphan.rs` frees later.
+
+use super::orphan::{self, Orphan};
+use crate::state::context::{ApplyContext, Caller, check_name, directory};
+use crate::state::permissions::{self, EXEC};
+use crate::state::rows::{Inode, OpResult};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
+
+pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpResult<Body> {
+    let mut parent = directory(&s.tx, InodeNo(op.parent))?;
+    permissions::require(&s.tx, by.cred, &parent, EXEC)?;
+    check_name(&op.name)?;
+    match (op.name.as_ref(), op.directory) {
+        (b"." | b"..", false) => return Err(ErrorCode::ErrorIsDir.into()),
+        (b".", true) => return Err(ErrorCode::ErrorInvalid.into()),
+        (b"..", true) => return Err(ErrorCode::ErrorNotEmpty.into()),
+        _ => {}
+    }
+    let dentry = s.find(parent.ino(), &op.name)?;
+    by.expects(dentry.as_ref(), |behind| behind.ino)?;
+    let Some(dentry) = dentry else { return Err(ErrorCode::ErrorNotFound.into()) };
+    let mut victim = s.named(&dentry)?;
+    by.expects_unchanged(&victim)?;
+    permissions::may_remove(&s.tx, by.cred, &parent, &victim)?;
+    match (op.directory, victim.is_dir()) {
+        (true, false) => return Err(ErrorCode::ErrorNotDir.into()),
+        (false, true) => return Err(ErrorCode::ErrorIsDir.into()),
+        (true, true) if victim.attr.size > 0 => return Err(ErrorCode::ErrorNotEmpty.into()),
+        _ => {}
+    }
+    let key = s.dentry_key(parent.ino(), &op.name);
+    s.tx.delete(key);
+    parent.attr.loses_entry(victim.is_dir(), s.now);
+    s.tx.put_inode(&parent);
+    lose_name(s, &mut victim);
+    s.tx.put_inode(&victim);
+    Ok(Body::Unlinked(v1::Unlinked { attr: Some(victim.attr) }))
+}
+
+/// One name of the inode is gone. The caller writes the inode.
+pub fn lose_name(s: &mut ApplyContext<'_>, inode: &mut Inode) {
+    inode.attr.loses_name(s.now);
+    if inode.attr.nlink == 0 {
+        orphan::put(s, inode.ino(), Orphan::Unlinked);
+    }
+}

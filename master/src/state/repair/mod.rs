@@ -1,0 +1,217 @@
+//! Metadata repair, the state machine's part of `dfs fsck --repair`: corrects the faults that a check found, one at a time.
+//!
+//! Derived rows are recomputed, dangling rows are removed, and an inode that lost its name gets one in `/lost+found`. No slice,
+//! inode or chunk is removed, so no data is. Each fault is verified again against its own rows. Where those cannot tell (a link
+//! count follows only from all directories together), the check supplies the value, and it applies only if the inode has not
+//! changed since.
+
+mod data;
+mod namespace;
+
+use super::context::ApplyContext;
+use super::dedup::ended_sessions::second_of;
+use super::keys::{self, KeyRange, tag};
+use super::ops::data::{prepared, replication_factor};
+use super::restored::Base;
+use super::rows::{Inode, OpResult, decode, number, refused};
+use dfs_proto::limits::MEND_FAULTS_MAX;
+use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::fault::What;
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, ErrorCode};
+use dfs_proto::{ByteOffset, ChunkId, InodeNo, SessionId};
+use std::io;
+
+pub use namespace::touched;
+
+/// What was mended, in words; None: nothing was wrong any more, or it cannot be mended.
+type Line = Option<String>;
+
+/// Carries out the command; see `Mend` in meta.proto.
+pub fn mend(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
+    if op.faults.len() > MEND_FAULTS_MAX {
+        return refused(ErrorCode::ErrorInvalid, "too many faults in one command");
+    }
+    if op.mended != s.cluster.mended {
+        return refused(ErrorCode::ErrorConflict, "the state has been mended since it was checked");
+    }
+    let mut lines = Vec::new();
+    for what in op.faults.iter().filter_map(|fault| fault.what.as_ref()) {
+        lines.extend(match what {
+            What::Row(key) => row(s, key)?,
+            What::Slice(op) => data::slice(s, op)?,
+            What::Extent(op) => data::extent(s, op)?,
+            What::Chunk(chunk) => data::chunk(s, ChunkId(*chunk))?,
+            What::Entry(op) => namespace::entry(s, op)?,
+            What::Missing(op) => namespace::missing(s, op)?,
+            What::Inode(op) => namespace::inode(s, op)?,
+            What::Nameless(op) => namespace::nameless(s, op)?,
+            What::Counters(op) => counters(s, *op),
+            What::Numbers(_) => numbers(s)?,
+            What::Wish(ino) => wish(s, InodeNo(*ino))?,
+        });
+    }
+    s.cluster.mended += 1;
+    Ok(Body::Mended(v1::Mended { lines }))
+}
+
+/// Deletes a row that follows from others, which say that it should not be there, or that belongs to nothing.
+fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
+    if s.tx.get(key)?.is_none() {
+        return list_prepared(s, key);
+    }
+    let at = |index| number(key, index);
+    let chunk = |s: &ApplyContext<'_>, id: u64| s.tx.find_chunk(ChunkId(id));
+    let (stays, what) = match key.first().copied() {
+        Some(tag::UNSEALED) => {
+            let (session, id) = (at(0)?, at(1)?);
+            let stays =
+                chunk(s, id)?.is_some_and(|state| state.phase() != Phase::Sealed && state.session == session);
+            (stays, format!("chunk {id} is not said to be appended to by session {session} any more"))
+        }
+        Some(tag::REPLICA) => {
+            let (node, id) = (at(0)?, at(1)?);
+            let stays = chunk(s, id)?.is_some_and(|state| state.nodes.contains(&node));
+            (stays, format!("node {node:016x} is not said to hold chunk {id} any more"))
+        }
+        Some(tag::IDLE) => {
+            let id = at(0)?;
+            let stays = chunk(s, id)?.is_some_and(|state| state.phase() == Phase::Sealed)
+                && data::live(s, ChunkId(id))? == 0;
+            (stays, format!("chunk {id} is not said to be idle any more"))
+        }
+        Some(tag::RESERVED) => {
+            let id = at(0)?;
+            (chunk(s, id)?.is_none(), format!("the number of chunk {id} is not reserved any more"))
+        }
+        Some(tag::PREPARED) => {
+            let (id, ino) = (at(0)?, at(1)?);
+            let stays = prepared::is_there(s.tx.find_inode(InodeNo(ino))?.as_ref(), ChunkId(id));
+            (stays, format!("inode {ino} is not said to have a prepared commit of chunk {id} any more"))
+        }
+        Some(tag::ANSWER) => {
+            let (session, seq) = (at(0)?, at(1)?);
+            let running = s.tx.find_session(SessionId(session))?.map(|row| row.lowest_unanswered);
+            let ended = s.tx.row::<v1::EndedRow>(&keys::ended(SessionId(session)))?;
+            let lowest = running.or(ended.map(|row| row.lowest_unanswered));
+            let stays = lowest.is_some_and(|lowest| seq >= lowest);
+            (stays, format!("answer {seq} of session {session} is forgotten"))
+        }
+        Some(tag::ENDED) => {
+            let session = at(0)?;
+            let row: Option<v1::EndedRow> = s.tx.row(key)?;
+            let listed = match row {
+                Some(row) => s.tx.get(&keys::ended_at(second_of(&row), SessionId(session)))?.is_some(),
+                None => false,
+            };
+            let stays = listed && s.tx.find_session(SessionId(session))?.is_none();
+            (stays, format!("the end of session {session} is forgotten"))
+        }
+        Some(tag::ENDED_AT) => {
+            let (seconds, session) = (at(0)?, at(1)?);
+            let row: Option<v1::EndedRow> = s.tx.row(&keys::ended(SessionId(session)))?;
+            (
+                row.is_some_and(|row| second_of(&row) == seconds),
+                format!("that session {session} ended at {seconds} is forgotten"),
+            )
+        }
+        Some(tag::LEASED) => {
+            let session = at(0)?;
+            let stays = s.tx.find_session(SessionId(session))?.is_some();
+            (stays, format!("leases of session {session}, which does not exist, are forgotten"))
+        }
+        Some(tag::ORPHAN) => {
+            let ino = at(0)?;
+            let stays = s.tx.find_inode(InodeNo(ino))?.is_some();
+            (stays, format!("orphan {ino}, which does not exist, is forgotten"))
+        }
+        Some(tag::REVIEW) => {
+            let ino = at(0)?;
+            let stays = s.tx.find_inode(InodeNo(ino))?.is_some_and(|inode| inode.is_file());
+            (stays, format!("inode {ino}, which is no file, is not noted for its replicas any more"))
+        }
+        Some(tag::XATTR) => {
+            let ino = InodeNo(at(0)?);
+            let stays = s.tx.find_inode(ino)?.is_some() || is_evident(s, ino)?;
+            (stays, format!("an attribute of inode {ino}, which does not exist, is removed"))
+        }
+        _ => (true, String::new()),
+    };
+    if stays {
+        return Ok(None);
+    }
+    s.tx.delete(key.to_vec());
+    Ok(Some(what))
+}
+
+/// Lists a prepared commit again that an inode has.
+fn list_prepared(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
+    if key.first() != Some(&tag::PREPARED) {
+        return Ok(None);
+    }
+    let (chunk, ino) = (number(key, 0)?, number(key, 1)?);
+    if !prepared::is_there(s.tx.find_inode(InodeNo(ino))?.as_ref(), ChunkId(chunk)) {
+        return Ok(None);
+    }
+    s.tx.put(key.to_vec(), Vec::new());
+    Ok(Some(format!("inode {ino} is said to have a prepared commit of chunk {chunk} again")))
+}
+
+/// Whether there are slices or entries of an inode, be it there or not: it can be made again.
+fn is_evident(s: &ApplyContext<'_>, ino: InodeNo) -> io::Result<bool> {
+    let any = |range: &KeyRange| Ok::<_, io::Error>(!s.tx.collect(range, 1, |_, _| Ok(()))?.is_empty());
+    Ok(any(&keys::slices(ino, ByteOffset(0), ByteOffset(u64::MAX)))? || any(&keys::dentries_after(ino, 0))?)
+}
+
+fn counters(s: &mut ApplyContext<'_>, op: v1::CountersOff) -> Line {
+    let cluster = &mut s.cluster;
+    cluster.files = cluster.files.wrapping_add_signed(op.files);
+    cluster.chunks = cluster.chunks.wrapping_add_signed(op.chunks);
+    cluster.live_bytes = cluster.live_bytes.wrapping_add_signed(op.live_bytes);
+    let v1::ClusterRow { files, chunks, live_bytes, .. } = cluster;
+    Some(format!("the cluster counts {files} files, {chunks} chunks and {live_bytes} live bytes"))
+}
+
+/// Numbers that were given and are not there any more cannot be told from those that never were, so far more is skipped than
+/// is taken.
+fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
+    let now = u64::try_from(s.now.seconds).unwrap_or(0);
+    let greatest = |table| -> io::Result<u64> {
+        let (from, to) = keys::table(table);
+        s.tx.last(&from, &to)?.map_or(Ok(0), |(key, _)| number(&key, 0))
+    };
+    let chunk = greatest(tag::CHUNK)?.max(greatest(tag::RESERVED)?);
+    let ino = greatest(tag::INODE)?;
+    // The answers of an ended session are those of its number, too.
+    let session = greatest(tag::SESSION)?.max(greatest(tag::ENDED)?).max(greatest(tag::ANSWER)?);
+    let cluster = &mut s.cluster;
+    let mut lifted = false;
+    for (next, taken) in
+        [(&mut cluster.next_ino, ino), (&mut cluster.next_chunk, chunk), (&mut cluster.next_session, session)]
+    {
+        if *next <= taken {
+            *next = Base::of_second(now).lift(taken);
+            lifted = true;
+        }
+    }
+    let v1::ClusterRow { next_ino, next_chunk, next_session, .. } = cluster;
+    Ok(lifted.then(|| {
+        format!("the next inode is {next_ino}, the next chunk {next_chunk}, the next session {next_session}")
+    }))
+}
+
+/// Notes a file that wants more replicas than a chunk of it is to have: the leader tells the chunk.
+fn wish(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<Line> {
+    let Some(inode) = s.tx.find_inode(ino)?.filter(Inode::is_file) else { return Ok(None) };
+    if replication_factor::is_noted(s, ino)? || !replication_factor::lacks(s, &inode)? {
+        return Ok(None);
+    }
+    replication_factor::note(s, &inode);
+    Ok(Some(format!("inode {ino} is noted: chunks of it are to have as many replicas as it wants")))
+}
+
+/// Reads the slice of an inode at a place.
+fn slice_at(s: &ApplyContext<'_>, ino: InodeNo, at: ByteOffset) -> io::Result<Option<v1::SliceRow>> {
+    let key = keys::slice(ino, at);
+    s.tx.get(&key)?.map(|value| decode(&key, &value)).transpose()
+}

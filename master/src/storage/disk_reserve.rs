@@ -1,0 +1,356 @@
+//! The disk reserve: keeps free space in the data directory, so that a full disk stops mutations and nothing else.
+//!
+//! A log write that fails for lack of space stops the master like any other failed write, so it must not happen. The file
+//! `BALLAST` holds part of the reserve, even if another process fills the disk at once. The rest is checked before each entry.
+//!
+//! ```text
+//!            free ≥ reserve/2, ballast held        less                      little, ballast given up
+//!   PLENTY ────────────────────────────────► SHORT ───────────────────► NONE
+//!     changes are taken                        changes of clients get       nothing is appended, voted, led
+//!                                              ENOSPC; the cluster's own,
+//!                                              elections and such go on
+//! ```
+//!
+//! The level returns to PLENTY once the ballast is back and the earlier free space is available besides. As free space shrinks,
+//! so does the limit on data in flight to the state store. If the state store had no space for some rows, the level stays SHORT
+//! until it has taken them.
+//!
+//! The disk may fill between a check and the write. So the log and the state store preallocate blocks beyond the ends of their
+//! files ([`DiskReserve::hold`]).
+
+use dfs_env::Env;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fs, io};
+use tokio::sync::watch;
+
+const FILE: &str = "BALLAST";
+/// How often it is looked at while nothing is proposed.
+pub const LOOK: Duration = Duration::from_millis(200);
+
+/// What a file gets beyond what it asks for: it need not ask each time.
+const HOLD_MORE: u64 = 1 << 20;
+
+/// How much free space the data directory has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SpaceLevel {
+    None,
+    Short,
+    Plenty,
+}
+
+/// What is to be done about the ballast, and what there is room for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Stay(SpaceLevel),
+    /// Give the ballast up, then look again.
+    Release,
+    /// Take the ballast again: then there is plenty.
+    Take,
+}
+
+/// Decides by the bytes that are free and whether the ballast is held.
+fn judge(reserve: u64, free: u64, held: bool) -> Verdict {
+    let half = reserve / 2;
+    match held {
+        true if free >= half => Verdict::Stay(SpaceLevel::Plenty),
+        true if free >= half / 2 => Verdict::Stay(SpaceLevel::Short),
+        true => Verdict::Release,
+        // A little more than is needed: not to and fro for a few bytes.
+        false if free >= half * 2 + half / 4 => Verdict::Take,
+        false if free >= half / 8 => Verdict::Stay(SpaceLevel::Short),
+        false => Verdict::Stay(SpaceLevel::None),
+    }
+}
+
+/// The free-space reserve of one data directory.
+pub struct DiskReserve {
+    place: Option<Place>,
+    /// Bytes that were free at the last look besides those that are kept back.
+    pub spare: AtomicU64,
+    level: AtomicU8,
+    /// The state store waits for room.
+    owed: AtomicBool,
+    /// Told of every change.
+    changes: watch::Sender<SpaceLevel>,
+}
+
+type Free = dyn Fn() -> io::Result<u64> + Send + Sync;
+
+struct Place {
+    dir: PathBuf,
+    reserve: u64,
+    /// How many bytes anybody may write.
+    free: Box<Free>,
+    /// Whether the ballast is held. Locked while it is looked at and acted.
+    held: Mutex<bool>,
+}
+
+impl DiskReserve {
+    /// Room without an end: simulated storage, or no reserve.
+    pub fn unlimited() -> Self {
+        Self {
+            place: None,
+            spare: AtomicU64::new(u64::MAX),
+            level: AtomicU8::new(SpaceLevel::Plenty as u8),
+            owed: AtomicBool::new(false),
+            changes: watch::Sender::new(SpaceLevel::Plenty),
+        }
+    }
+
+    /// Of a data directory that is this process's. Blocks.
+    pub fn open(env: &Env, dir: &Path, reserve: u64) -> Self {
+        let (disk, place) = (Arc::clone(&env.disk), dir.to_owned());
+        Self::over(dir, reserve, Box::new(move || Ok(disk.space(&place)?.free_bytes)))
+    }
+
+    /// Of a directory on a disk that has so much free.
+    pub fn over(dir: &Path, reserve: u64, free: Box<Free>) -> Self {
+        if reserve == 0 {
+            return Self::unlimited();
+        }
+        let held = fs::metadata(dir.join(FILE)).is_ok_and(|file| file.len() == reserve / 2);
+        let place = Place { dir: dir.to_owned(), reserve, free, held: Mutex::new(held) };
+        if !held {
+            // One of another size, or a part of one.
+            drop(fs::remove_file(dir.join(FILE)));
+        }
+        let room = Self { place: Some(place), ..Self::unlimited() };
+        room.look();
+        room
+    }
+
+    /// Waits until there is room to start at all. Blocks; whoever wants to end the process does so.
+    pub fn wait(&self) {
+        let mut told = false;
+        while self.look() == SpaceLevel::None {
+            if !told {
+                tracing::error!("the disk of the data directory is full: waiting for room");
+                told = true;
+            }
+            std::thread::sleep(LOOK);
+        }
+    }
+
+    /// How much room there was at the last look.
+    pub fn level(&self) -> SpaceLevel {
+        match self.level.load(Ordering::Acquire) {
+            0 => SpaceLevel::None,
+            1 => SpaceLevel::Short,
+            _ => SpaceLevel::Plenty,
+        }
+    }
+
+    /// Told of every change.
+    pub fn changes(&self) -> watch::Receiver<SpaceLevel> {
+        self.changes.subscribe()
+    }
+
+    /// Looks how much room there is now. Takes a few microseconds, more when the ballast comes or goes.
+    pub fn look(&self) -> SpaceLevel {
+        let Some(place) = &self.place else { return SpaceLevel::Plenty };
+        let level = match place.look() {
+            Ok((level, free)) => {
+                let level = if self.is_owed() { level.min(SpaceLevel::Short) } else { level };
+                let spare = if level == SpaceLevel::Plenty { free - place.reserve / 2 } else { 0 };
+                self.spare.store(spare, Ordering::Relaxed);
+                level
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot tell how much room there is on the disk");
+                return self.level();
+            }
+        };
+        let before = self.level.swap(level as u8, Ordering::AcqRel);
+        if before != level as u8 {
+            match level {
+                SpaceLevel::Plenty => tracing::info!("there is room on the disk again: changes are taken"),
+                SpaceLevel::Short => {
+                    tracing::error!("the disk of the data directory is full: changes get ENOSPC");
+                }
+                SpaceLevel::None => {
+                    tracing::error!("there is no room at all on the disk: nothing is appended or voted");
+                }
+            }
+            self.changes.send_replace(level);
+        }
+        level
+    }
+
+    /// The state store waits for room, or has got it. Answers whether that is news.
+    pub fn owe(&self, waits: bool) -> bool {
+        self.owed.swap(waits, Ordering::AcqRel) != waits
+    }
+
+    /// Whether the state store waits for room.
+    pub fn is_owed(&self) -> bool {
+        self.owed.load(Ordering::Acquire)
+    }
+
+    /// Sees to it that a file has blocks of its own for its first so many bytes, wherever it ends now: to write there takes nothing
+    /// that somebody else could use up. Gives the ballast up if that helps; there is room of the level `remains` afterwards.
+    ///
+    /// # Errors
+    /// `StorageFull` when there is no room.
+    pub fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+        let Some(place) = &self.place else { return Ok(()) };
+        if missing(&file.metadata()?, bytes) == 0 {
+            return Ok(());
+        }
+        let held = place.hold(file, bytes + HOLD_MORE, remains);
+        if !held.as_ref().is_err_and(is_full) {
+            return held;
+        }
+        self.look();
+        place.hold(file, bytes, remains)
+    }
+
+    /// Whether so many bytes may be written besides what is kept back.
+    pub fn has(&self, bytes: u64) -> bool {
+        let Some(place) = &self.place else { return true };
+        self.look() == SpaceLevel::Plenty
+            && (place.free)().is_ok_and(|free| free >= bytes + place.reserve / 2)
+    }
+}
+
+impl Place {
+    /// How much room there is, and the bytes that are free.
+    fn look(&self) -> io::Result<(SpaceLevel, u64)> {
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            let free = (self.free)()?;
+            match judge(self.reserve, free, *held) {
+                Verdict::Stay(level) => return Ok((level, free)),
+                Verdict::Release => {
+                    *held = false;
+                    match fs::remove_file(self.dir.join(FILE)) {
+                        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                        _ => {}
+                    }
+                }
+                Verdict::Take => match self.take() {
+                    Ok(()) => *held = true,
+                    Err(error) => {
+                        tracing::debug!(%error, "the ballast does not come into place");
+                        drop(fs::remove_file(self.dir.join(FILE)));
+                        return Ok((SpaceLevel::Short, free));
+                    }
+                },
+            }
+        }
+    }
+
+    /// [`DiskReserve::hold`] with what is free now.
+    fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+        let there = file.metadata()?;
+        let lacks = missing(&there, bytes);
+        if lacks == 0 {
+            return Ok(());
+        }
+        let kept = match remains {
+            SpaceLevel::None => 0,
+            SpaceLevel::Short => self.reserve / 8,
+            SpaceLevel::Plenty => self.reserve / 2,
+        };
+        // Some file systems would give the file what there is, and then refuse.
+        if (self.free)()? < lacks + kept {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        allocate(file, there.len(), bytes)?;
+        if missing(&file.metadata()?, bytes) > 0 {
+            // It has holes.
+            allocate(file, 0, bytes)?;
+        }
+        Ok(())
+    }
+
+    fn take(&self) -> io::Result<()> {
+        let file =
+            fs::OpenOptions::new().create(true).truncate(true).write(true).open(self.dir.join(FILE))?;
+        let length = libc::off_t::try_from(self.reserve / 2).map_err(io::Error::other)?;
+        // SAFETY: the descriptor is open and the call takes no memory of ours.
+        match unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, length) } {
+            0 => Ok(()),
+            error => Err(io::Error::from_raw_os_error(error)),
+        }
+    }
+}
+
+/// Whether that is why.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// How many of its first so many bytes a file has no blocks for.
+fn missing(file: &fs::Metadata, bytes: u64) -> u64 {
+    bytes.saturating_sub(file.blocks() * 512)
+}
+
+/// Gives a file blocks from one byte up to another. Its length stays.
+fn allocate(file: &fs::File, from: u64, to: u64) -> io::Result<()> {
+    let length = |bytes| libc::off_t::try_from(bytes).map_err(io::Error::other);
+    let (from, length) = (length(from)?, length(to.saturating_sub(from).max(1))?);
+    loop {
+        // SAFETY: the descriptor is open and the call takes no memory of ours.
+        if unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_KEEP_SIZE, from, length) } == 0 {
+            return Ok(());
+        }
+        match io::Error::last_os_error() {
+            // The file system cannot promise blocks: what is free has to do.
+            error if error.kind() == io::ErrorKind::Unsupported => return Ok(()),
+            error if error.kind() == io::ErrorKind::Interrupted => {}
+            error => return Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_stop_before_raft_does_and_come_back_only_with_the_ballast() {
+        use Verdict::{Release, Stay, Take};
+        for (free, held, verdict) in [
+            (32, true, Stay(SpaceLevel::Plenty)),
+            (31, true, Stay(SpaceLevel::Short)),
+            (16, true, Stay(SpaceLevel::Short)),
+            (15, true, Release),
+            (47, false, Stay(SpaceLevel::Short)),
+            (4, false, Stay(SpaceLevel::Short)),
+            (3, false, Stay(SpaceLevel::None)),
+            (71, false, Stay(SpaceLevel::Short)),
+            (72, false, Take),
+        ] {
+            assert_eq!(judge(64, free, held), verdict, "{free} {held}");
+        }
+    }
+
+    #[test]
+    fn what_a_file_holds_is_its_own_and_leaves_its_length() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = fs::File::create(dir.path().join("file")).unwrap();
+        let blocks = || file.metadata().unwrap().blocks() * 512;
+        DiskReserve::unlimited().hold(&file, 1 << 20, SpaceLevel::None).unwrap();
+        assert_eq!(blocks(), 0, "nobody asked for a reserve");
+        let room = DiskReserve::open(&Env::real(), dir.path(), 4 << 20);
+        room.hold(&file, 1 << 20, SpaceLevel::None).unwrap();
+        assert!(blocks() >= 1 << 20);
+        assert_eq!(file.metadata().unwrap().len(), 0);
+        let before = blocks();
+        room.hold(&file, (1 << 20) + (64 << 10), SpaceLevel::None).unwrap();
+        assert_eq!(blocks(), before, "a little more is there already");
+        // With a hole in it.
+        file.set_len(3 << 20).unwrap();
+        room.hold(&file, 4 << 20, SpaceLevel::Short).unwrap();
+        assert!(blocks() >= 4 << 20);
+        let before = blocks();
+        let refused = room.hold(&file, 1 << 50, SpaceLevel::None).unwrap_err();
+        assert!(is_full(&refused), "{refused}");
+        assert_eq!(blocks(), before, "and takes nothing from others");
+    }
+}

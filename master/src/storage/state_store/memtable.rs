@@ -1,0 +1,717 @@
+//! The memtable: buffers applied rows in memory and writes them to sled, many entries at a time.
+//!
+//! For each batch sled seals a buffer, writes it and waits twice for its own threads, which costs more than all other work for an
+//! entry. Buffering is as safe as sled itself. The log holds every entry, and the applied index is in the same batch as the rows.
+//! A kill leaves sled at an earlier entry, from which the log is replayed.
+
+use super::cache_stats::CacheHits;
+use super::sled_kv::SledKv;
+use crate::state::kv::{Each, Key, Over, Skip, Write};
+use crate::state::{Kv, WriteSet};
+use crate::storage::disk_reserve::{DiskReserve, is_full};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+/// Bytes of rows that make the writer begin at once, as long as the disk has room. The more they are, the more of the rows are
+/// replaced or removed before sled sees them: answers, which are kept until the client has them, and what lives for a moment
+/// only.
+const FULL_BYTES: u64 = 12 << 20;
+
+/// The same when the disk is full.
+const LEAST_BYTES: u64 = 64 << 10;
+
+/// What may be in the tables while the disk has no room for it at all. The more it is, the more room there has to be before it can leave.
+const HELD_BYTES: u64 = 8 << 20;
+
+/// Of what the disk has to spare such a part may make the writer begin: there may be one and a half times as many bytes, and each takes up
+/// to ten, in the file beside the store and in what sled makes of it.
+const OF_SPARE: u64 = 16;
+
+/// The longest that a row stays in memory alone while there is room for it: what a restart after a kill has to apply again.
+const LONGEST: Duration = Duration::from_secs(5);
+
+/// Between two parts of a batch the writer pauses for as long as the last one took, but no longer than this.
+const LONGEST_PAUSE: Duration = Duration::from_millis(20);
+
+/// To put so many rows into the table one by one takes some milliseconds, and shuts readers out.
+const MANY_ROWS: usize = 10_000;
+
+/// How long is waited for sled to take a part before it is looked whether it has failed.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// The on-disk state store: a table in memory, and a thread that writes it to sled.
+pub struct Memtable {
+    inner: Arc<MemtableCore>,
+    writer: Option<JoinHandle<()>>,
+}
+
+struct MemtableCore {
+    store: SledKv,
+    tables: RwLock<Tables>,
+    /// Held while rows go from the tables to the store.
+    writing: Mutex<()>,
+    /// How many bytes it has taken of those on their way; None: there are none.
+    underway: Mutex<Option<u64>>,
+    /// Woken when it has taken a part.
+    taken: Condvar,
+    /// Where it is owed, what was to leave stays until there is some. The log has it, too.
+    room: Arc<DiskReserve>,
+    /// The store could not be written: nothing more is taken.
+    failed: AtomicBool,
+    stop: AtomicBool,
+}
+
+/// How many bytes may have been applied since a batch left before whoever applies more waits, if so many are a `full` one: a
+/// twelfth of it while sled takes the first part, and then three for each four that it has taken. The rest is for what comes
+/// between two batches, so that nobody waits for longer than a part takes.
+fn most_besides(full: u64, underway: Option<u64>) -> u64 {
+    let most = full / 2 * 3;
+    underway.map_or(most, |taken| most.min(full / 12 + taken / 4 * 3))
+}
+
+#[derive(Default)]
+struct Tables {
+    /// What was applied since `leaving` left, and its bytes.
+    active: WriteSet,
+    bytes: u64,
+    /// On its way to the store, and its bytes.
+    leaving: Arc<WriteSet>,
+    leaving_bytes: u64,
+}
+
+fn size(value: &Write) -> u64 {
+    value.as_ref().map_or(0, Vec::len) as u64
+}
+
+impl Tables {
+    fn put(&mut self, key: Key, value: Write) {
+        let length = key.len() as u64;
+        self.bytes += size(&value);
+        match self.active.insert(key, value) {
+            Some(before) => self.bytes -= size(&before),
+            None => self.bytes += length,
+        }
+    }
+}
+
+impl Memtable {
+    /// Puts a table before a store on a disk that has so much room.
+    ///
+    /// # Errors
+    /// When no thread can be started.
+    pub fn new(store: SledKv, room: Arc<DiskReserve>) -> io::Result<Self> {
+        let inner = Arc::new(MemtableCore {
+            store,
+            tables: RwLock::default(),
+            writing: Mutex::new(()),
+            underway: Mutex::new(None),
+            taken: Condvar::new(),
+            room,
+            failed: AtomicBool::new(false),
+            stop: AtomicBool::new(false),
+        });
+        let writer = {
+            let inner = Arc::clone(&inner);
+            thread::Builder::new()
+                .name("state-writer".to_owned())
+                .spawn(move || inner.write_until_stopped())?
+        };
+        Ok(Self { inner, writer: Some(writer) })
+    }
+
+    /// Takes other rows in place of all there are; see [`SledKv::replace`].
+    ///
+    /// # Errors
+    /// When a row cannot be read or written; then the old rows remain.
+    pub fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>>) -> io::Result<()> {
+        let _alone = self.inner.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.inner.check()?;
+        // Readers go on seeing the old rows, all of them, until the new ones are there.
+        self.inner.store.replace(rows)?;
+        *self.inner.tables.write().unwrap_or_else(PoisonError::into_inner) = Tables::default();
+        Ok(())
+    }
+
+    /// Whether whoever applies more has to wait for room.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.inner.is_crowded(*self.inner.underway())
+    }
+
+    fn wait_for_room(&self) -> io::Result<()> {
+        let mut underway = self.inner.underway();
+        while self.inner.is_crowded(*underway) {
+            self.inner.check()?;
+            if self.inner.stop.load(Ordering::Acquire) {
+                return Err(io::Error::new(io::ErrorKind::NotConnected, "the state store is closed"));
+            }
+            if underway.is_none() {
+                // The disk may have less to spare than when the last rows came.
+                self.hurry();
+            }
+            underway =
+                self.inner.taken.wait_timeout(underway, LOOK).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        Ok(())
+    }
+
+    /// Applies a batch of very many rows: it becomes the table, once the store has what is in that.
+    fn apply_many(&self, rows: WriteSet) -> io::Result<()> {
+        let bytes: u64 = rows.iter().map(|(key, value)| key.len() as u64 + size(value)).sum();
+        self.inner.write_out_if_there_is_room()?;
+        self.wait_for_room()?;
+        let mut tables = self.inner.tables.write().unwrap_or_else(PoisonError::into_inner);
+        if tables.active.is_empty() {
+            (tables.active, tables.bytes) = (rows, bytes);
+        } else {
+            // Somebody else applies, too.
+            for (key, value) in rows {
+                tables.put(key, value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the writer begin now.
+    fn hurry(&self) {
+        if let Some(writer) = &self.writer {
+            writer.thread().unpark();
+        }
+    }
+
+    /// Of the questions that the table did not answer.
+    pub fn cache_hits(&self) -> CacheHits {
+        self.inner.store.cache_hits()
+    }
+
+    /// Makes the next start build the store again; see [`SledKv::distrust`].
+    pub fn distrust(&self) {
+        self.inner.store.distrust();
+    }
+
+    /// Writes what is left and closes the store; see [`SledKv::close`].
+    ///
+    /// # Errors
+    /// When that fails; the store is closed all the same.
+    pub fn close(&self) -> io::Result<()> {
+        self.inner.stop.store(true, Ordering::Release);
+        // What there is no room for the next start takes from the log.
+        let written = self.inner.write_out_if_there_is_room();
+        if let Err(error) = &written {
+            tracing::error!(%error, "the last rows do not reach the state store");
+            // Closing it would call it clean.
+            self.distrust();
+            return written;
+        }
+        self.inner.store.close()
+    }
+}
+
+impl Drop for Memtable {
+    fn drop(&mut self) {
+        self.inner.stop.store(true, Ordering::Release);
+        if let Some(writer) = self.writer.take() {
+            writer.thread().unpark();
+            if writer.join().is_err() {
+                tracing::error!("the writer of the state store has panicked");
+            }
+        }
+    }
+}
+
+impl MemtableCore {
+    fn write_until_stopped(&self) {
+        while !self.stop.load(Ordering::Acquire) {
+            // Changes are refused until it has taken what waits for room.
+            thread::park_timeout(if self.room.is_owed() { LOOK } else { LONGEST });
+            if let Err(error) = self.write_out_if_there_is_room() {
+                tracing::error!(%error, "cannot write the state store");
+                return;
+            }
+        }
+    }
+
+    /// Has the store hold room for what is in the tables.
+    ///
+    /// # Errors
+    /// `StorageFull` when there is none; whatever else goes wrong shows when it is written.
+    fn hold(&self) -> io::Result<()> {
+        let taken = self.underway().unwrap_or(0);
+        let (rows, bytes) = {
+            let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+            let left = tables.leaving_bytes.saturating_sub(taken);
+            let rows_left = tables.leaving.len() as u64 * left / tables.leaving_bytes.max(1);
+            (tables.active.len() as u64 + rows_left, tables.bytes + left)
+        };
+        match self.store.hold(&self.room, rows, bytes) {
+            Err(error) if is_full(&error) => {
+                if self.room.owe(true) {
+                    tracing::warn!(%error, "the state store waits for room");
+                }
+                Err(error)
+            }
+            Err(_) => Ok(()),
+            Ok(()) => {
+                if self.room.owe(false) {
+                    tracing::info!("there is room for the state store again");
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Writes to the store what was applied before the call, or leaves it where it is if there is no room.
+    fn write_out_if_there_is_room(&self) -> io::Result<()> {
+        self.write_out().or_else(|error| {
+            self.check()?;
+            if is_full(&error) { Ok(()) } else { Err(error) }
+        })
+    }
+
+    /// Writes to the store what was applied before the call.
+    ///
+    /// # Errors
+    /// `StorageFull` when there is no room: nothing has changed then, and it may be tried again. After any other one nothing more is taken.
+    fn write_out(&self) -> io::Result<()> {
+        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check()?;
+        self.hold()?;
+        let (leaving, bytes) = {
+            let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+            if tables.active.is_empty() {
+                return Ok(());
+            }
+            tables.leaving = Arc::new(std::mem::take(&mut tables.active));
+            tables.leaving_bytes = std::mem::take(&mut tables.bytes);
+            (Arc::clone(&tables.leaving), tables.leaving_bytes)
+        };
+        let rows = leaving.len() as u64;
+        self.tell(Some(0));
+        // sled may panic. Whatever goes wrong, `leaving` stays where readers see it.
+        let fails = FailsUnlessForgotten(&self.failed);
+        let mut begun = Instant::now();
+        self.store.apply_in_parts(&leaving, &mut |taken| {
+            let underway = Some(bytes * taken as u64 / rows);
+            self.tell(underway);
+            // sled may have given back what it held: it cuts its file where that ends in nothing. (Who closes the store has said so before
+            // he waits for this batch, and only then for the store.)
+            while taken < leaving.len() && !self.stop.load(Ordering::Acquire) && self.hold().is_err() {
+                thread::sleep(LOOK);
+            }
+            // sled shuts readers out while it takes a part. Without a pause they would get one row between two parts, and an entry
+            // needs hundreds. Who waits for room reads nothing.
+            if !self.is_crowded(underway) {
+                thread::sleep(begun.elapsed().min(LONGEST_PAUSE));
+            }
+            begun = Instant::now();
+        })?;
+        std::mem::forget(fails);
+        {
+            let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+            (tables.leaving, tables.leaving_bytes) = (Arc::default(), 0);
+        }
+        self.tell(None);
+        Ok(())
+    }
+
+    fn underway(&self) -> MutexGuard<'_, Option<u64>> {
+        self.underway.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn tell(&self, underway: Option<u64>) {
+        *self.underway() = underway;
+        self.taken.notify_all();
+    }
+
+    /// How many bytes are a full batch.
+    fn full(&self) -> u64 {
+        (self.room.spare.load(Ordering::Relaxed) / OF_SPARE).clamp(LEAST_BYTES, FULL_BYTES)
+    }
+
+    fn is_crowded(&self, underway: Option<u64>) -> bool {
+        let bytes = self.tables.read().unwrap_or_else(PoisonError::into_inner).bytes;
+        let most = most_besides(self.full(), underway);
+        bytes >= if self.room.is_owed() { most.max(HELD_BYTES) } else { most }
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.failed.load(Ordering::Acquire) {
+            return Err(io::Error::other("the state store could not be written"));
+        }
+        Ok(())
+    }
+
+    fn look<T>(&self, look: impl FnOnce(&Frozen<'_>) -> T) -> T {
+        let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
+        look(&Frozen { inner: self, tables: &tables })
+    }
+}
+
+/// The rows as they are while the tables are locked: what leaves these for the store is the same in both. (A snapshot that
+/// replaces them all does not wait: this master does not lead then, and answers nobody.)
+struct Frozen<'a> {
+    inner: &'a MemtableCore,
+    tables: &'a Tables,
+}
+
+impl Frozen<'_> {
+    fn read<T>(&self, read: impl FnOnce(Over<'_>) -> io::Result<T>) -> io::Result<T> {
+        let result =
+            read(Over { layers: &[&self.tables.active, &self.tables.leaving], base: &self.inner.store });
+        if let Err(error) = &result
+            && error.kind() == io::ErrorKind::InvalidData
+            && !self.inner.failed.swap(true, Ordering::AcqRel)
+        {
+            tracing::error!(%error, "this master stops at the next change; the next start builds the state store again");
+        }
+        result
+    }
+}
+
+impl Kv for Frozen<'_> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.read(|rows| rows.get(key))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
+        self.read(|rows| rows.scan(from, to, each))
+    }
+
+    fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+        self.read(|rows| rows.last(from, to, skip))
+    }
+
+    fn apply(&self, _writes: &WriteSet) -> io::Result<()> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "what is frozen does not change"))
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
+        look(self);
+    }
+}
+
+struct FailsUnlessForgotten<'f>(&'f AtomicBool);
+
+impl Drop for FailsUnlessForgotten<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+impl Kv for Memtable {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.inner.look(|rows| rows.get(key))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
+        self.inner.look(|rows| rows.scan(from, to, each))
+    }
+
+    fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+        self.inner.look(|rows| rows.last(from, to, skip))
+    }
+
+    fn apply(&self, writes: &WriteSet) -> io::Result<()> {
+        self.absorb(writes.clone())
+    }
+
+    fn absorb(&self, writes: WriteSet) -> io::Result<()> {
+        self.inner.check()?;
+        if writes.len() >= MANY_ROWS {
+            self.apply_many(writes)?;
+            self.hurry();
+            return Ok(());
+        }
+        self.wait_for_room()?;
+        let bytes = {
+            let mut tables = self.inner.tables.write().unwrap_or_else(PoisonError::into_inner);
+            for (key, value) in writes {
+                tables.put(key, value);
+            }
+            tables.bytes
+        };
+        let waited = self.inner.room.is_owed();
+        let hurries = match self.inner.hold() {
+            Ok(()) => bytes >= self.inner.full(),
+            // Changes are refused until the writer has taken this: it is not to sleep its time out.
+            Err(_) => !waited,
+        };
+        if hurries {
+            self.hurry();
+        }
+        Ok(())
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.inner.write_out()?;
+        self.inner.store.flush()
+    }
+
+    fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
+        self.inner.look(|rows| look(rows));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::kv::at_one_moment;
+    use crate::state::{MemKv, write_set};
+    use crate::storage::disk_reserve::SpaceLevel;
+    use proptest::prelude::*;
+    use std::ops::ControlFlow;
+    use std::sync::atomic::AtomicU64;
+
+    const CACHE: u64 = 8 << 20;
+
+    fn open(dir: &std::path::Path) -> Memtable {
+        Memtable::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(DiskReserve::unlimited())).unwrap()
+    }
+
+    /// On a disk of which this says how many bytes are free.
+    fn open_with(dir: &std::path::Path, free: &Arc<AtomicU64>) -> Memtable {
+        let left = Arc::clone(free);
+        let room = DiskReserve::over(dir, 4 << 20, Box::new(move || Ok(left.load(Ordering::Relaxed))));
+        Memtable::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(room)).unwrap()
+    }
+
+    /// sled's own threads may have the files open for a moment after it was dropped.
+    fn wait_for_sled(dir: &std::path::Path) {
+        let file = std::fs::File::open(dir.join("state-2/db")).unwrap();
+        let begun = Instant::now();
+        while file.try_lock().is_err() {
+            assert!(begun.elapsed() < Duration::from_secs(30), "sled does not let go of its files");
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn rows_that_change_together_are_seen_together() {
+        let dir = tempfile::tempdir().unwrap();
+        let kv = open(dir.path());
+        let write = |value: u32| {
+            let value = value.to_le_bytes().to_vec();
+            kv.apply(&write_set([(vec![1], Some(value.clone())), (vec![2], Some(value))])).unwrap();
+        };
+        write(0);
+        thread::scope(|scope| {
+            let writer = scope.spawn(|| (1..20_000).for_each(write));
+            while !writer.is_finished() {
+                let both = at_one_moment(&kv, |kv| [1, 2].map(|key| kv.get(&[key]).unwrap()));
+                assert_eq!(both[0], both[1]);
+            }
+        });
+        kv.close().unwrap();
+    }
+
+    #[test]
+    fn whoever_applies_more_than_the_store_takes_waits_for_it_part_by_part() {
+        const BATCH: u64 = 100;
+        const BATCHES: u64 = 4 * FULL_BYTES / (BATCH * 1000);
+        let dir = tempfile::tempdir().unwrap();
+        let kv = open(dir.path());
+        let mut waited = 0;
+        for batch in 0..BATCHES {
+            let key = |row: u64| (batch * BATCH + row).to_be_bytes().to_vec();
+            waited += usize::from(kv.is_crowded());
+            kv.apply(&write_set((0..BATCH).map(|row| (key(row), Some(vec![1; 1000]))))).unwrap();
+            let bytes = kv.inner.tables.read().unwrap().bytes;
+            assert!(bytes < 2 * FULL_BYTES, "{bytes} wait");
+        }
+        assert!(waited > 1, "it was never crowded");
+        let mut seen = 0;
+        kv.scan(&[0], &[1], &mut |_, _| {
+            seen += 1;
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        assert_eq!(seen, BATCHES * BATCH);
+        kv.close().unwrap();
+        assert!(!kv.is_crowded());
+    }
+
+    #[test]
+    fn a_batch_of_very_many_rows_becomes_the_table_and_is_seen_as_any_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let kv = open(dir.path());
+        let key = |row: usize| row.to_be_bytes().to_vec();
+        kv.apply(&write_set([(key(1), Some(vec![1])), (key(MANY_ROWS), Some(vec![1]))])).unwrap();
+        kv.apply(&write_set((0..MANY_ROWS).map(|row| (key(row), (row != 5).then(|| vec![2]))))).unwrap();
+        // It was not put in row by row: what was there before is not beside it.
+        assert!(!kv.inner.tables.read().unwrap().active.contains_key(key(MANY_ROWS).as_slice()));
+        kv.apply(&write_set([(key(2), Some(vec![3]))])).unwrap();
+        let seen = [1, 2, 3, 5, MANY_ROWS].map(|row| kv.get(&key(row)).unwrap());
+        assert_eq!(seen, [Some(vec![2]), Some(vec![3]), Some(vec![2]), None, Some(vec![1])]);
+        kv.close().unwrap();
+    }
+
+    #[test]
+    fn a_disk_that_is_nearly_full_gets_short_batches() {
+        let dir = tempfile::tempdir().unwrap();
+        let kv = open(dir.path());
+        let write = |row: u64| {
+            kv.apply(&write_set([(row.to_be_bytes().to_vec(), Some(vec![1; 1000]))])).unwrap();
+        };
+        (0..1000).for_each(write);
+        kv.inner.room.spare.store(0, Ordering::Relaxed);
+        assert!(kv.is_crowded());
+        // Waits for the writer, which is not to sleep until its time has come.
+        let begun = Instant::now();
+        write(1000);
+        assert!(begun.elapsed() < LONGEST / 2);
+        assert!(kv.inner.tables.read().unwrap().bytes < LEAST_BYTES);
+    }
+
+    #[test]
+    fn what_a_full_disk_does_not_take_waits_and_is_seen_and_the_store_can_be_closed() {
+        let dir = tempfile::tempdir().unwrap();
+        let free = Arc::new(AtomicU64::new(1 << 40));
+        let kv = open_with(dir.path(), &free);
+        kv.replace(&mut std::iter::empty()).unwrap();
+        let write = |key: u8, bytes| kv.apply(&write_set([(vec![key], Some(vec![key; bytes]))])).unwrap();
+        write(1, 1);
+        kv.flush().unwrap();
+        free.store(0, Ordering::Relaxed);
+        // More than the store has blocks for.
+        write(2, 4 << 20);
+        assert!(is_full(&kv.flush().unwrap_err()));
+        write(3, 1);
+        assert_eq!(kv.get(&[2]).unwrap().map(|value| value.len()), Some(4 << 20));
+        // More than the reserve, and less than that takes: no changes are to come before it has left.
+        free.store(6 << 20, Ordering::Relaxed);
+        assert_eq!(kv.inner.room.look(), SpaceLevel::Short);
+        free.store(1 << 40, Ordering::Relaxed);
+        kv.flush().unwrap();
+        assert_eq!(kv.inner.room.look(), SpaceLevel::Plenty);
+        free.store(0, Ordering::Relaxed);
+        write(4, 32 << 20);
+        kv.close().unwrap();
+        drop(kv);
+        wait_for_sled(dir.path());
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert_eq!(usable, Ok(()));
+        let there = [1, 2, 3, 4].map(|key| store.get(&[key]).unwrap().is_some());
+        assert_eq!(there, [true, true, true, false], "the log has the last one");
+    }
+
+    #[test]
+    fn what_waits_for_room_leaves_soon_after_there_is_some() {
+        let dir = tempfile::tempdir().unwrap();
+        let free = Arc::new(AtomicU64::new(0));
+        let kv = open_with(dir.path(), &free);
+        // More than the store has blocks for.
+        kv.apply(&write_set([(vec![1], Some(vec![1; 4 << 20]))])).unwrap();
+        assert!(kv.inner.room.is_owed());
+        free.store(1 << 40, Ordering::Relaxed);
+        let begun = Instant::now();
+        while kv.inner.room.is_owed() {
+            assert!(begun.elapsed() < LONGEST / 2, "the writer sleeps while changes are refused");
+            thread::sleep(Duration::from_millis(1));
+        }
+        kv.close().unwrap();
+    }
+
+    fn rows(kv: &dyn Kv, from: u8, to: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut rows = Vec::new();
+        kv.scan(&[from], &[to], &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        rows
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+        /// Whatever part of the rows is in which table, or in the store, all of them are seen; none older than another.
+        #[test]
+        fn readers_see_what_was_applied_wherever_it_is(
+            batches in prop::collection::vec(
+                (prop::collection::btree_map(0_u8..24, prop::option::of(any::<u8>()), 1..6), 0_u8..4), 1..40),
+            from in 0_u8..25, to in 0_u8..25,
+        ) {
+            let dir = tempfile::tempdir().unwrap();
+            let (kv, twin) = (open(dir.path()), MemKv::new());
+            for (batch, event) in batches {
+                let batch = batch.into_iter().map(|(key, value)| (vec![key], value.map(|value| vec![value])));
+                let writes = write_set(batch);
+                match event {
+                    0 => kv.inner.write_out().unwrap(),
+                    1 => {
+                        // As while the writer is at work.
+                        kv.inner.write_out().unwrap();
+                        let mut tables = kv.inner.tables.write().unwrap();
+                        tables.leaving = Arc::new(writes.clone());
+                        twin.apply(&writes).unwrap();
+                        drop(tables);
+                        for key in 0..24 {
+                            prop_assert_eq!(kv.get(&[key]).unwrap(), twin.get(&[key]).unwrap());
+                        }
+                        prop_assert_eq!(rows(&kv, from, to), rows(&twin, from, to));
+                        let leaving = Arc::clone(&kv.inner.tables.read().unwrap().leaving);
+                        kv.inner.store.apply(&leaving).unwrap();
+                        kv.inner.tables.write().unwrap().leaving = Arc::default();
+                    }
+                    _ => {}
+                }
+                kv.apply(&writes).unwrap();
+                twin.apply(&writes).unwrap();
+                prop_assert_eq!(rows(&kv, from, to), rows(&twin, from, to));
+                prop_assert_eq!(kv.last(&[from], &[to], &|_| false).unwrap(), twin.last(&[from], &[to], &|_| false).unwrap());
+            }
+        }
+    }
+
+    #[test]
+    fn a_clean_stop_keeps_everything_and_a_kill_a_prefix_of_the_batches() {
+        let dir = tempfile::tempdir().unwrap();
+        let kv = open(dir.path());
+        // As Store does with a store that is not usable yet.
+        kv.replace(&mut std::iter::empty()).unwrap();
+        for number in 0..3_000_u32 {
+            let key = number.to_be_bytes().to_vec();
+            let last = (vec![255], Some(key.clone()));
+            kv.apply(&write_set([(key, Some(vec![1])), last])).unwrap();
+        }
+        kv.close().unwrap();
+        assert_eq!(kv.get(&[255]).unwrap_err().kind(), io::ErrorKind::NotConnected);
+        drop(kv);
+        wait_for_sled(dir.path());
+        let kv = open(dir.path());
+        assert_eq!(kv.get(&[255]).unwrap(), Some(2_999_u32.to_be_bytes().to_vec()));
+        for number in 3_000..6_000_u32 {
+            let key = number.to_be_bytes().to_vec();
+            let last = (vec![255], Some(key.clone()));
+            kv.apply(&write_set([(key, Some(vec![1])), last])).unwrap();
+        }
+        // What is in memory alone is lost: the store goes away without close.
+        drop(kv);
+        wait_for_sled(dir.path());
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert_eq!(usable, Ok(()));
+        let last = store.get(&[255]).unwrap().unwrap();
+        let last = u32::from_be_bytes(last.try_into().unwrap());
+        for number in 0..6_000_u32 {
+            let there = store.get(&number.to_be_bytes()).unwrap().is_some();
+            assert_eq!(there, number <= last, "{number} with {last} as the last");
+        }
+    }
+
+    #[test]
+    fn a_store_that_fails_takes_nothing_more_and_says_why() {
+        let dir = tempfile::tempdir().unwrap();
+        let kv = open(dir.path());
+        kv.apply(&write_set([(vec![1], Some(vec![1]))])).unwrap();
+        kv.inner.store.close().unwrap();
+        assert!(kv.flush().unwrap_err().to_string().contains("closed"));
+        assert!(kv.apply(&WriteSet::new()).unwrap_err().to_string().contains("could not be written"));
+        assert!(kv.close().is_err());
+    }
+}

@@ -1,0 +1,675 @@
+//! The sled backend: an on-disk copy of the state that can always be rebuilt from a checkpoint and the log.
+//!
+//! sled's flush is not an fdatasync, so nothing relies on it across a power loss. A store is trusted only if the machine has not
+//! rebooted since it was opened, or if it was closed cleanly (flushed, then every file fsynced). The file `STATE` records this,
+//! and which directory `state-N` is current. After a kill sled has each batch completely or not at all. The last batches may be
+//! missing; the log has them.
+
+use super::cache_stats::{CacheHits, Watch};
+use super::redo_journal;
+use crate::state::kv::{Each, Key, Skip, Write};
+use crate::state::{Kv, WriteSet};
+use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
+use crate::storage::files::{replace_file, sync_dir};
+use dfs_env::Disk;
+use dfs_env::disk::RealDisk;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::{PoisonError, RwLock};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+/// Rows that sled takes at once: it shuts readers out meanwhile, some 5 µs for each.
+const PART_ROWS: usize = 500;
+/// What sled adds to its file for each byte of a row, and for each row besides: after some changes it writes a page anew, with the rows
+/// that did not change.
+const OF_A_BYTE: u64 = 3;
+const OF_A_ROW: u64 = 256;
+/// And what it writes without being asked: the buffer that it fills.
+const OWN_BYTES: u64 = 512 << 10;
+/// sled lets go of its files on threads of its own, a moment after the last one who had them open. How long that may take, and how often it
+/// is looked.
+const LET_GO: Duration = Duration::from_secs(5);
+const LOOK: Duration = Duration::from_millis(5);
+
+/// The contents of `STATE`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Note {
+    format: u32,
+    /// Which `state-N` holds the state; 0: none.
+    generation: u64,
+    /// The boot of the machine during which it was opened last.
+    boot: String,
+    clean: bool,
+}
+
+const FORMAT: u32 = 1;
+
+struct Opened {
+    db: sled::Db,
+    /// The file in which sled has all but very long rows.
+    file: fs::File,
+    ends: Ends,
+    generation: u64,
+}
+
+/// The greatest key of each table, by its first byte, or a greater one. Most of what is not there is looked for behind it: the answer to
+/// a request that is new, attributes of what was made lately, whatever is in a table that is empty. sled need not be asked for that.
+struct Ends(RwLock<BTreeMap<u8, Vec<u8>>>);
+
+impl Ends {
+    /// As the store is now.
+    fn of(db: &sled::Db) -> io::Result<Self> {
+        let mut ends = BTreeMap::new();
+        let mut last = db.last().map_err(sled_error)?;
+        while let Some((key, _value)) = last {
+            let Some(table) = key.first().copied() else { break };
+            ends.insert(table, key.to_vec());
+            last = db.get_lt([table]).map_err(sled_error)?;
+        }
+        Ok(Self(RwLock::new(ends)))
+    }
+
+    /// Whether there is certainly nothing from one key up to another.
+    fn lack(&self, from: &[u8], to: &[u8]) -> bool {
+        let Some(table) = from.first().copied() else { return false };
+        let is_one_table =
+            to.first() == Some(&table) || table.checked_add(1).is_some_and(|next| to == [next]);
+        is_one_table && is_behind(&self.0.read().unwrap_or_else(PoisonError::into_inner), from)
+    }
+}
+
+/// Whether a key is behind the end of its table.
+fn is_behind(ends: &BTreeMap<u8, Vec<u8>>, key: &[u8]) -> bool {
+    key.first().is_some_and(|table| ends.get(table).is_none_or(|end| end.as_slice() < key))
+}
+
+/// A [`Kv`] in a directory.
+pub struct SledKv {
+    dir: PathBuf,
+    cache_bytes: u64,
+    /// None once closed.
+    opened: RwLock<Option<Opened>>,
+    questions: Watch,
+}
+
+fn boot_id() -> String {
+    // Without one no store is believed after an unclean stop, which is slow but right.
+    RealDisk.machine()
+}
+
+fn sled_error(error: sled::Error) -> io::Error {
+    match error {
+        sled::Error::Io(error) => error,
+        damaged @ (sled::Error::Corruption { .. } | sled::Error::ReportableBug(_)) => {
+            let text = damaged.to_string().replace('\n', " ");
+            io::Error::new(io::ErrorKind::InvalidData, format!("state store: its files are damaged: {text}"))
+        }
+        other => io::Error::other(format!("state store: {other}")),
+    }
+}
+
+/// Whether somebody has the store open. sled says it in words alone.
+fn is_locked(error: &io::Error) -> bool {
+    error.to_string().contains("could not acquire lock")
+}
+
+/// sled asserts what it expects of its files; a damaged one must cost a rebuild, not the process.
+fn guarded<T>(act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    std::panic::catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|_| {
+        Err(io::Error::new(io::ErrorKind::InvalidData, "state store: its files are damaged"))
+    })
+}
+
+fn closed() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "the state store is closed")
+}
+
+impl SledKv {
+    /// Opens the store; `Err(reason)` inside when it is missing or not to be believed, and then it is empty and must be
+    /// filled with [`SledKv::replace`].
+    ///
+    /// # Errors
+    /// When the directory cannot be worked with at all.
+    pub fn open(dir: &Path, cache_bytes: u64) -> io::Result<(Self, Result<(), String>)> {
+        let note = match fs::read(dir.join("STATE")) {
+            Ok(bytes) => String::from_utf8(bytes)
+                .map_err(|_| "STATE is damaged: it is not text".to_owned())
+                .and_then(|text| {
+                    toml::from_str::<Note>(&text)
+                        .map_err(|error| format!("STATE is damaged: {}", error.message().replace('\n', " ")))
+                }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err("there is none yet".to_owned()),
+            Err(error) => return Err(error),
+        };
+        let usable = note.and_then(|note| {
+            if note.format != FORMAT {
+                Err(format!("it has format {}, this program knows {FORMAT}", note.format))
+            } else if note.generation == 0 {
+                Err("it failed in use".to_owned())
+            } else if !note.clean && (note.boot != boot_id() || note.boot.is_empty()) {
+                Err("the machine was restarted without a clean stop".to_owned())
+            } else {
+                Ok(note.generation)
+            }
+        });
+        let store =
+            Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), questions: Watch::default() };
+        let opened = usable.and_then(|generation| {
+            if !store.path(generation).is_dir() {
+                return Err("its directory is missing".to_owned());
+            }
+            let opened = store.open_generation(generation).map_err(|error| error.to_string())?;
+            store.finish(&opened).map_err(|error| error.to_string())?;
+            Ok(opened)
+        });
+        let (opened, usable) = match opened {
+            Ok(opened) => (opened, Ok(())),
+            Err(reason) => {
+                store.remove_all_but(0)?;
+                (store.open_generation(1)?, Err(reason))
+            }
+        };
+        store.remove_all_but(opened.generation)?;
+        // An unusable store is named only once it was filled: a stop before that must not leave an empty one believed.
+        store.note(if usable.is_ok() { opened.generation } else { 0 }, false)?;
+        *store.opened.write().unwrap_or_else(PoisonError::into_inner) = Some(opened);
+        Ok((store, usable))
+    }
+
+    fn path(&self, generation: u64) -> PathBuf {
+        self.dir.join(format!("state-{generation}"))
+    }
+
+    fn open_generation(&self, generation: u64) -> io::Result<Opened> {
+        let config = sled::Config::new()
+            .path(self.path(generation))
+            .cache_capacity(self.cache_bytes)
+            .flush_every_ms(Some(1000));
+        let deadline = Instant::now() + LET_GO;
+        let db = loop {
+            match guarded(|| config.open().map_err(sled_error)) {
+                Err(error) if is_locked(&error) && Instant::now() < deadline => std::thread::sleep(LOOK),
+                opened => break opened?,
+            }
+        };
+        let ends = guarded(|| Ends::of(&db))?;
+        let file = fs::OpenOptions::new().write(true).open(self.path(generation).join("db"))?;
+        Ok(Opened { db, file, ends, generation })
+    }
+
+    /// Carries out what sled had only a part of when the process was killed.
+    fn finish(&self, opened: &Opened) -> io::Result<()> {
+        let dir = self.path(opened.generation);
+        let writes = redo_journal::find(&dir)?;
+        guarded(|| take_in_parts(opened, &writes, &mut |_| {}))?;
+        redo_journal::remove(&dir)
+    }
+
+    fn remove_all_but(&self, generation: u64) -> io::Result<()> {
+        for entry in fs::read_dir(&self.dir)? {
+            let path = entry?.path();
+            let is_state = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("state-"));
+            if is_state && path != self.path(generation) {
+                fs::remove_dir_all(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn note(&self, generation: u64, clean: bool) -> io::Result<()> {
+        let note = Note { format: FORMAT, generation, boot: boot_id(), clean };
+        let text = toml::to_string(&note).map_err(io::Error::other)?;
+        replace_file(&self.dir.join("STATE"), text.as_bytes())
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&sled::Db) -> io::Result<T>) -> io::Result<T> {
+        self.with_opened(|opened| act(&opened.db))
+    }
+
+    /// What only reads.
+    fn ask<T>(&self, ask: impl FnOnce(&Opened) -> io::Result<T>) -> io::Result<T> {
+        self.questions.of(|| self.with_opened(ask))
+    }
+
+    /// How often the cache had what was asked for.
+    pub fn cache_hits(&self) -> CacheHits {
+        self.questions.hits()
+    }
+
+    fn with_opened<T>(&self, act: impl FnOnce(&Opened) -> io::Result<T>) -> io::Result<T> {
+        let result = {
+            let opened = self.opened.read().unwrap_or_else(PoisonError::into_inner);
+            let opened = opened.as_ref().ok_or_else(closed)?;
+            guarded(|| act(opened))
+        };
+        if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
+            // The next start builds it again.
+            self.distrust();
+        }
+        result
+    }
+
+    /// Takes other rows in place of all there are. Until it returns, the old ones are what a restart would find.
+    ///
+    /// # Errors
+    /// When a row cannot be read or written; then the old rows remain.
+    pub fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>>) -> io::Result<()> {
+        let next = {
+            let opened = self.opened.read().unwrap_or_else(PoisonError::into_inner);
+            opened.as_ref().ok_or_else(closed)?.generation + 1
+        };
+        if self.path(next).exists() {
+            fs::remove_dir_all(self.path(next))?;
+        }
+        let fresh = self.open_generation(next)?;
+        let (mut batch, mut count) = (sled::Batch::default(), 0);
+        for row in rows {
+            let (key, value) = row?;
+            batch.insert(key, value);
+            count += 1;
+            if count == PART_ROWS {
+                fresh.db.apply_batch(std::mem::take(&mut batch)).map_err(sled_error)?;
+                count = 0;
+            }
+        }
+        fresh.db.apply_batch(batch).map_err(sled_error)?;
+        // To the page cache: a kill must not take a part of what the note calls complete.
+        fresh.db.flush().map_err(sled_error)?;
+        let fresh = Opened { ends: guarded(|| Ends::of(&fresh.db))?, ..fresh };
+        self.note(next, false)?;
+        let old = self.opened.write().unwrap_or_else(PoisonError::into_inner).replace(fresh);
+        drop(old);
+        self.remove_all_but(next)
+    }
+
+    /// Makes the next start build the store again: it has failed.
+    pub fn distrust(&self) {
+        if self.opened.read().unwrap_or_else(PoisonError::into_inner).is_none() {
+            // Closed, and what came too late was refused: nothing has failed.
+            return;
+        }
+        self.note_failure();
+    }
+
+    fn note_failure(&self) {
+        // Without a note it is not believed either, and that takes no room.
+        let noted = self.note(0, false).or_else(|_| fs::remove_file(self.dir.join("STATE")));
+        if let Err(error) = noted {
+            tracing::error!(%error, "cannot note that the state store has failed");
+        }
+    }
+
+    /// Sees to it that sled has blocks for so many rows that it has not taken yet, and their bytes.
+    ///
+    /// # Errors
+    /// `StorageFull` when there is no room for them.
+    pub fn hold(&self, room: &DiskReserve, rows: u64, bytes: u64) -> io::Result<()> {
+        self.with_opened(|opened| {
+            let written = opened.file.metadata()?.len();
+            // The log can use what the state store must leave.
+            room.hold(
+                &opened.file,
+                written + OWN_BYTES + rows * OF_A_ROW + bytes * OF_A_BYTE,
+                SpaceLevel::Short,
+            )
+        })
+    }
+
+    /// [`Kv::apply`] that tells, of a long batch, how many rows are taken so far.
+    ///
+    /// # Errors
+    /// As that.
+    pub fn apply_in_parts(&self, writes: &WriteSet, taken: &mut dyn FnMut(usize)) -> io::Result<()> {
+        let applied = self.with_opened(|opened| {
+            if writes.len() <= PART_ROWS {
+                return take(opened, writes);
+            }
+            let dir = self.path(opened.generation);
+            // A kill must not take what came before and leave the file.
+            opened.db.flush().map_err(sled_error)?;
+            if let Err(error) = redo_journal::put(&dir, writes) {
+                tracing::debug!(%error, "the state store takes a long batch at once");
+                // The disk is full by now, most often, and with the flush sled may have cut its file and given back what
+                // was held for the batch. Who is told so sees to it that there is room again.
+                taken(0);
+                return take(opened, writes);
+            }
+            take_in_parts(opened, writes, taken)?;
+            redo_journal::remove(&dir)
+        });
+        // Of a batch that failed there may be a part.
+        applied.inspect_err(|_| self.distrust())
+    }
+
+    /// Flushes, fsyncs and closes the store, so that even a power loss leaves it usable.
+    ///
+    /// # Errors
+    /// When that fails; the store is closed all the same, and built again at the next start if the machine restarts.
+    pub fn close(&self) -> io::Result<()> {
+        let Some(opened) = self.opened.write().unwrap_or_else(PoisonError::into_inner).take() else {
+            return Ok(());
+        };
+        let Opened { db, generation, .. } = opened;
+        guarded(move || {
+            db.flush().map_err(sled_error)?;
+            drop(db);
+            Ok(())
+        })
+        .inspect_err(|_| self.note_failure())?;
+        sync_tree(&self.path(generation))?;
+        self.note(generation, true)
+    }
+}
+
+fn sync_tree(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            sync_tree(&path)?;
+        } else {
+            fs::File::open(&path)?.sync_all()?;
+        }
+    }
+    sync_dir(dir)
+}
+
+/// Takes rows at once: a kill leaves all or none of them.
+fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)>) -> io::Result<()> {
+    let mut batch = sled::Batch::default();
+    let mut ends = opened.ends.0.write().unwrap_or_else(PoisonError::into_inner);
+    for (key, value) in rows {
+        match value {
+            Some(value) => {
+                // Before it is there: from then on it is looked for.
+                if let Some(table) = key.first().copied().filter(|_| is_behind(&ends, key)) {
+                    ends.insert(table, key.to_vec());
+                }
+                batch.insert(key.as_slice(), value.as_slice());
+            }
+            // It came and went before sled heard of it.
+            None if is_behind(&ends, key) => {}
+            None => batch.remove(key.as_slice()),
+        }
+    }
+    drop(ends);
+    opened.db.apply_batch(batch).map_err(sled_error)
+}
+
+/// Takes rows so that readers wait for a few of them at most, and tells how many it has after each part. When it returns a kill leaves them
+/// all.
+fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize)) -> io::Result<()> {
+    let (mut rows, mut count) = (writes.iter(), 0);
+    while count < writes.len() {
+        take(opened, rows.by_ref().take(PART_ROWS))?;
+        count = (count + PART_ROWS).min(writes.len());
+        taken(count);
+    }
+    opened.db.flush().map(drop).map_err(sled_error)
+}
+
+impl Kv for SledKv {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.ask(|opened| {
+            if opened.ends.lack(key, key) {
+                return Ok(None);
+            }
+            Ok(opened.db.get(key).map_err(sled_error)?.map(|value| value.to_vec()))
+        })
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
+        if from >= to {
+            return Ok(());
+        }
+        self.ask(|opened| {
+            if opened.ends.lack(from, to) {
+                return Ok(());
+            }
+            for row in opened.db.range(from..to) {
+                let (key, value) = row.map_err(sled_error)?;
+                if each(&key, &value).is_break() {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+        if from >= to {
+            return Ok(None);
+        }
+        self.ask(|opened| {
+            if opened.ends.lack(from, to) {
+                return Ok(None);
+            }
+            for row in opened.db.range(from..to).rev() {
+                let (key, value) = row.map_err(sled_error)?;
+                if !skip(&key) {
+                    return Ok(Some((key.to_vec(), value.to_vec())));
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    fn apply(&self, writes: &WriteSet) -> io::Result<()> {
+        self.apply_in_parts(writes, &mut |_| {})
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.with(|db| db.flush().map(drop).map_err(sled_error))
+    }
+
+    /// What is written meanwhile its owner has in front of it: see `memtable.rs`.
+    fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
+        look(self);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{MemKv, write_set};
+    use proptest::prelude::*;
+    use std::ops::ControlFlow;
+
+    const CACHE: u64 = 8 << 20;
+
+    fn put(key: u8, value: u8) -> WriteSet {
+        write_set([(vec![key], Some(vec![value]))])
+    }
+
+    fn set_boot(dir: &Path, boot: &str) {
+        let mut note: Note = toml::from_str(&fs::read_to_string(dir.join("STATE")).unwrap()).unwrap();
+        note.boot = boot.to_owned();
+        fs::write(dir.join("STATE"), toml::to_string(&note).unwrap()).unwrap();
+    }
+
+    #[test]
+    fn what_the_cache_does_not_hold_is_no_hit() {
+        const ROWS: u32 = 20_000;
+        let dir = tempfile::tempdir().unwrap();
+        let key = |row: u32| row.to_be_bytes().to_vec();
+        let (store, _) = SledKv::open(dir.path(), 1 << 20).unwrap();
+        store.replace(&mut (0..ROWS).map(|row| Ok((key(row), vec![7; 1000])))).unwrap();
+        for row in 0..ROWS {
+            // Each time far from the one before.
+            store.get(&key(row * 7919 % ROWS)).unwrap();
+        }
+        let far = store.cache_hits();
+        // sled keeps more than it was told to, but by far not all.
+        assert!(far.watched >= 79 && far.hits + 8 < far.watched, "{far:?}");
+        for _ in 0..ROWS {
+            store.get(&key(1)).unwrap();
+        }
+        let near = store.cache_hits();
+        assert!(near.hits - far.hits + 1 >= near.watched - far.watched, "{far:?}, {near:?}");
+    }
+
+    #[test]
+    fn a_store_is_believed_after_a_kill_or_a_clean_stop_but_not_after_a_power_loss() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert_eq!(usable, Err("there is none yet".to_owned()));
+        store.replace(&mut std::iter::once(Ok((vec![1], vec![2])))).unwrap();
+        store.apply(&put(3, 4)).unwrap();
+        store.flush().unwrap();
+        drop(store); // as a kill after a flush
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert_eq!(usable, Ok(()));
+        assert_eq!((store.get(&[1]).unwrap(), store.get(&[3]).unwrap()), (Some(vec![2]), Some(vec![4])));
+        store.close().unwrap();
+        assert!(store.get(&[1]).is_err());
+        set_boot(dir.path(), "another boot");
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert_eq!(usable, Ok(()), "it was closed cleanly");
+        drop(store);
+        set_boot(dir.path(), "another boot");
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert!(usable.unwrap_err().contains("restarted"));
+        assert_eq!(store.get(&[1]).unwrap(), None, "and it is empty");
+    }
+
+    #[test]
+    fn a_store_that_somebody_is_about_to_let_go_of_is_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        store.replace(&mut std::iter::once(Ok((vec![1], vec![2])))).unwrap();
+        std::thread::scope(|scope| {
+            let next = scope.spawn(|| SledKv::open(dir.path(), CACHE).unwrap());
+            std::thread::sleep(4 * LOOK);
+            drop(store);
+            assert_eq!(next.join().unwrap().1, Ok(()));
+        });
+    }
+
+    #[test]
+    fn a_failed_or_damaged_or_never_filled_store_is_not_believed() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(SledKv::open(dir.path(), CACHE).unwrap());
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert!(usable.is_err(), "it was never filled");
+        store.replace(&mut (0..=255_u8).map(|key| Ok((vec![key], vec![key; 1000])))).unwrap();
+        store.distrust();
+        drop(store);
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert!(usable.is_err());
+        store.replace(&mut (0..=255_u8).map(|key| Ok((vec![key], vec![key; 1000])))).unwrap();
+        store.close().unwrap();
+        for entry in fs::read_dir(dir.path().join("state-2")).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_file() {
+                fs::write(path, b"not a database").unwrap();
+            }
+        }
+        let (_, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert!(usable.is_err());
+    }
+
+    #[test]
+    fn nothing_is_looked_for_behind_the_end_of_a_table_until_there_is_something() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        store.replace(&mut [2, 7].map(|table| Ok((vec![table, 5], vec![1]))).into_iter()).unwrap();
+        let lack = |store: &SledKv, from: &[u8], to: &[u8]| {
+            store.with_opened(|opened| Ok(opened.ends.lack(from, to))).unwrap()
+        };
+        assert!(lack(&store, &[2, 6], &[3]) && lack(&store, &[3, 0], &[3, 9]));
+        assert!(!lack(&store, &[2, 5], &[3]) && !lack(&store, &[2, 6], &[7, 6]), "there is something");
+        let rows = [(vec![2, 5], None), (vec![2, 8], Some(vec![2])), (vec![2, 9], None)];
+        store.apply(&write_set(rows)).unwrap();
+        store.flush().unwrap();
+        let found = |store: &SledKv| [5, 8, 9].map(|key| store.get(&[2, key]).unwrap());
+        assert_eq!(found(&store), [None, Some(vec![2]), None]);
+        drop(store);
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert_eq!(found(&store), [None, Some(vec![2]), None]);
+        assert!(!lack(&store, &[2, 8], &[3]) && lack(&store, &[2, 9], &[3]));
+    }
+
+    #[test]
+    fn who_looks_after_room_is_asked_before_a_long_batch_is_taken_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        // In the way of the file beside the store.
+        fs::create_dir(dir.path().join("state-1/PARTS.tmp")).unwrap();
+        let rows = write_set((0..2_000_u32).map(|key| (key.to_be_bytes().to_vec(), Some(vec![1]))));
+        let mut told = Vec::new();
+        let there = || store.get(&0_u32.to_be_bytes()).unwrap().is_some();
+        store.apply_in_parts(&rows, &mut |taken| told.push((taken, there()))).unwrap();
+        assert_eq!((told, there()), (vec![(0, false)], true));
+    }
+
+    /// As a kill leaves it that came between two parts of a batch.
+    fn killed_between_parts(dir: &Path) -> WriteSet {
+        let (store, _) = SledKv::open(dir, CACHE).unwrap();
+        store.replace(&mut (0..2_000_u32).map(|key| Ok((key.to_be_bytes().to_vec(), vec![1])))).unwrap();
+        let changed = |key: u32| (!key.is_multiple_of(3)).then(|| vec![2]);
+        let writes = write_set((0..2_000_u32).map(|key| (key.to_be_bytes().to_vec(), changed(key))));
+        redo_journal::put(&dir.join("state-2"), &writes).unwrap();
+        store.with_opened(|opened| take(opened, writes.iter().take(PART_ROWS))).unwrap();
+        store.flush().unwrap();
+        writes
+    }
+
+    #[test]
+    fn a_batch_that_a_kill_has_cut_in_two_is_whole_after_the_next_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let writes = killed_between_parts(dir.path());
+        let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert_eq!(usable, Ok(()));
+        for (key, value) in &writes {
+            assert_eq!(store.get(key).unwrap(), *value);
+        }
+        store.apply(&writes.into_keys().map(|key| (key, Some(vec![3]))).collect()).unwrap();
+        drop(store);
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert_eq!(store.get(&0_u32.to_be_bytes()).unwrap(), Some(vec![3]), "it is carried out once");
+    }
+
+    #[test]
+    fn a_store_that_lacks_a_part_is_not_believed_if_that_is_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        killed_between_parts(dir.path());
+        let path = dir.path().join("state-2/PARTS");
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[1_000] ^= 1;
+        fs::write(&path, bytes).unwrap();
+        let (_, usable) = SledKv::open(dir.path(), CACHE).unwrap();
+        assert!(usable.unwrap_err().contains("damaged"));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+        #[test]
+        fn it_behaves_as_its_twin_in_memory(
+            batches in prop::collection::vec(prop::collection::btree_map(prop::collection::vec(0_u8..4, 1..3), prop::option::of(any::<u8>()), 0..6), 1..12),
+            from in prop::collection::vec(0_u8..5, 0..3), to in prop::collection::vec(0_u8..5, 0..3),
+        ) {
+            let dir = tempfile::tempdir().unwrap();
+            let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+            let twin = MemKv::new();
+            for batch in batches {
+                let writes = write_set(batch.into_iter().map(|(key, value)| (key, value.map(|value| vec![value]))));
+                store.apply(&writes).unwrap();
+                twin.apply(&writes).unwrap();
+            }
+            let rows = |kv: &dyn Kv| {
+                let mut rows = Vec::new();
+                kv.scan(&from, &to, &mut |key, value| {
+                    rows.push((key.to_vec(), value.to_vec()));
+                    ControlFlow::Continue(())
+                }).unwrap();
+                rows
+            };
+            prop_assert_eq!(rows(&store), rows(&twin));
+            let skip = |key: &[u8]| key.len() == 2 && key[1] == 3;
+            prop_assert_eq!(store.last(&from, &to, &skip).unwrap(), twin.last(&from, &to, &skip).unwrap());
+        }
+    }
+}

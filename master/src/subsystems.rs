@@ -1,0 +1,118 @@
+//! The leader's subsystems: builds them after an election and lists their background jobs.
+//!
+//! A new leader waits until all committed entries are applied, initialises a new cluster, and loads sessions, daemons and
+//! unsealed chunks from the applied state.
+
+use crate::backup::retention::HoldExpiry;
+use crate::backup::state::Backups;
+use crate::chunks::compact::{self, Compactor};
+use crate::chunks::defragment::Defragmenter;
+use crate::chunks::gc::GarbageCollector;
+use crate::chunks::manager::ChunkManager;
+use crate::chunks::nodes::health_log::HealthLog;
+use crate::chunks::queue::Lane;
+use crate::chunks::repair::Repairer;
+use crate::chunks::replication_factor::ReplicationUpdater;
+use crate::chunks::scanner::ChunkScanner;
+use crate::chunks::worker::QueueWorker;
+use crate::leader::context::MasterContext;
+use crate::leader::membership::MembershipKeeper;
+use crate::leader::state::{LeaderState, load_or_init_cluster};
+use crate::leader::supervisor::{JobSet, Term};
+use crate::leader::upgrade::LevelSurvey;
+use crate::leader::{NotLeading, store_failed};
+use crate::namespace::leases::hint_writer::HintWriter;
+use crate::namespace::orphans::OrphanReaper;
+use crate::namespace::sessions::expiry::SessionExpiry;
+use crate::namespace::state::{Namespace, SessionState};
+use crate::state;
+use dfs_proto::v1::{self, system};
+use dfs_proto::{ChunkId, FsResult, SessionId};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Everything that the leader keeps in memory for one term.
+///
+/// The supervisor owns it. The RPC services pass each stream or request the part that it needs. Each part documents its locks.
+pub struct Subsystems {
+    pub leader: Arc<LeaderState>,
+    pub namespace: Arc<Namespace>,
+    pub chunks: Arc<ChunkManager>,
+    pub backups: Arc<Backups>,
+    /// Held while `dfs fsck` runs.
+    pub fsck: Arc<Semaphore>,
+}
+
+impl Term for Subsystems {
+    async fn begin(master: &Arc<MasterContext>, number: u64) -> Result<FsResult<Arc<Self>>, NotLeading> {
+        master.confirm().await?;
+        let kv = master.node.kv();
+        let read = |what: &str, error: std::io::Error| store_failed(what, &error);
+        let cluster = match load_or_init_cluster(master).await? {
+            Ok(cluster) => cluster,
+            Err(error) => return Ok(Err(error)),
+        };
+        if let Err(error) = compact::release_all(master).await? {
+            return Ok(Err(error.during("giving up what another master compacted")));
+        }
+        // What this master proposed before, and waits for no more, may still be on its way into the log. No note of leases may go from
+        // there once the notes were read here.
+        let settle = system::Op::NoteLeases(v1::NoteLeases::default());
+        if let Err(error) = master.system(settle).await? {
+            // Without room for this there was none for those either.
+            tracing::debug!(%error, "the first command of a term was refused");
+        }
+        let rows = || {
+            Ok((
+                state::sessions(&*kv)?,
+                state::leased(&*kv)?,
+                state::nodes(&*kv)?,
+                state::unsealed_chunks(&*kv)?,
+            ))
+        };
+        let (sessions, leased, nodes, unsealed) = match rows() {
+            Ok(rows) => rows,
+            Err(error) => return Ok(Err(read("reading sessions, daemons and chunks", error))),
+        };
+        let elected = master.env.clock.boot();
+        let leader = Arc::new(LeaderState::new(master, number, elected, cluster));
+        let sessions = Arc::new(SessionState::new(sessions, leased, elected));
+        let chunks = Arc::new(ChunkManager::new(Arc::clone(&leader), Arc::clone(&sessions) as _, nodes));
+        let namespace = Arc::new(Namespace::new(Arc::clone(&leader), Arc::clone(&chunks), sessions));
+        let gone = |session: &SessionId| !namespace.tables().sessions.contains_key(session);
+        let left: Vec<ChunkId> =
+            unsealed.iter().filter(|(session, _)| gone(session)).map(|(_, chunk)| *chunk).collect();
+        if let Err(error) = namespace.hide_undecided(&left) {
+            return Ok(Err(read("looking for prepared commits", error)));
+        }
+        for (session, chunk) in unsealed {
+            chunks.resume_seal(session, chunk);
+        }
+        let backups = Arc::new(Backups::new(Arc::clone(&leader), Arc::clone(&chunks)));
+        Ok(Ok(Arc::new(Self { leader, namespace, chunks, backups, fsck: Arc::new(Semaphore::new(1)) })))
+    }
+
+    fn spawn_jobs(&self, jobs: &mut JobSet) {
+        let (namespace, chunks) = (|| Arc::clone(&self.namespace), || Arc::clone(&self.chunks));
+        jobs.spawn(SessionExpiry(namespace()));
+        jobs.spawn(HintWriter(namespace()));
+        jobs.spawn(OrphanReaper(namespace()));
+        jobs.spawn(QueueWorker(chunks(), Lane::Seals));
+        jobs.spawn(QueueWorker(chunks(), Lane::Replicas));
+        jobs.spawn(Repairer(chunks()));
+        jobs.spawn(GarbageCollector(chunks()));
+        jobs.spawn(Compactor(chunks()));
+        jobs.spawn(Defragmenter(chunks()));
+        jobs.spawn(ReplicationUpdater(chunks()));
+        jobs.spawn(ChunkScanner(chunks()));
+        jobs.spawn(MembershipKeeper(Arc::clone(&self.leader)));
+        jobs.spawn(LevelSurvey(Arc::clone(&self.leader)));
+        jobs.spawn(HoldExpiry(Arc::clone(&self.backups)));
+        jobs.spawn(HealthLog(chunks()));
+    }
+
+    fn end(&self) {
+        self.leader.end();
+        self.chunks.close();
+    }
+}
