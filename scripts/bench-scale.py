@@ -143,13 +143,13 @@ def on_disk():
 def snapshots():
     """When each snapshot was begun and written, by the wall clock, in the order in which they were made. Waits for one that is under way."""
     deadline = time.monotonic() + SNAPSHOT_S
-    while re.findall("a snapshot (is begun|was written)", open(f"{HOME}/log/master-1.log").read())[-1:] == ["is begun"]:
+    while re.findall("checkpoint (started|was written)", open(f"{HOME}/log/master-1.log").read())[-1:] == ["started"]:
         if time.monotonic() > deadline:
             sys.exit(f"bench-scale: a snapshot has not ended after {SNAPSHOT_S} s")
         time.sleep(1)
     spans = []
     for line in open(f"{HOME}/log/master-1.log"):
-        found = re.match(r"(\S+)Z .*a snapshot was written.*took_ms=(\d+)", line)
+        found = re.match(r"(\S+)Z .*a checkpoint was written.*took_ms=(\d+)", line)
         if found:
             end = datetime.fromisoformat(found[1] + "+00:00").timestamp()
             spans.append((end - int(found[2]) / 1000, end))

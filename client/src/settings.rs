@@ -73,7 +73,7 @@ pub fn load_with(
         Ok(bytes) => {
             let text = String::from_utf8(bytes).map_err(|_| SettingsError::Parse {
                 path: place.to_owned(),
-                cause: "this is not UTF-8 text".to_owned(),
+                cause: "the file is not valid UTF-8".to_owned(),
             })?;
             parse(place, &text)?
         }

@@ -286,7 +286,7 @@ impl Config {
         let fail = |text: String| Err(ConfigError(text));
         if self.join && !self.peers.is_empty() {
             return fail(
-                "join = true and [[peers]] exclude each other: the cluster tells who its masters are"
+                "join = true and [[peers]] exclude each other: a joining master learns its peers from the cluster; remove one of them"
                     .to_owned(),
             );
         }
@@ -310,13 +310,13 @@ impl Config {
         }
         if self.peers.len().is_multiple_of(2) {
             return fail(format!(
-                "{} masters survive no more failures than {}: take 1, 3, 5 or 7",
+                "{} masters survive no more failures than {}: use 1, 3, 5 or 7",
                 self.peers.len(),
                 self.peers.len() - 1
             ));
         }
         if self.peers.len() > 7 {
-            return fail(format!("{} masters are too many: take 1, 3, 5 or 7", self.peers.len()));
+            return fail(format!("{} masters are too many: use 1, 3, 5 or 7", self.peers.len()));
         }
         Ok(())
     }

@@ -70,7 +70,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     config.validate().map_err(|error| StartError::Usage(error.to_string()))?;
     let listener = listen(&env, &config.listen).await?;
     let bound = listener.address().map_err(|error| {
-        StartError::Failed(format!("cannot tell the address of {}: {error}", config.listen))
+        StartError::Failed(format!("cannot determine the address of {}: {error}", config.listen))
     })?;
     let address = advertised(&config, &bound);
     let node = raft::Node::start(env.clone(), raft_config(&config, &address)).await?;
@@ -170,7 +170,7 @@ impl Master {
     /// time is left.
     pub async fn shutdown(mut self) {
         if let Err(reason) = self.master.node.hand_over(true).await {
-            tracing::info!(%reason, "stopping without a successor");
+            tracing::info!(%reason, "stopping without a leadership transfer");
         }
         self.master.stop();
         let stop = async {
@@ -185,7 +185,7 @@ impl Master {
             self.master.node.shutdown().await;
         };
         if tokio::time::timeout(STOP, stop).await.is_err() {
-            tracing::warn!("stopped before everything had ended");
+            tracing::warn!("stopped before all tasks had ended");
             self.leader.abort();
             self.server.abort();
         }

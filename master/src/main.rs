@@ -14,9 +14,9 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
-/// The dfs master: keeps names, permissions and the map of chunks, alone or in a group of three or five.
+/// The dfs master: serves the namespace, permissions and chunk locations, alone or in a group of three or five.
 ///
-/// Exit status: 0 when it was told to stop, 1 when it could not go on, 2 for a wrong command line or configuration and
+/// Exit status: 0 after a requested stop, 1 after a fatal error, 2 for an invalid command line or configuration and
 /// for a data directory that belongs to another cluster or node.
 #[derive(Parser)]
 #[command(name = "dfs-master", version)]
@@ -37,36 +37,36 @@ struct Arguments {
     command: Option<Command>,
 }
 
-/// What an operator does besides serving.
+/// Maintenance commands.
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Write a consistent copy of all metadata to a file, from the leader, while the cluster works
+    /// Write a consistent copy of all metadata to a file, from the leader, while the cluster is running
     Backup {
-        /// Where to; there must be no such file yet
+        /// The backup file to create; it must not exist yet
         #[arg(value_name = "FILE")]
         out: PathBuf,
         /// How long the cluster keeps the file data that the backup refers to, as 12h or 7d; 0: not at all (default: 48h)
         #[arg(long, value_name = "DURATION", value_parser = keep)]
         keep: Option<Duration>,
     },
-    /// Make this master's empty data directory from a backup, as a group of one
+    /// Restore a backup into this master's empty data directory, as a group of one
     Restore {
-        /// Written by `dfs-master backup`, or a snapshot of a master that is lost
+        /// A file written by `dfs-master backup`, or a checkpoint of a lost master
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// Delete what was written after the backup as soon as its chunk daemons come; else it is kept until `forget-newer`
+        /// Delete what was written after the backup as soon as its chunk daemons attach; otherwise it is kept until `forget-newer`
         #[arg(long)]
         discard_newer: bool,
     },
-    /// Make this master, the only one left of several, a group of one with its own log and state
+    /// Recover from the loss of a majority: make this master a group of one with its own log and state
     Recover {
         /// Confirm that the other masters are lost, and will never run again with the data they had
         #[arg(long)]
         others_are_lost: bool,
     },
-    /// Have the cluster delete the chunks that were made after the backup it was restored from
+    /// Delete the chunks created after the backup that the cluster was restored from
     ForgetNewer,
-    /// Print the certificate by which clients know this cluster when tls = true; it is no secret
+    /// Print the certificate that clients use to verify this cluster when tls = true; it is not secret
     Authority,
 }
 
@@ -75,9 +75,9 @@ fn keep(text: &str) -> Result<Duration, String> {
         Ok(keep) if keep.as_secs() > BACKUP_KEEP_MAX_S => {
             Err(format!("at most {} days", BACKUP_KEEP_MAX_S / 86_400))
         }
-        Ok(keep) if keep.subsec_nanos() > 0 => Err("a whole number of seconds is needed".to_owned()),
+        Ok(keep) if keep.subsec_nanos() > 0 => Err("expected a whole number of seconds".to_owned()),
         Ok(keep) => Ok(keep),
-        Err(_) => Err("a duration with a unit is needed, as in 90m, 12h or 7d".to_owned()),
+        Err(_) => Err("expected a duration with a unit, such as 90m, 12h or 7d".to_owned()),
     }
 }
 
@@ -171,7 +171,7 @@ async fn carry_out(env: Env, config: &Config, command: Command) -> Result<String
 async fn serve(env: Env, config: Config) -> ExitCode {
     let mut signals = match Signals::new() {
         Ok(signals) => signals,
-        Err(error) => return fail(FAILED, &format!("cannot catch signals: {error}")),
+        Err(error) => return fail(FAILED, &format!("cannot install a signal handler: {error}")),
     };
     let start = dfs_master::start(env, config);
     let master: Master = tokio::select! {
@@ -222,7 +222,7 @@ impl Signals {
 /// Tells systemd, if it listens, how we are.
 fn tell(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "cannot tell systemd");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 

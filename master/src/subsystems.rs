@@ -53,7 +53,7 @@ impl Term for Subsystems {
             Err(error) => return Ok(Err(error)),
         };
         if let Err(error) = compact::release_all(master).await? {
-            return Ok(Err(error.during("giving up what another master compacted")));
+            return Ok(Err(error.during("abandoning the compactions of the previous leader")));
         }
         // What this master proposed before, and waits for no more, may still be on its way into the log. No note of leases may go from
         // there once the notes were read here.

@@ -46,7 +46,7 @@ grep -qE 'another backup is being taken|overwrites nothing|exists' "$WORK/one" "
 [[ -s $WORK/twice ]] || fail "two backups to one name leave none"
 head -c 32 /dev/urandom | base64 >"$WORK/other.key"
 sed "s|$HOME_DIR/cluster.key|$WORK/other.key|" "$CONF" >"$WORK/stranger.toml"
-refused 1 'the proof is wrong' dfs-master backup --config "$WORK/stranger.toml" "$WORK/stolen"
+refused 1 'the request signature is invalid' dfs-master backup --config "$WORK/stranger.toml" "$WORK/stolen"
 [[ $(cd "$WORK" && echo stolen* *.part) == 'stolen* *.part' ]] || fail "an unfinished backup is left"
 
 step "the cluster goes on: chunks are filled and sealed, a daemon is emptied"
@@ -72,8 +72,8 @@ whole[len(whole) // 2] ^= 4
 open(sys.argv[1] + "/damaged", "wb").write(whole)
 PY
 refused 2 'damaged' "${RESTORE[@]}" "$WORK/damaged"
-refused 2 'cut off' "${RESTORE[@]}" "$WORK/cut"
-refused 2 'not a snapshot' "${RESTORE[@]}" "$CONF"
+refused 2 'truncated' "${RESTORE[@]}" "$WORK/cut"
+refused 2 'not a checkpoint' "${RESTORE[@]}" "$CONF"
 refused 2 'No such file' "${RESTORE[@]}" "$WORK/nothing"
 refused 2 'is of cluster' dfs-master restore --config "$WORK/stranger.toml" "$WORK/backup"
 [[ ! -e $DATA/master-1 ]] || fail "a refused restore left $(ls "$DATA/master-1")"
@@ -130,13 +130,13 @@ done
 at_end() { kill -KILL "${old[@]}" 2>/dev/null || true; }
 # Who has seen nothing cannot know better; by its Raft term the old group can be told.
 wait_for 60 is 's["term"] < 1000000' || fail "the old masters do not lead: $(dfs status)"
-unheard() { grep -q 'this master is not listened to' "$HOME_DIR/log/mount.log"; }
+unheard() { grep -q 'ignoring this master' "$HOME_DIR/log/mount.log"; }
 wait_for 60 unheard || fail "the client says nothing of an old master"
 if timeout 3 mkdir "$MNT/in-the-past"; then fail "a client that has seen the restored cluster has changed the old one"; fi
 is 's["term"] < 1000000' || fail "the old masters do not lead any more: $(dfs status)"
 kill -KILL "${old[@]}"
 wait "${old[@]}" 2>/dev/null || true
-(($(grep -c 'this master is not listened to' "$HOME_DIR/log/mount.log") <= 2)) || fail "the client says it again and again"
+(($(grep -c 'ignoring this master' "$HOME_DIR/log/mount.log") <= 2)) || fail "the client says it again and again"
 for n in 2 3; do
     rm -rf "$DATA/master-$n"
     mv "$WORK/new/master-$n" "$DATA"

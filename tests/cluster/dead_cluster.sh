@@ -138,7 +138,7 @@ wait_for 60 again || fail "the cluster does not come back"
 
 # Leases have ended meanwhile, and the kernel is told to drop pages that programs are waiting for.
 hold hard
-wait_for 60 grep -q 'no word of the master for too long' "$WORK/second.log" || fail "caches are believed for ever"
+wait_for 60 grep -q 'no response from the master for too long' "$WORK/second.log" || fail "caches are believed for ever"
 kill -KILL "$(second)"
 wait_for 10 gone "$(second)" || fail "dfs-mount cannot be killed"
 refused 2 'Transport endpoint is not connected' ls "$SECOND"

@@ -237,7 +237,7 @@ fill "$lead"
 for _ in $(seq 20); do put; done
 other() { second=$(leader 2>/dev/null) && [[ $second && $second != "$lead" ]]; }
 wait_for 20 other || fail "master $lead still leads, and its disk is full"
-tries=$(grep -c "another one with room is to lead" "$HOME_DIR/log/master-$lead.log")
+tries=$(grep -c "transferring leadership to a master with free space" "$HOME_DIR/log/master-$lead.log")
 ((tries <= 2)) || fail "it took $tries attempts to hand over"
 for _ in $(seq 20); do put; done
 whole

@@ -36,7 +36,7 @@ refused 1 'in use by another process' dfs-master recover --config "$CONF" --othe
 crash master-1 master-2 master-3
 mkdir "$WORK/lost"
 for id in 1 2 3; do ((id == survivor)) || mv "$DATA/master-$id" "$WORK/lost"; done
-refused 2 "no master's data" dfs-master recover --config "$HOME_DIR/conf/master-$leader.toml" --others-are-lost
+refused 2 "no master data" dfs-master recover --config "$HOME_DIR/conf/master-$leader.toml" --others-are-lost
 [[ ! -e $DATA/master-$leader ]] || fail "a refused recovery made $DATA/master-$leader"
 dfs-master recover --config "$CONF" --others-are-lost || fail "not recovered"
 [[ -e $DATA/master-$survivor/before-recovery/IDENTITY ]] || fail "what was there before is gone"

@@ -35,7 +35,7 @@ dfs sync "$MNT"
 clean --deep
 grep -E 'replicas checked' "$WORK/fsck"
 echo "some other cluster's key" >"$WORK/other.key"
-refused 1 'the proof is wrong' dfs fsck --cluster-key-file "$WORK/other.key"
+refused 1 'the request signature is invalid' dfs fsck --cluster-key-file "$WORK/other.key"
 
 step "a daemon dies: its replicas are made anew on others"
 lost=$(node chunkd-2)

@@ -44,7 +44,7 @@ dfs sync "$MNT"
 half_dead() { read -r chunks bytes _ < <(gc --dry-run) && ((chunks > 0 && bytes > before / 3)); }
 wait_for 30 half_dead || fail "gc --dry-run sees $chunks half-dead chunks, $bytes bytes of $before"
 dfs gc "${KEY[@]}" --dry-run
-refused 1 'the proof is wrong' bash -c 'echo "the key of another cluster" >"$1"; exec dfs gc --cluster-key-file "$1"' _ "$WORK/other.key"
+refused 1 'the request signature is invalid' bash -c 'echo "the key of another cluster" >"$1"; exec dfs gc --cluster-key-file "$1"' _ "$WORK/other.key"
 
 step "a program has files open and has read a little: this client knows where their bytes are now"
 cat >"$WORK/holder.py" <<'PY'

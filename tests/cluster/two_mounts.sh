@@ -105,7 +105,7 @@ read -r session leases <<<"$(sessions)"
 ((leases > 0)) || fail "no leases are shown"
 refused 1 'no session 999999' dfs client evict 999999 --cluster-key-file "$HOME_DIR/cluster.key"
 printf 'the key of another cluster' >"$WORK/other.key"
-refused 1 'proof is wrong' dfs client evict "$session" --cluster-key-file "$WORK/other.key"
+refused 1 'signature is invalid' dfs client evict "$session" --cluster-key-file "$WORK/other.key"
 timeout 60 dfs client evict "$session" --cluster-key-file "$HOME_DIR/cluster.key" || fail "the session does not end"
 echo evicted >"$MNT/frozen/read"
 back() { [[ $(cat "$SECOND/frozen/read" 2>/dev/null) == evicted ]]; }

@@ -228,7 +228,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::EpochUnchecked => (Scenario::Late, "I4:", 1),
         Defect::AnswersLost => (Scenario::World, "I7:", 1),
         Defect::PreparedDropped => (Scenario::Power, "I8:", 1),
-        Defect::PurgedEarly => (Scenario::World, "no readable snapshot", 1),
+        Defect::PurgedEarly => (Scenario::World, "no readable checkpoint", 1),
         Defect::WipedMasterCounts => (Scenario::Wipes, "I11:", 1),
         Defect::RollbackUnnoticed => (Scenario::Rollbacks, "I11:", 1),
         Defect::SlowAppendResent => (Scenario::SlowLink, "slow link:", 1),

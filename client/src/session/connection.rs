@@ -139,14 +139,14 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
     };
     let (stream, first) = match timeout(WELCOME, opening).await {
         Ok(Ok((stream, Some(first)))) => (stream, first),
-        Ok(Ok((_, None))) => return End::Failed("closed the stream without a word".to_owned()),
+        Ok(Ok((_, None))) => return End::Failed("closed the stream without a response".to_owned()),
         Ok(Err(status)) => return End::Failed(rpc::root_cause(&status)),
         Err(_) => return End::Failed(format!("connected, but no welcome within {WELCOME:?}")),
     };
     if let Err(cause) = shared.of_this_history(&first) {
         // Whatever it says is of the past, also that the session is unknown. The same is told once, not each second.
         if route.is_news(address) {
-            tracing::warn!(%address, %cause, "this master is not listened to");
+            tracing::warn!(%address, %cause, "ignoring this master");
         }
         return End::Failed(cause);
     }
@@ -213,7 +213,7 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
                         return refused;
                     }
                     if shared.received(frame) {
-                        return lost("the master lost the lead".to_owned());
+                        return lost("the master lost leadership".to_owned());
                     }
                 }
                 Ok(None) | Err(_) if shared.goodbye_sent() => return End::Closed,

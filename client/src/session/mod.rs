@@ -85,7 +85,7 @@ impl Session {
             Err(_) => Err(FsError::new(
                 ErrorCode::ErrorTimedOut,
                 format!(
-                    "no master took the session within {:?}: {}",
+                    "no master accepted the session within {:?}: {}",
                     config.connect_timeout,
                     shared.state().connection.cause
                 ),
@@ -276,7 +276,7 @@ impl Session {
                 Err(error) => Err(error),
             };
             if let Err(error) = sent {
-                tracing::debug!(%error, "the session has ended before something was given back");
+                tracing::debug!(%error, "the session ended before a release was sent");
             }
         });
         Ok(())

@@ -226,7 +226,7 @@ impl SessionState {
             let Some(mut pending) = self.remove(seq, &mut outcome.freed) else { continue };
             let error = FsError::new(
                 ErrorCode::ErrorIo,
-                "sessions expire again and again before the answer comes: the change may or may not have been made",
+                "sessions expired repeatedly before the response arrived: the change may or may not have been made",
             );
             self.async_meta.undo(&pending.request, &error, &mut outcome);
             if let Some(reply) = pending.reply.take() {

@@ -279,7 +279,7 @@ impl SessionState {
                     grant = reply.grant,
                     ?read,
                     ?write,
-                    "leases came with an answer"
+                    "a response granted leases"
                 );
             }
             for (kind, inos) in [(Kind::Read, &reply.read_leases), (Kind::Write, &reply.write_leases)] {
@@ -349,7 +349,7 @@ impl SessionState {
         clean: impl FnOnce() -> bool,
     ) -> Result<(), Unclean> {
         if let Some(grant) = self.leasing.leases.left_behind(ino, term, keep, clean)? {
-            tracing::trace!(%ino, grant, ?keep, "a lease is given back");
+            tracing::trace!(%ino, grant, ?keep, "returning a lease");
             self.tell_locks(ino.get());
             if keep.is_none() {
                 // Nothing else keeps the inode for those who have it open.

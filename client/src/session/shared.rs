@@ -305,7 +305,7 @@ impl Shared {
         // Who does not lead has no term to tell.
         if term != 0 && term < newest {
             return Err(format!(
-                "it leads in term {term}, but this client has seen term {newest}: its data is of before"
+                "it leads in term {term}, but this client has seen term {newest}: its data is stale"
             ));
         }
         Ok(())

@@ -91,11 +91,11 @@ impl AsyncMeta {
             let range = match session.change(&own_cred(), asked).await.result {
                 Ok(answer::Body::Inos(range)) => Some(range.from..range.to),
                 Ok(other) => {
-                    tracing::warn!(?other, "numbers for inodes were answered with something else");
+                    tracing::warn!(?other, "unexpected response to an inode number reservation");
                     None
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "no numbers for inodes");
+                    tracing::debug!(%error, "cannot reserve inode numbers");
                     None
                 }
             };
@@ -494,7 +494,7 @@ impl ClientState {
     /// A change was not made that a program was told of: nothing that it touched is believed any more.
     pub(super) async fn undo(&self, undone: &FailedOp) {
         let FailedOp { change, made, touched, error } = undone;
-        tracing::error!(?change, %error, "a change was not made although its program was told so");
+        tracing::error!(?change, %error, "asynchronous metadata operation failed after it was acknowledged");
         for entry in change.describe().names() {
             self.cache.forget_name(entry.parent, entry.name);
         }

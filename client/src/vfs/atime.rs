@@ -105,7 +105,7 @@ impl ClientState {
             let touch = mutation::Op::Touch(v1::Touch { items: batch.to_vec() });
             let answer = self.master.mutate(&own_cred(), touch).await;
             if let Err(error) = &answer {
-                tracing::debug!(%error, "access times were not kept");
+                tracing::debug!(%error, "access times were not saved");
             }
             for read in batch {
                 // In this order: a reader in between must not see the old time and note a new one.

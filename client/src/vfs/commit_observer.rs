@@ -60,7 +60,7 @@ impl CommitObserver {
         let unsure = self.unsure().remove(&ino).unwrap_or_default();
         // The last commits in the old session may have happened: those were this client's own changes.
         if !is_own(&unsure, version, &attr) {
-            let text = "the session was lost, and somebody else has changed the file since: what was written is lost";
+            let text = "the session was lost and another client has since changed the file: buffered writes are lost";
             tracing::error!(%ino, was = version, is = attr.version, "{text}");
             return Err(FsError::new(ErrorCode::ErrorIo, text));
         }

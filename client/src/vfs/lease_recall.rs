@@ -97,7 +97,7 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                 SessionEvent::Store => inner.data.hurry(),
                 SessionEvent::Doubt(ino) => {
                     // Bytes of it were committed in the same moment, or this machine's clock is ahead.
-                    tracing::debug!(%ino, "an inode is not what programs were told");
+                    tracing::debug!(%ino, "an inode differs from the attributes that the client reported to applications");
                     inner.cache.disown_attr(ino);
                 }
                 SessionEvent::Tell(ask) => {
@@ -129,7 +129,7 @@ impl ClientState {
             && term.is_some()
             && let Err(error) = self.session.leased_changes_made(ino).await
         {
-            tracing::debug!(%ino, %error, "the session has ended before a lease was given back");
+            tracing::debug!(%ino, %error, "the session ended before a lease was returned");
         }
         // Pages first: what programs changed in shared mappings comes back, and is kept, and committed before others go on. No
         // other bytes are kept from the moment of the recall on.
@@ -179,7 +179,9 @@ impl ClientState {
         match tokio::time::timeout(WRITE_BACK, self.data.flush(ino)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => self.data.keep_error(ino, error),
-            Err(_) => tracing::debug!(%ino, "bytes of a shared mapping are committed after others went on"),
+            Err(_) => {
+                tracing::debug!(%ino, "committing writes of a shared mapping after other clients proceeded")
+            }
         }
     }
 
@@ -205,9 +207,9 @@ impl ClientState {
         }
         // What has come since a flush that went well is not what this was about.
         if !flushed && self.data.dirty(ino).is_some() && !self.data.is_durable(ino) {
-            tracing::error!(%ino, error = ?untold.error, "bytes could not be written when somebody else wanted the file: they are lost");
+            tracing::error!(%ino, error = ?untold.error, "write-back failed during a lease recall; buffered writes are lost");
             self.data.discard(ino);
-            let text = "written bytes were lost: somebody else wanted the file";
+            let text = "buffered writes were lost during a lease recall";
             untold.error.get_or_insert_with(|| FsError::new(ErrorCode::ErrorIo, text));
         }
     }
@@ -237,7 +239,7 @@ impl ClientState {
             // It goes on when nobody waits any more: an error must not get lost on the way.
             let settling = tokio::spawn(async move { inner.settle_lost(ino).await });
             if tokio::time::timeout(LOOK_WAIT, settling).await.is_err() {
-                tracing::debug!(%ino, "what it looks like with the bytes that are kept here is not known yet");
+                tracing::debug!(%ino, "the file's attributes with its buffered writes are not known yet");
             }
         }
     }
@@ -246,7 +248,7 @@ impl ClientState {
     /// without a time-out, are not to be read any more.
     fn drop_pages_of_all(&self) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
-        tracing::warn!("no word of the master for too long: nothing cached is believed until there is");
+        tracing::warn!("no response from the master for too long; not using the cache until it responds");
         let all = self.session.leases().all().into_iter();
         let (dirs, files) = all.partition(|ino| self.is_known_dir(*ino));
         forget_all(&kernel, dirs, files);

@@ -188,7 +188,7 @@ impl Client {
         let flushed = flushed.and(self.inner.session.caught_up().await);
         // A courtesy: it must not hold up a sync while no master answers.
         if tokio::time::timeout(COURTESY, self.inner.send_touches()).await.is_err() {
-            tracing::debug!("access times were not kept: no answer");
+            tracing::debug!("access times were not saved: no response");
         }
         flushed
     }
@@ -264,7 +264,7 @@ fn attr_of(attr: Option<Attr>) -> FsResult<Attr> {
 
 /// An answer of the wrong kind: a fault of the master, never of the program.
 fn unexpected(body: &v1::answer::Body) -> FsError {
-    FsError::new(ErrorCode::ErrorIo, format!("the master answered something else than was asked: {body:?}"))
+    FsError::new(ErrorCode::ErrorIo, format!("unexpected response from the master: {body:?}"))
 }
 
 fn check_name(name: &[u8]) -> FsResult<()> {

@@ -78,7 +78,9 @@ pub async fn backup_and_keep(
     let mut at = 0;
     while let Some(part) = next_part(&mut parts, &address).await? {
         if !config.key.verify(PART, &part_bytes(now_ms, at, part.last, &part.data), &part.proof) {
-            return Err(failed(format!("{address}: a part of the backup has a wrong proof")));
+            return Err(failed(format!(
+                "{address}: a part of the backup has an invalid signature: check the cluster key"
+            )));
         }
         draft.add(env, &part.data).await?;
         at += part.data.len() as u64;
@@ -113,7 +115,7 @@ async fn next_part(
     match timeout(bound, parts.message()).await {
         Ok(Ok(part)) => Ok(part),
         Ok(Err(status)) => Err(failed(format!("{address}: {}", status.message()))),
-        Err(_) => Err(failed(format!("{address}: nothing came for {bound:?}"))),
+        Err(_) => Err(failed(format!("{address}: no data received for {bound:?}"))),
     }
 }
 
@@ -152,12 +154,13 @@ impl Draft {
             file.sync_all()?;
             let (found, index) = file::check(&path)?;
             if found != cluster {
-                return Err(io::Error::other(format!("it is of cluster {found}, not of {cluster}")));
+                return Err(io::Error::other(format!("it belongs to cluster {found}, not to {cluster}")));
             }
             // Not over a file that somebody has made meanwhile.
             let named = fs::hard_link(&path, &out);
-            named
-                .map_err(|error| io::Error::other(format!("cannot be called {}: {error}", out.display())))?;
+            named.map_err(|error| {
+                io::Error::other(format!("cannot be renamed to {}: {error}", out.display()))
+            })?;
             fs::remove_file(&path)?;
             fs::File::open(dir)?.sync_all()?;
             Ok(index)
@@ -227,14 +230,13 @@ fn restore_of(env: &Env, config: &Config, file: &Path, discard_newer: bool) -> R
 /// `Usage` without the confirmation; see `quorum_recovery.rs`.
 pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<String, StartError> {
     if !confirmed {
-        let text = "what only the other masters have is lost for good, and they must never run again with their data: say so \
-                    with --others-are-lost";
+        let text = "changes that only the other masters have will be lost permanently, and those masters must never run again with their data: confirm with --others-are-lost";
         return Err(StartError::Usage(text.to_owned()));
     }
     let restore = restore_of(env, config, Path::new(""), false);
     let done = quorum_recovery::recover(env, restore, config.state_cache_bytes).await?;
     Ok(format!(
-        "{}: {} files and {} chunks as of log entry {}; this master is a group of one; what was there before is in {}",
+        "{}: {} files and {} chunks as of log entry {}; this master is a group of one; the previous data is in {}",
         config.data.display(),
         done.files,
         done.chunks,

@@ -41,7 +41,9 @@ impl Backup {
                 bytes
             }
             Piece::End => writer.finish()?.take(),
-            Piece::Cancelled => return Err(io::Error::other("another leader's state came")),
+            Piece::Cancelled => {
+                return Err(io::Error::other("the stream switched to another leader's state"));
+            }
         };
         Ok(Some(bytes.into()))
     }
@@ -53,7 +55,7 @@ impl Backup {
 /// When it cannot be read, or is damaged, cut off or of another format: one line, without the file's name.
 pub fn check(path: &Path) -> io::Result<(String, u64)> {
     let row = CheckpointData::file(path)?.verify().map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => files::invalid("it is cut off, or no backup at all"),
+        io::ErrorKind::UnexpectedEof => files::invalid("it is truncated, or not a backup"),
         _ => error,
     })?;
     let index = row.last().map_or(0, |last| last.index);

@@ -39,7 +39,7 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
     if dir.join("IDENTITY").exists() {
         if before.exists() && !dir.join(RECOVERY).exists() {
             let text = format!(
-                "data directory {}: {BEFORE} is there from an earlier recovery: move it away",
+                "data directory {}: {BEFORE} is left from an earlier recovery: move it away",
                 dir.display()
             );
             return Err(StartError::Usage(text));
@@ -57,10 +57,7 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
         .map_err(failed)?;
         drop(lock);
     } else if !dir.join(RECOVERY).exists() {
-        return Err(StartError::Usage(format!(
-            "data directory {}: there is no master's data in it",
-            dir.display()
-        )));
+        return Err(StartError::Usage(format!("data directory {}: it holds no master data", dir.display())));
     }
     if !dir.join(RESTORING).exists() {
         move_away(&dir, &before).map_err(failed)?;
@@ -83,7 +80,7 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
     let opened = opened.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))?;
     if opened.joining.active() {
         return Err(StartError::Usage(format!(
-            "data directory {}: its master had not caught up with the others: it has not what they had",
+            "data directory {}: its master had not caught up with the others: recover another master, or restore a backup",
             restore.dir.display()
         )));
     }

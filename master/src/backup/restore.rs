@@ -167,7 +167,7 @@ impl Restore {
         }
         writer.block(&rows)?;
         snapshots.keep(writer.finish()?, &self.cluster)?;
-        cluster.ok_or_else(|| files::invalid("the backup is of a cluster that had not begun"))
+        cluster.ok_or_else(|| files::invalid("the backup is of an uninitialised cluster"))
     }
 
     /// Terms and numbers are counted by the clock: one that is behind would begin a history that daemons and masters take for
@@ -175,7 +175,8 @@ impl Restore {
     fn check_clock(&self, backup_seconds: i64, backup_term: u64) -> io::Result<()> {
         let now_seconds = i64::try_from(self.now_ms / 1000).unwrap_or(i64::MAX);
         if now_seconds < backup_seconds || self.now_ms <= backup_term {
-            let behind = "the clock of this machine is behind the time of the backup: set it right first";
+            let behind =
+                "the clock of this machine is behind the time of the backup: correct the clock first";
             return Err(files::invalid(behind));
         }
         Ok(())
@@ -195,7 +196,7 @@ impl Restore {
 /// Takes away what a restore that did not come to its end has left.
 fn clear(dir: &Path) -> io::Result<()> {
     if dir.join("IDENTITY").exists() {
-        return Err(io::Error::other("it has become a master's"));
+        return Err(io::Error::other("a master has started to use it"));
     }
     for name in ["snapshots", "log"] {
         match fs::remove_dir_all(dir.join(name)) {

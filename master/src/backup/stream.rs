@@ -56,7 +56,7 @@ async fn run(
     let mut ended = backups.leader.ended();
     let result = tokio::select! {
         result = send(backups, call_ms, hold, parts) => result,
-        _ = ended.wait_for(|ended| *ended) => Err(Status::unavailable("this master does not lead any more")),
+        _ = ended.wait_for(|ended| *ended) => Err(Status::unavailable("this master is no longer the leader")),
     };
     match result {
         Ok(bytes) => tracing::info!(bytes, backup = hold.map(|hold| hold.id), "a backup was taken"),
@@ -83,7 +83,7 @@ async fn send(
         .master
         .confirm()
         .await
-        .map_err(|_| Status::unavailable("this master does not lead any more"))?;
+        .map_err(|_| Status::unavailable("this master is no longer the leader"))?;
     let env = &backups.leader.master.env;
     let failed = |error: std::io::Error| Status::internal(format!("reading the state: {error}"));
     let node = Arc::clone(&backups.leader.master.node);
@@ -104,8 +104,10 @@ async fn send(
         let bound = Duration::from_millis(BACKUP_PROGRESS_MS);
         match tokio::time::timeout(bound, parts.send(Ok(part))).await {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(Status::cancelled("nobody listens any more")),
-            Err(_) => return Err(Status::deadline_exceeded(format!("nothing was taken for {bound:?}"))),
+            Ok(Err(_)) => return Err(Status::cancelled("the receiver disconnected")),
+            Err(_) => {
+                return Err(Status::deadline_exceeded(format!("the receiver read nothing for {bound:?}")));
+            }
         }
         if last {
             return Ok(offset);

@@ -87,7 +87,7 @@ impl Jobs {
         if inner.known[lane].len() >= JOBS_MAX {
             static FULL: Seldom = Seldom::new();
             if let Some(unsaid) = FULL.now() {
-                tracing::warn!(?job, unsaid, "too many jobs wait: left for later");
+                tracing::warn!(?job, unsaid, "the job queue is full; deferring the job");
             }
             if let Job::Mend { node, .. } | Job::Delete { node, .. } = job {
                 inner.unheard.insert(node);

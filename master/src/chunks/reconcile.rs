@@ -62,7 +62,7 @@ pub(super) async fn mend(manager: &ChunkManager, node: NodeId, id: ChunkId) -> R
         }
         Err(OrderError::Refused(error)) if listed => note_flaw(manager, id, node, &error),
         Err(OrderError::Refused(error)) => {
-            tracing::info!(chunk = %id, node = nodes::hex(node), %error, "a replica that does not count cannot be closed");
+            tracing::info!(chunk = %id, node = nodes::hex(node), %error, "cannot close an uncounted replica");
             return Ok(After::Another(Job::Delete { node, chunk: id }));
         }
         // What is missing altogether is not reported again.

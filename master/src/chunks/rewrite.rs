@@ -60,14 +60,14 @@ pub async fn make<'t>(
     let Some(nodes) = choose(manager, what) else {
         tracing::debug!(
             chunk = what.sources.first().map(|chunk| chunk.chunk),
-            "there is no place to copy its bytes to"
+            "no chunk daemon can take the rewritten data"
         );
         return Ok(Err(RewriteError::NoPlace));
     };
     let id = match manager.leader.master.system(system::Op::ReserveChunk(v1::ReserveChunk {})).await? {
         Ok(system_answer::Body::Chunks(list)) if list.chunks.len() == 1 => ChunkId(list.chunks[0]),
         other => {
-            tracing::warn!(?other, "no number for a new chunk");
+            tracing::warn!(?other, "cannot reserve a chunk id");
             return Ok(Err(RewriteError::Failed));
         }
     };
@@ -89,7 +89,7 @@ impl RewrittenChunk<'_> {
     pub async fn give_up(self) -> Result<(), NotLeading> {
         let release = v1::ReleaseChunks { chunks: vec![self.id.get()] };
         if let Err(error) = self.manager.leader.master.system(system::Op::ReleaseChunks(release)).await? {
-            tracing::warn!(chunk = %self.id, %error, "a number was not released");
+            tracing::warn!(chunk = %self.id, %error, "a reserved chunk id was not released");
         }
         for node in self.nodes() {
             self.manager.jobs.add(Job::Delete { node, chunk: self.id }, false);
@@ -168,13 +168,13 @@ async fn gather(
             Ok(done) => {
                 let same = |other: &OrderDone| (other.length, other.checksum) == (done.length, done.checksum);
                 if done.length != what.length || !alike.as_ref().is_none_or(same) {
-                    tracing::error!(chunk = %id, node = hex(*node), "replicas of a new chunk differ: it is given up");
+                    tracing::error!(chunk = %id, node = hex(*node), "replicas of a new chunk differ; abandoning it");
                     end = Err(RewriteError::Failed);
                 }
                 alike = Some(done);
             }
             Err(error) => {
-                tracing::warn!(chunk = %id, node = hex(*node), %error, "a new chunk was not made");
+                tracing::warn!(chunk = %id, node = hex(*node), %error, "a rewrite did not create its chunk");
                 let lacking = matches!(&error, OrderError::Refused(error)
                     if matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk));
                 end = Err(if lacking { RewriteError::Lacking } else { RewriteError::Failed });

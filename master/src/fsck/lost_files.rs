@@ -41,14 +41,14 @@ pub fn tell(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
         let path = paths.get(&ino).filter(|path| path.len() <= PATH_MAX);
         let name = path.map_or_else(String::new, |path| format!(" {:?}", String::from_utf8_lossy(path)));
         let what = if may_return {
-            format!("may lack bytes: no chunk daemon that is there has all of chunk {chunk}")
+            format!("may lack bytes: no available chunk daemon has all of chunk {chunk}")
         } else {
             format!("has lost bytes: no replica of chunk {chunk} is left")
         };
         lines.push(format!("file{name} (inode {ino}) {what}"));
     }
     if untold > 0 {
-        lines.push(format!("of {untold} more chunks that are lost or away not all files are named"));
+        lines.push(format!("the file list is incomplete for {untold} more lost or unavailable chunks"));
     }
     Ok(lines)
 }

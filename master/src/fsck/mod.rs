@@ -53,7 +53,9 @@ pub async fn run(namespace: Arc<Namespace>, wish: Options, replies: Replies, _al
     };
     let last = match result {
         Ok(()) => return,
-        Err(Stop::NotLeading) => Status::unavailable("this master does not lead any more: nothing is proved"),
+        Err(Stop::NotLeading) => {
+            Status::unavailable("this master lost leadership during the check: run it again")
+        }
         Err(Stop::Failed(error)) => Status::internal(error.to_string()),
     };
     // Whoever asked may have gone.
@@ -111,7 +113,8 @@ async fn check(namespace: &Arc<Namespace>, wish: Options, replies: &Replies) -> 
     if !lost.is_empty() {
         let kv = namespace.kv();
         let files = namespace.leader.master.env.blocking(move || lost_files::tell(&*kv, &lost)).await;
-        let files = files.map_err(|error| store_failed("looking whose bytes are lost or away", &error))?;
+        let files =
+            files.map_err(|error| store_failed("finding files with lost or unavailable data", &error))?;
         tell(replies, &mut reply, &files).await?;
     }
     reply.done = true;
@@ -213,7 +216,9 @@ async fn check_state(leader: &LeaderState, reply: &mut FsckReply) -> FsResult<Fi
                         true
                     }
                     Piece::End => false,
-                    Piece::Cancelled => return Err(std::io::Error::other("another leader's state came")),
+                    Piece::Cancelled => {
+                        return Err(std::io::Error::other("the stream switched to another leader's state"));
+                    }
                 };
                 Ok((so_far, more))
             })
@@ -273,7 +278,7 @@ async fn check_replica(
         Some(flaw) if listed => {
             let what = match flaw {
                 Flaw { missing: true, .. } => "missing",
-                Flaw { away: true, .. } => "on a disk that hangs",
+                Flaw { away: true, .. } => "on a stalled disk",
                 Flaw { .. } => "damaged",
             };
             let problem = format!("chunk {id}: its replica on chunk daemon {:016x} is {what}", node.get());

@@ -54,7 +54,7 @@ pub async fn mend_state(
 }
 
 fn unfinished(error: &tokio::task::JoinError) -> FsError {
-    FsError::new(ErrorCode::ErrorIo, format!("mending was not finished: {error}"))
+    FsError::new(ErrorCode::ErrorIo, format!("the repair did not finish: {error}"))
 }
 
 /// Has some faults mended, while nobody caches anything of the inodes that they are about. None: they are left as they are.
@@ -67,7 +67,7 @@ async fn mend(
     let (mut touched, mut faults) = (Vec::new(), Vec::with_capacity(found.len()));
     for fault in found {
         let inos = state::mended_inodes(&*namespace.kv(), std::slice::from_ref(&fault));
-        let inos = inos.map_err(|error| leader::store_failed("reading what is mended", &error))?;
+        let inos = inos.map_err(|error| leader::store_failed("reading the rows to repair", &error))?;
         // A claim on these would wait for chunk daemons that may be lost, and hold up the others.
         if !inos.iter().any(|ino| namespace.tables().leases.awaits_sealing(*ino)) {
             touched.extend(inos);
@@ -144,7 +144,7 @@ pub async fn await_replicas(
         // Very many may have been made anew while others were still being asked for.
         for some in gone.chunks(PROBLEMS_AT_ONCE) {
             reply.mended =
-                some.iter().map(|flawed| format!("{}, and was made anew", flawed.problem)).collect();
+                some.iter().map(|flawed| format!("{}, and was re-replicated", flawed.problem)).collect();
             send(replies, reply).await?;
             end = Instant::now() + patience;
         }

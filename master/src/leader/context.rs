@@ -114,7 +114,7 @@ impl MasterContext {
     /// is in a box: thousands may be on their way, and each step would have room for a copy.
     pub async fn propose_in_turn<T>(&self, command: Box<Command>, turn: T) -> Result<Applied, NotLeading> {
         let lost = |error| {
-            tracing::debug!(%error, "a proposal was not carried out");
+            tracing::debug!(%error, "a proposal failed");
             self.leader()
         };
         let lined_up = self.node.line_up(command).await.map_err(lost)?;

@@ -54,7 +54,7 @@ pub fn warnings(masters: &[MasterStatus], is_silent: impl Fn(u64) -> bool) -> Ve
     let voters = masters.iter().filter(|master| master.voter).count();
     let mut warnings = Vec::new();
     if voters.is_multiple_of(2) {
-        warnings.push(format!("{voters} masters vote, which outlive no more failures than {}", voters - 1));
+        warnings.push(format!("{voters} masters vote, which tolerate no more failures than {}", voters - 1));
     }
     for master in masters.iter().filter(|master| is_silent(master.id)) {
         warnings.push(format!("master {} at {} does not answer", master.id, master.address));

@@ -41,5 +41,5 @@ pub(super) fn store_failed(what: &str, error: &std::io::Error) -> FsError {
 
 /// The status that makes an operator's tool find the leader and retry.
 pub fn not_here() -> Status {
-    Status::unavailable("this master does not lead any more")
+    Status::unavailable("this master is no longer the leader")
 }

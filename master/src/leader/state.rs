@@ -94,7 +94,7 @@ pub async fn load_or_init_cluster(master: &MasterContext) -> Result<FsResult<v1:
             level: if level == FeatureLevel::V1 { 0 } else { level.get() },
         };
         if let Err(error) = master.system(system::Op::Init(init)).await? {
-            return Ok(Err(error.during("giving the new cluster its settings")));
+            return Ok(Err(error.during("initialising the new cluster's settings")));
         }
         cluster = match state::cluster_row(&*kv) {
             Ok(row) => row,

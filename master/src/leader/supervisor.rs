@@ -114,7 +114,7 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
             }
         };
         if let Some(term) = term {
-            tracing::info!(term = number, "not leading any more");
+            tracing::info!(term = number, "no longer the leader");
             supervisor.current.send_replace(None);
             term.end();
         }

@@ -252,7 +252,8 @@ fn ask_for_names(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Opt
         Some(op) => state::names_shown(&*link.namespace.kv(), op),
         None => Ok(Vec::new()),
     };
-    let broken = |error| (failed(store_failed("looking whose names are shown", &error)), None);
+    let broken =
+        |error| (failed(store_failed("finding the directories whose names a query returns", &error)), None);
     let mut before = match dirs() {
         Ok(before) => before,
         Err(error) => return broken(error),
@@ -295,7 +296,7 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
             }
             answer
         }
-        Err(error) => failed(store_failed("answering a question", &error)),
+        Err(error) => failed(store_failed("answering a query", &error)),
     }
 }
 
@@ -532,7 +533,7 @@ pub async fn take_lease(link: Arc<SessionLink>, seq: u64, take: v1::TakeLease) -
     if link.namespace.tables().leases.is_full(link.session, ino) {
         // Whoever reads can do without; whoever writes tries again.
         let code = if kind == Kind::Read { ErrorCode::ErrorNoLocks } else { ErrorCode::ErrorUnavailable };
-        return refused(FsError::new(code, "all leases are taken; some are asked back"));
+        return refused(FsError::new(code, "the lease table is full; recalling some leases"));
     }
     claim::take(&link, ino, kind).await?;
     link.namespace.leader.master.confirm().await?;

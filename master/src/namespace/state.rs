@@ -132,7 +132,7 @@ impl Namespace {
         let id = match self.leader.master.system(system::Op::OpenSession(open)).await? {
             Ok(system_answer::Body::Session(id)) => SessionId(id),
             Ok(other) => {
-                let text = format!("opening a session was answered {other:?}");
+                let text = format!("unexpected response to opening a session: {other:?}");
                 return Ok(Err(FsError::new(ErrorCode::ErrorIo, text)));
             }
             Err(error) => return Ok(Err(error)),

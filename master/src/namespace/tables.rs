@@ -118,7 +118,7 @@ impl SessionTables {
         if !session.fenced {
             session.fenced = true;
             session.generation.send_modify(|generation| *generation += 1);
-            tracing::warn!(session = %id, client = session.row.client, "a session is cut off: it does not give a lease back, or is evicted");
+            tracing::warn!(session = %id, client = session.row.client, "disconnecting a session: it did not return a lease, or was evicted");
         }
         true
     }

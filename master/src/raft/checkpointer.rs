@@ -34,7 +34,7 @@ pub(super) async fn snapshot_what_the_log_lacks(
         tracing::warn!(
             ?applied,
             ?last,
-            "the log ends before the state does: its last entries were lost, the state has them"
+            "the Raft log ends before the state store: its last entries were lost, but are already applied"
         );
     }
     if applied > last || newest < purged {
@@ -55,13 +55,13 @@ pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
         }
         room.borrow_and_update();
         while !shared.has_room_for_a_snapshot() {
-            tracing::warn!("no snapshot is made: there is no room on the disk");
+            tracing::warn!("skipping the checkpoint because the disk is full: free space on it");
             if timeout(ROOM_AGAIN, room.changed()).await.is_ok_and(|changed| changed.is_err()) {
                 return;
             }
         }
         if let Err(error) = raft.trigger().snapshot().await {
-            tracing::debug!(%error, "no snapshot was made");
+            tracing::debug!(%error, "the checkpoint failed");
             return;
         }
         // Raft passes over a trigger while it writes a snapshot, so the next one may be too old. One that fails is not tried again until
@@ -124,7 +124,7 @@ impl CheckpointBuilder {
         let (shared, number) = (Arc::clone(&self.shared), self.number);
         let begun = shared.env.clock.boot();
         let header = AppliedRow::of_snapshot(&self.meta, &shared.cluster);
-        tracing::info!(snapshot = %self.meta.snapshot_id, "a snapshot is begun");
+        tracing::info!(snapshot = %self.meta.snapshot_id, "checkpoint started");
         let name = format!("build-{number}");
         let env = shared.env.clone();
         let mut writer = {
@@ -156,7 +156,7 @@ impl CheckpointBuilder {
         let (kept, older) = env.blocking(keep).await?;
         shared.note_snapshot(&kept)?;
         let took_ms = (shared.env.clock.boot() - begun).as_millis();
-        tracing::info!(snapshot = %kept.0.snapshot_id, bytes = kept.1.length()?, %took_ms, "a snapshot was written");
+        tracing::info!(snapshot = %kept.0.snapshot_id, bytes = kept.1.length()?, %took_ms, "a checkpoint was written");
         shared.purge.send_replace(older);
         Ok(Some(kept))
     }
@@ -173,7 +173,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
             Ok(None) => self.shared.newest(),
             // Somebody else has filled the disk meanwhile. The log is whole: a snapshot may be made later.
             Err(error) if is_full(&error) => {
-                tracing::error!(%error, "no snapshot is made: there is no room on the disk");
+                tracing::error!(%error, "skipping the checkpoint because the disk is full: free space on it");
                 self.shared.newest()
             }
             Err(error) => Err(error),

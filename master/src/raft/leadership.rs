@@ -117,7 +117,7 @@ impl LeadershipWatcher {
             Err(error) => error.to_string().replace('\n', " "),
             Ok(()) => "Raft has ended unexpectedly".to_owned(),
         };
-        tracing::error!(%reason, "this master cannot go on and stops");
+        tracing::error!(%reason, "fatal error; this master is stopping");
         self.fails.send_replace(Some(reason));
     }
 

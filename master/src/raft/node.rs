@@ -377,7 +377,7 @@ impl Node {
         }
         match timeout(STOP_TIME, self.raft.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "Raft ended badly"),
+            Ok(Err(error)) => tracing::warn!(%error, "Raft stopped with an error"),
             Err(_) => tracing::warn!("Raft did not end within {STOP_TIME:?}"),
         }
         for task in tasks {
@@ -422,7 +422,7 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
         max_in_snapshot_log_to_keep: u64::MAX,
         ..Config::default()
     };
-    settings.validate().map_err(|error| StartError::Usage(format!("Raft's times: {error}")))
+    settings.validate().map_err(|error| StartError::Usage(format!("invalid Raft timeouts: {error}")))
 }
 
 /// Begins a task without which a leader answers nobody, while the others believe that it leads: if it panics, this master stops.
@@ -432,7 +432,7 @@ fn spawn_vital(
 ) -> JoinHandle<()> {
     tokio::spawn(async move {
         if AssertUnwindSafe(work).catch_unwind().await.is_err() {
-            fails.send_replace(Some("a task that everything waits for has panicked".to_owned()));
+            fails.send_replace(Some("a critical task panicked".to_owned()));
         }
     })
 }
@@ -444,7 +444,7 @@ async fn watch_room(shared: Arc<ReplicaState>) {
         match shared.env.blocking(move || Ok(looking.room.look())).await {
             Ok(SpaceLevel::None) => drop(shared.elections.bar(Bar::NoRoom)),
             Ok(SpaceLevel::Short | SpaceLevel::Plenty) => drop(shared.elections.lift(Bar::NoRoom)),
-            Err(error) => tracing::warn!(%error, "cannot look for room on the disk"),
+            Err(error) => tracing::warn!(%error, "cannot check the free space on the disk"),
         }
         sleep(disk_reserve::LOOK).await;
     }

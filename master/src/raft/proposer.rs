@@ -219,7 +219,7 @@ async fn deliver(
                 tracing::error!(
                     answers = answers.len(),
                     commands = waiters.len(),
-                    "a batch was not answered one by one"
+                    "a batch did not return one response for each command"
                 );
                 return;
             }

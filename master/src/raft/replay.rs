@@ -23,7 +23,7 @@ pub async fn replay(mut log: LogStore, shared: &Arc<ReplicaState>, end: Option<L
     let next = || shared.applied().0.map_or(0, |applied| applied.index + 1);
     let Some(end) = end.map(|end| end.index).filter(|end| *end >= next()) else { return Ok(()) };
     if end - next() >= MANY {
-        tracing::info!(from = next(), to = end, "applying what the log has and the state lacks");
+        tracing::info!(from = next(), to = end, "replaying the Raft log into the state store");
     }
     let mut machine = StateMachine(Arc::clone(shared));
     while next() <= end {

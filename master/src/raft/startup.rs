@@ -107,9 +107,7 @@ pub fn open_disk(
         // One that never voted is like none: all masters together might form a new cluster.
         let vote = log.vote().map_err(&failed)?.filter(|vote| others && *vote != Vote::default());
         let Some(vote) = vote else { return Err(failed(refusal(&hole))) };
-        tracing::error!(
-            "{hole}: it is put aside as {OLD_LOG}, and this master gets everything from the others"
-        );
+        tracing::error!("{hole}: it is moved to {OLD_LOG}, and this master gets everything from the others");
         log = begin_anew(dir, &log, &snapshots, &vote, &room).map_err(&failed)?;
         joining = Joining::of_dir(dir).map_err(&failed)?;
         store.replace(None).map_err(&failed)?;
@@ -210,23 +208,24 @@ fn bring_in_line(
     let reason = match usable.and_then(|()| store.applied().map_err(|error| error.to_string())) {
         Err(reason) => reason,
         Ok((applied, _)) if applied < purged => "it ends before the log begins".to_owned(),
-        Ok((applied, _)) if applied < newest => "it is older than the newest snapshot".to_owned(),
+        Ok((applied, _)) if applied < newest => "it is older than the newest checkpoint".to_owned(),
         Ok(_) => return Ok(None),
     };
     for (meta, data) in kept.iter().filter(|(meta, _)| meta.last_log_id >= purged) {
         match data.verify() {
             Ok(_) => {
-                tracing::info!(%reason, snapshot = %meta.snapshot_id, "building the state store again from snapshot and log");
+                tracing::info!(%reason, snapshot = %meta.snapshot_id, "rebuilding the state store from checkpoint and log");
                 return store.replace(Some(data)).map(|()| None);
             }
             Err(error) => {
-                tracing::warn!(snapshot = %meta.snapshot_id, %error, "cannot use a snapshot, putting it aside");
+                tracing::warn!(snapshot = %meta.snapshot_id, %error, "cannot use a checkpoint; moving it aside");
                 snapshots.put_aside(data)?;
                 damaged = true;
             }
         }
     }
-    let hole = format!("the state store cannot be used ({reason}) and no readable snapshot reaches the log");
+    let hole =
+        format!("the state store cannot be used ({reason}) and no readable checkpoint reaches the log");
     if let Some(purged) = purged {
         return Ok(Some(format!("{hole}, which begins at entry {}", purged.index + 1)));
     }
@@ -235,7 +234,7 @@ fn bring_in_line(
         return Err(refusal(&hole));
     }
     if last.is_some() {
-        tracing::info!(%reason, "building the state store again from the log");
+        tracing::info!(%reason, "rebuilding the state store from the log");
     }
     store.replace(None).map(|()| None)
 }

@@ -43,7 +43,11 @@ async fn change_master(
             service.obeying("remove master", id, now_ms, proof.clone()).await?;
             node.remove_master(id).await.map(|known| ChangeMasterReply { id, done: true, known })
         }
-        MasterChange::None => return Err(Status::invalid_argument("this master does not know the order")),
+        MasterChange::None => {
+            return Err(Status::invalid_argument(
+                "this master does not support the command: upgrade dfs-master",
+            ));
+        }
     };
     changed.map_err(|error| match error {
         ChangeError::Refused(reason) => Status::failed_precondition(reason),
@@ -163,7 +167,7 @@ impl v1::admin_server::Admin for AdminService {
         }
         // They come back at once, and say what they have.
         term.chunks.nodes.detach_all();
-        tracing::info!("what was made after the restored backup is kept no longer");
+        tracing::info!("chunks created after the restored backup are no longer retained");
         Ok(Response::new(v1::ForgetNewerReply {}))
     }
 
@@ -179,7 +183,7 @@ impl v1::admin_server::Admin for AdminService {
         if !dry_run {
             term.chunks.compactions.hurry(term.leader.now() + HURRY);
             term.chunks.walk.notify_one();
-            tracing::info!("half-dead chunks are compacted at once");
+            tracing::info!("compacting sparse chunks now");
         }
         Ok(Response::new(reply))
     }
@@ -194,7 +198,11 @@ impl v1::admin_server::Admin for AdminService {
             Change::Drain => "drain node",
             Change::Undrain => "undrain node",
             Change::Remove => "remove node",
-            Change::None => return Err(Status::invalid_argument("this master does not know the order")),
+            Change::None => {
+                return Err(Status::invalid_argument(
+                    "this master does not support the command: upgrade dfs-master",
+                ));
+            }
         };
         let term = self.obeying(what, request.node, request.now_ms, request.proof).await?;
         let op = if change == Change::Remove {
@@ -252,7 +260,7 @@ impl AdminService {
         self.judge(&term.leader, what, number, at_ms, proof).inspect_err(|status| {
             static REFUSED: Seldom = Seldom::new();
             if let Some(unsaid) = REFUSED.now() {
-                tracing::warn!(what, error = status.message(), unsaid, "an order was refused");
+                tracing::warn!(what, error = status.message(), unsaid, "an admin command was refused");
             }
         })?;
         Ok(term)
@@ -267,13 +275,15 @@ impl AdminService {
         proof: Bytes,
     ) -> Result<(), Status> {
         if !self.master.key.verify_proof(what, number, at_ms, leader.challenge, &proof) {
-            return Err(Status::unauthenticated("the proof is wrong: another cluster key?"));
+            return Err(Status::unauthenticated("the request signature is invalid: check the cluster key"));
         }
         let now_ms = self.master.env.clock.system_ms();
         let taken = leader.proofs.lock().unwrap_or_else(PoisonError::into_inner).take(now_ms, at_ms, proof);
         taken.map_err(|bad| match bad {
-            Bad::OtherTime => Status::unauthenticated("the proof is of another time: are the clocks set?"),
-            Bad::Used => Status::aborted("the proof was used already"),
+            Bad::OtherTime => {
+                Status::unauthenticated("the request signature is outside its time window: check the clocks")
+            }
+            Bad::Used => Status::aborted("the request signature was already used"),
         })
     }
 }

@@ -340,7 +340,7 @@ impl NodeLink {
     async fn report(&mut self, report: v1::ChunkReport) -> Result<(), Over> {
         // The state must not be older than the report: a chunk allocated by an earlier leader would look unknown.
         if self.manager.leader.master.confirm().await.is_err() {
-            tracing::warn!(node = nodes::hex(self.node), "what a chunk daemon reports cannot be judged now");
+            tracing::warn!(node = nodes::hex(self.node), "cannot reconcile a chunk daemon's report now");
             return Err(Over);
         }
         let kv = self.manager.kv();

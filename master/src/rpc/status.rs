@@ -32,7 +32,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         .map_err(|error| failed("reading the orphans", error))?
         .len();
     let reviews = state::reviews(&*kv, InodeNo(0), REVIEWS_MAX)
-        .map_err(|error| failed("reading which files' replicas were set", error))?
+        .map_err(|error| failed("reading the pending replication changes", error))?
         .len();
     let (raft, cache) = (master.node.status(), master.node.cache_hits());
     let census = *term.chunks.census.lock().unwrap_or_else(PoisonError::into_inner);
@@ -188,7 +188,7 @@ fn warnings(
         }
         if *unknown > 0 {
             warnings.push(format!(
-                "chunk daemon {:016x} has {} chunks that this cluster does not know; they are left alone",
+                "chunk daemon {:016x} has {} chunks that this cluster does not know; they are ignored",
                 node.node, unknown
             ));
         }
@@ -200,7 +200,7 @@ fn warnings(
         }
     }
     if census.unavailable > 0 {
-        warnings.push(format!("{} chunks have no replica on a living daemon", census.unavailable));
+        warnings.push(format!("{} chunks have no replica on a live daemon", census.unavailable));
     }
     if census.lost > 0 {
         warnings.push(format!(
@@ -209,7 +209,8 @@ fn warnings(
         ));
     }
     if parked > 0 {
-        warnings.push(format!("{parked} chunks wait for a daemon that has all their bytes, or for room"));
+        warnings
+            .push(format!("{parked} chunks wait for a daemon that has all their bytes, or for free space"));
     }
     warnings
 }

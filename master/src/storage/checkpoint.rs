@@ -155,13 +155,13 @@ impl CheckpointReader {
         from.read_exact(&mut magic)?;
         let length = number(&mut from)?;
         if &magic != MAGIC || length > 1 << 20 {
-            return Err(invalid("not a snapshot file"));
+            return Err(invalid("not a checkpoint file"));
         }
         let mut row = vec![0; length as usize];
         from.read_exact(&mut row)?;
         let sum = crc32c_append(crc32c_append(crc32c(&magic), &length.to_le_bytes()), &row);
         if number(&mut from)? != sum {
-            return Err(invalid("the snapshot's header is damaged"));
+            return Err(invalid("the checkpoint's header is damaged"));
         }
         Ok(Self { from, header: AppliedRow::read(&row)?, rows: 0 })
     }
@@ -177,24 +177,24 @@ impl CheckpointReader {
             self.from.read_exact(&mut count)?;
             let sum = crc32c_append(crc32c(&length.to_le_bytes()), &count);
             if number(&mut self.from)? != sum || u64::from_le_bytes(count) != self.rows {
-                return Err(invalid("the snapshot's end is damaged"));
+                return Err(invalid("the checkpoint's end is damaged"));
             }
             return Ok(None);
         }
         if length > BLOCK_MAX {
-            return Err(invalid("a block of the snapshot is damaged"));
+            return Err(invalid("a block of the checkpoint is damaged"));
         }
         let mut payload = vec![0; length as usize];
         self.from.read_exact(&mut payload)?;
         if number(&mut self.from)? != crc32c_append(crc32c(&length.to_le_bytes()), &payload) {
-            return Err(invalid("a block of the snapshot is damaged"));
+            return Err(invalid("a block of the checkpoint is damaged"));
         }
         let mut rest = payload.as_slice();
         let mut rows = Rows::new();
         while !rest.is_empty() {
             let (key, value) = (number(&mut rest)? as usize, number(&mut rest)? as usize);
             if key.checked_add(value).is_none_or(|both| both > rest.len()) {
-                return Err(invalid("a row of the snapshot is damaged"));
+                return Err(invalid("a row of the checkpoint is damaged"));
             }
             rows.push((rest[..key].to_vec(), rest[key..key + value].to_vec()));
             rest = &rest[key + value..];
@@ -413,7 +413,9 @@ impl Checkpoints {
                     };
                     match data.open() {
                         Ok(reader) => found.push((reader.header.snapshot_meta(), data)),
-                        Err(error) => tracing::warn!(file = %path.display(), %error, "cannot use a snapshot"),
+                        Err(error) => {
+                            tracing::warn!(file = %path.display(), %error, "cannot use a checkpoint")
+                        }
                     }
                 }
                 Ok(found)
@@ -433,7 +435,7 @@ impl Checkpoints {
         for path in Self::files(dir)? {
             let data = CheckpointData::file(&path)?;
             if let Err(error) = data.open() {
-                tracing::warn!(file = %path.display(), %error, "cannot use a snapshot, putting it aside");
+                tracing::warn!(file = %path.display(), %error, "cannot use a checkpoint; moving it aside");
                 self.put_aside(&data)?;
                 any = true;
             }
@@ -457,7 +459,7 @@ impl Checkpoints {
                 kept.retain(|(_, other)| other.as_ptr() != bytes.as_ptr());
                 Ok(())
             }
-            _ => Err(io::Error::other("a snapshot of another kind of storage")),
+            _ => Err(io::Error::other("a checkpoint of another kind of storage")),
         }
     }
 
@@ -515,7 +517,7 @@ impl Checkpoints {
                 drop(kept);
                 (row, data)
             }
-            _ => return Err(io::Error::other("a draft of another kind of storage")),
+            _ => return Err(io::Error::other("a staged checkpoint of another kind of storage")),
         };
         let barrier = if defect::has(Defect::PurgedEarly) { 0 } else { 1 };
         let older = self.list()?.get(barrier).and_then(|(meta, _)| meta.last_log_id).map(|id| id.index);
@@ -541,11 +543,11 @@ impl Checkpoints {
 fn checked(data: &CheckpointData, cluster: &str) -> io::Result<AppliedRow> {
     let row = data.verify()?;
     if row.cluster != cluster {
-        return Err(invalid(format!("a snapshot of cluster {}, this is cluster {cluster}", row.cluster)));
+        return Err(invalid(format!("a checkpoint of cluster {}, this is cluster {cluster}", row.cluster)));
     }
     // It becomes a file name.
     if row.snapshot != snapshot_id(row.last().as_ref()) {
-        return Err(invalid("a snapshot with a wrong name"));
+        return Err(invalid("a checkpoint with a wrong name"));
     }
     Ok(row)
 }

@@ -129,7 +129,7 @@ impl DiskReserve {
         let mut told = false;
         while self.look() == SpaceLevel::None {
             if !told {
-                tracing::error!("the disk of the data directory is full: waiting for room");
+                tracing::error!("the disk of the data directory is full: waiting until you free space on it");
                 told = true;
             }
             std::thread::sleep(LOOK);
@@ -161,19 +161,23 @@ impl DiskReserve {
                 level
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot tell how much room there is on the disk");
+                tracing::warn!(%error, "cannot determine the free space on the disk");
                 return self.level();
             }
         };
         let before = self.level.swap(level as u8, Ordering::AcqRel);
         if before != level as u8 {
             match level {
-                SpaceLevel::Plenty => tracing::info!("there is room on the disk again: changes are taken"),
+                SpaceLevel::Plenty => tracing::info!("the disk has free space again: accepting changes"),
                 SpaceLevel::Short => {
-                    tracing::error!("the disk of the data directory is full: changes get ENOSPC");
+                    tracing::error!(
+                        "the disk of the data directory is full: changes get ENOSPC until you free space on it"
+                    );
                 }
                 SpaceLevel::None => {
-                    tracing::error!("there is no room at all on the disk: nothing is appended or voted");
+                    tracing::error!(
+                        "the disk is completely full: this master neither appends nor votes until you free space on it"
+                    );
                 }
             }
             self.changes.send_replace(level);
@@ -235,7 +239,7 @@ impl Place {
                 Verdict::Take => match self.take() {
                     Ok(()) => *held = true,
                     Err(error) => {
-                        tracing::debug!(%error, "the ballast does not come into place");
+                        tracing::debug!(%error, "cannot put the ballast file in place");
                         drop(fs::remove_file(self.dir.join(FILE)));
                         return Ok((SpaceLevel::Short, free));
                     }

@@ -194,13 +194,13 @@ fn check(text: &str, cluster: &str, node: u64) -> Result<u64, String> {
 /// `Usage` when there is, `Failed` when it cannot be read.
 pub fn refuse_foreign(dir: &Path) -> Result<(), StartError> {
     if dir.join(RECOVERY).exists() {
-        let why = "a recovery in it did not come to its end: repeat it";
+        let why = "a recovery in it did not finish: repeat it";
         return Err(StartError::Usage(format!("data directory {}: {why}", dir.display())));
     }
     let found = foreign(dir).map_err(|error| failed(dir, "cannot read the data directory", &error))?;
     let Some(name) = found else { return Ok(()) };
     let why = if dir.join(RESTORING).exists() {
-        "a restore into it did not come to its end: repeat it".to_owned()
+        "a restore into it did not finish: repeat it".to_owned()
     } else {
         format!("it has no IDENTITY but holds {name}: refusing to use it")
     };

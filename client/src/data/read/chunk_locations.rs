@@ -111,7 +111,7 @@ impl ChunkLocations {
                 Ok(answer.chunks)
             }
             other => {
-                let text = format!("the master gave an answer to another question: {other:?}");
+                let text = format!("unexpected response from the master: {other:?}");
                 Err(FsError::new(ErrorCode::ErrorIo, text))
             }
         }

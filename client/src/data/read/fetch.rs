@@ -116,7 +116,7 @@ impl Fetcher {
             Ok(Ok(Some(run))) => Ok(run),
             Ok(Ok(None)) => self.ask_replicas(access, from, len, None).await,
             Ok(Err(error)) => {
-                tracing::warn!(%chunk, address = peer.address(), %error, "a file on this machine could not be read");
+                tracing::warn!(%chunk, address = peer.address(), %error, "a short-circuit read failed");
                 peer.set_files(Locality::Unknown);
                 // The daemon finds the same, and has it mended.
                 self.ask_replicas(access, from, len, Some(peer)).await
@@ -228,7 +228,7 @@ fn verify(reply: ReadReply, from: u64, len: usize) -> FsResult<Run> {
     if let Some(failure) = reply.failure {
         return Err(failure.into());
     }
-    let corrupt = |what: &str| FsError::new(ErrorCode::ErrorCorrupt, format!("damaged bytes: {what}"));
+    let corrupt = |what: &str| FsError::new(ErrorCode::ErrorCorrupt, format!("corrupt data: {what}"));
     let mut rest: &[u8] = &reply.data;
     for unit in &reply.units {
         let len = usize::try_from(unit.length).map_err(|_| corrupt("a unit is too long"))?;
@@ -246,7 +246,7 @@ fn verify(reply: ReadReply, from: u64, len: usize) -> FsResult<Run> {
     }
     let run = Run { start: reply.start, bytes: reply.data };
     if run.part(from, len).is_none() {
-        return Err(corrupt("they are not the ones asked for"));
+        return Err(corrupt("the response does not match the requested range"));
     }
     Ok(run)
 }

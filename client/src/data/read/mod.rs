@@ -214,7 +214,7 @@ impl Reader {
             let asked = self.layouts.asking();
             let (layout, complete) = self.ask_layout(ino, at, most).await?;
             if version != ANY_VERSION && layout.attr.is_some_and(|attr| attr.version != version) {
-                return Err(FsError::new(ErrorCode::ErrorConflict, "somebody else has changed the file"));
+                return Err(FsError::new(ErrorCode::ErrorConflict, "another client has changed the file"));
             }
             if version == ANY_VERSION {
                 // Of another version than the size that the reader knows: the file may have been cut since.
@@ -254,7 +254,7 @@ impl Reader {
                 Ok((layout, complete))
             }
             other => {
-                let text = format!("the master gave an answer to another question: {other:?}");
+                let text = format!("unexpected response from the master: {other:?}");
                 Err(FsError::new(ErrorCode::ErrorIo, text))
             }
         }
@@ -490,7 +490,7 @@ impl Reader {
 }
 
 fn other_bytes() -> FsError {
-    FsError::new(ErrorCode::ErrorIo, "a fetch brought other bytes")
+    FsError::new(ErrorCode::ErrorIo, "a fetch returned a different range")
 }
 
 fn short_index(distance: u64) -> usize {

@@ -213,7 +213,7 @@ impl ShortCircuit {
         };
         tokio::spawn(async move {
             if let Err(error) = env.blocking(bring).await {
-                tracing::warn!(%chunk, %error, "a file on this machine could not be prefetched");
+                tracing::warn!(%chunk, %error, "a short-circuit prefetch failed");
             }
         });
     }

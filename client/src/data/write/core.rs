@@ -508,7 +508,7 @@ impl Core {
         if let Some(mut inode) = self.drop_bytes(ino) {
             let names = inode.waiters.extract_if(.., |(_, waiter)| matches!(waiter, Waiter::Change(_)));
             let names = names.collect();
-            let text = "the written bytes were dropped that come before it";
+            let text = "earlier buffered writes were discarded";
             self.wake_all(ino, names, &Err(FsError::new(ErrorCode::ErrorIo, text)));
             self.wake_all(ino, inode.waiters, &Ok(inode.attr));
         }
@@ -552,7 +552,7 @@ impl Core {
         let Some(inode) = self.drop_bytes(ino) else { return };
         self.weather.failed(now);
         if !inode.tells() {
-            tracing::warn!(%ino, %error, "written bytes are lost: whoever writes, syncs or closes the file next is told");
+            tracing::warn!(%ino, %error, "write-back failed and data was lost; the next write, fsync or close of the file returns the error");
             self.inode(ino, now).error = Some(error.clone());
         }
         self.wake_all(ino, inode.waiters, &Err(error.clone()));
@@ -848,7 +848,7 @@ impl Core {
             }
         }
         for (ino, error) in stalled {
-            tracing::error!(%ino, %error, "written bytes could not be stored in time and are lost");
+            tracing::error!(%ino, %error, "write-back timed out and data was lost: check the chunk daemons with `dfs status`");
             self.fail_inode(ino, &error, now);
         }
         for (ino, unsent) in due {
@@ -871,14 +871,14 @@ impl Core {
         let is_late = !timeout.is_zero() && waited > timeout;
         let is_stalled = is_late && (now.saturating_sub(stored_at) > timeout || waited > timeout * SLOW);
         let cause = pool.and_then(|pool| pool.error.as_ref());
-        is_stalled.then(|| not_stored(cause, "no chunk daemon took the bytes in time"))
+        is_stalled.then(|| not_stored(cause, "no chunk daemon accepted the data in time"))
     }
 
     /// Why memory does not come free.
     #[must_use]
     pub fn full_error(&self) -> FsError {
         let cause = self.pools.values().find_map(|pool| pool.error.as_ref());
-        not_stored(cause, "no memory for writing came free in time")
+        not_stored(cause, "timed out waiting for write buffer memory")
     }
 
     /// The memory in use, counted anew: must equal [`Core::used`].

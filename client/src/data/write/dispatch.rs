@@ -331,7 +331,7 @@ impl Core {
             }
             Ok(_) => {
                 pool.refusals += 1;
-                pool.back_off(now, FsError::new(ErrorCode::ErrorIo, "the master gave no usable chunk"));
+                pool.back_off(now, FsError::new(ErrorCode::ErrorIo, "the master allocated no usable chunk"));
                 self.weather.failed(now);
             }
             Err(error) => {
@@ -450,7 +450,7 @@ impl Core {
         now: Duration,
     ) {
         let Some(chunk) = self.chunks.remove(&id) else { return };
-        tracing::warn!(chunk = %id, %error, ?suspects, "chunk given up, its uncommitted bytes are sent again");
+        tracing::warn!(chunk = %id, %error, ?suspects, "chunk abandoned; resending its uncommitted data");
         self.weather.failed(now);
         if chunk.burst.is_some() {
             // Perhaps other daemons reach one that this client does not.

@@ -320,7 +320,7 @@ impl Writer {
                 && let Err(error) = this.master.hold(&Cred::default(), hold::Op::SealChunk(request)).await
             {
                 // Nothing is lost: the chunk is fenced and sealed when the session ends.
-                tracing::warn!(%chunk, %error, "the master could not be told to seal a chunk");
+                tracing::warn!(%chunk, %error, "cannot ask the master to seal a chunk");
             }
             this.with(Core::sealed);
         });
@@ -584,7 +584,7 @@ impl Writer {
 }
 
 fn unexpected(body: &Body) -> FsError {
-    FsError::new(ErrorCode::ErrorIo, format!("the master gave an answer to another question: {body:?}"))
+    FsError::new(ErrorCode::ErrorIo, format!("unexpected response from the master: {body:?}"))
 }
 
 /// Shows the core how time passes, while there is something that time changes.

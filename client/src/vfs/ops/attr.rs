@@ -356,7 +356,7 @@ impl ClientState {
             && self.cache.attr(dir).is_none()
             && let Err(error) = self.ask_attr(dir).await
         {
-            tracing::debug!(%dir, %error, "nothing is known of a directory");
+            tracing::debug!(%dir, %error, "a directory's attributes are not cached");
         }
     }
 

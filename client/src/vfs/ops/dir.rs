@@ -143,7 +143,7 @@ impl ClientState {
             let asks = async move {
                 let _coming = coming;
                 if let Err(error) = inner.ask_page(&cred, next, 0, max, true).await {
-                    tracing::debug!(dir = %next, %error, "a directory was not listed ahead");
+                    tracing::debug!(dir = %next, %error, "statahead of a directory failed");
                 }
             };
             dfs_env::begin(&Handle::current(), asks, || ());

@@ -325,7 +325,7 @@ impl ClientState {
             && let Err(error) = self.settle_attrs(ino).await
         {
             // In a sticky directory the owner counts. What cannot be written can be removed all the same.
-            tracing::debug!(%ino, %error, "a file is removed whose attributes could not be set");
+            tracing::debug!(%ino, %error, "removing a file whose attributes could not be set");
         }
         let change = v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory };
         let known = self.cache.name(parent, name).and_then(|(ino, _)| ino);

@@ -88,7 +88,7 @@ impl Client {
                 tokio::time::sleep(HEARD_OF_ALL).await;
             }
         }
-        Err(FsError::new(ErrorCode::ErrorNoSpace, format!("there is no room for {missing} bytes")))
+        Err(FsError::new(ErrorCode::ErrorNoSpace, format!("no free space for {missing} bytes")))
     }
 
     /// The next byte of data, or of a hole, at `offset` or after it. The end of the file counts as a hole.

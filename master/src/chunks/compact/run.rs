@@ -277,7 +277,7 @@ async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -
     if !relocate(manager, id, Some(made.new.clone()), &recipe.moves[..first]).await? {
         return made.give_up().await.map(|()| End::Failed { blamed: false });
     }
-    tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "half-dead chunks were made one");
+    tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "sparse chunks were compacted");
     move_rest(manager, id, &recipe.moves).await?;
     made.settle();
     Ok(End::Made)

@@ -113,7 +113,7 @@ fn may_drop(manager: &ChunkManager, id: ChunkId) -> bool {
 /// What may be deleted or compacted now.
 pub async fn survey(manager: &ChunkManager) -> FsResult<v1::GcReply> {
     let (kv, mut reply, mut after) = (manager.kv(), v1::GcReply::default(), ChunkId(0));
-    let failed = |error: std::io::Error| store_failed("looking for space to give back", &error);
+    let failed = |error: std::io::Error| store_failed("scanning for garbage to collect", &error);
     loop {
         let page = state::chunks(&*kv, after, SURVEY_PAGE).map_err(failed)?;
         for chunk in &page {

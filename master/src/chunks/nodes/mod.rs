@@ -32,7 +32,7 @@ const BEAT_MISSED: Duration = Duration::from_millis(HEARTBEAT_MS * 3 / 2);
 /// Why an order was not carried out.
 #[derive(Debug, thiserror::Error)]
 pub enum OrderError {
-    #[error("the daemon is away")]
+    #[error("the daemon is unavailable")]
     Away,
     #[error("the daemon did not answer in time")]
     TimedOut,
@@ -40,7 +40,7 @@ pub enum OrderError {
     Refused(FsError),
     /// It waited for its disk and gave up: that says nothing about a replica. A disk that stays so is reported as failed, with all that it
     /// holds.
-    #[error("the daemon's disk takes too long: {0}")]
+    #[error("the daemon's disk is too slow: {0}")]
     Slow(FsError),
 }
 

@@ -187,11 +187,11 @@ pub async fn copy(
     let wait = bytes_wait(chunk.committed, limit);
     match order_within(manager, to, &op, wait).await {
         Ok(_) => {
-            tracing::info!(chunk = %id, node = hex(to), length = chunk.committed, anew, "a replica was made");
+            tracing::info!(chunk = %id, node = hex(to), length = chunk.committed, anew, "a replica was created");
             Ok(())
         }
         Err(error) => {
-            tracing::warn!(chunk = %id, node = hex(to), %error, "a replica could not be made");
+            tracing::warn!(chunk = %id, node = hex(to), %error, "a replica could not be created");
             // Next time another daemon is asked.
             if is_disk_fault(&error) {
                 manager.repairs.hopeless(id, to, manager.now());
@@ -242,7 +242,7 @@ async fn count(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Resu
         let add = v1::AddReplica { chunk: chunk.chunk, node: node.get() };
         if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await? {
             // The chunk may have been dropped meanwhile; what was copied is found by the next report.
-            tracing::info!(chunk = %id, node = hex(node), %error, "a replica was made but not counted");
+            tracing::info!(chunk = %id, node = hex(node), %error, "a replica was created but not counted");
             manager.jobs.add(Job::Delete { node, chunk: id }, false);
             return Ok(false);
         }
@@ -273,7 +273,7 @@ async fn drop_replica(
         tracing::info!(chunk = %id, node = hex(node), %error, "a replica was not dropped");
         return Ok(false);
     }
-    tracing::info!(chunk = %id, node = hex(node), "a replica counts no more");
+    tracing::info!(chunk = %id, node = hex(node), "a replica was dropped from its chunk");
     manager.repairs.mended(id, node);
     if let Some(chunk) = replicas::read(manager, id) {
         manager.nodes.expect(node, -i64::try_from(chunk.committed).unwrap_or(i64::MAX));

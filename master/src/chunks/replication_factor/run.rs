@@ -54,11 +54,11 @@ impl BackgroundJob for ReplicationUpdater {
                 Ok(_) => rest = TICK,
                 Err(Stop::NotLeading) => return,
                 Err(Stop::Store(error)) => {
-                    store_failed("looking at files whose replicas were set", &error);
+                    store_failed("reading pending replication changes", &error);
                     rest = (rest * 2).min(REST_MAX);
                 }
                 Err(Stop::Refused(error)) => {
-                    tracing::warn!(%error, "files whose replicas were set are looked at again");
+                    tracing::warn!(%error, "pending replication changes will be retried");
                     rest = (rest * 2).min(REST_MAX);
                 }
             }

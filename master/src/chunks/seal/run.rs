@@ -114,7 +114,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 return Ok(false);
             }
             Action::Park => {
-                tracing::warn!(chunk = %id, "not enough replicas have every byte: waiting for daemons, or for room");
+                tracing::warn!(chunk = %id, "too few replicas are complete; waiting for chunk daemons or free space: see `dfs node ls`");
                 return Ok(true);
             }
             Action::Wait | Action::Done => return Ok(false),
@@ -139,7 +139,7 @@ fn refuse(
     what: &str,
     answer: &Result<system_answer::Body, FsError>,
 ) -> Action {
-    tracing::debug!(%chunk, ?answer, what, "not carried out");
+    tracing::debug!(%chunk, ?answer, what, "a seal command failed");
     sealing.on(Event::Refused)
 }
 

@@ -74,7 +74,7 @@ impl BackgroundJob for HintWriter {
                 return;
             };
             if let Err(error) = &noted {
-                tracing::error!(%error, "noting where leases are");
+                tracing::error!(%error, "writing lease hints");
                 tokio::time::sleep(NOTE_RETRY).await;
                 next_look = Instant::now() + LOOK_REST;
             }

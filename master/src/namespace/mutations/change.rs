@@ -94,7 +94,7 @@ impl Change {
             };
             let inos = match touched {
                 Ok(inos) => inos,
-                Err(error) => return Ok(Err(store_failed("looking what a change touches", &error))),
+                Err(error) => return Ok(Err(store_failed("computing the footprint of a mutation", &error))),
             };
             let known = claimed.len();
             claimed.extend(hidden.into_iter().chain(inos));
@@ -228,7 +228,7 @@ impl Drop for Proposed {
             let change = self.change.take();
             runtime.spawn(async move {
                 if proposal.await.is_err() {
-                    tracing::debug!("a change whose client has gone was not applied by this master");
+                    tracing::debug!("this master did not apply a mutation of a disconnected client");
                 }
                 drop(change);
             });

@@ -78,7 +78,10 @@ pub async fn mutate(
             match may {
                 Ok(may) => may.then_some(ino),
                 Err(error) => {
-                    return Ok(Done::Reply(reply(seq, failed(store_failed("looking for a number", &error)))));
+                    return Ok(Done::Reply(reply(
+                        seq,
+                        failed(store_failed("checking a reserved inode number", &error)),
+                    )));
                 }
             }
         }
@@ -103,7 +106,10 @@ pub async fn mutate(
         match if alone { Ok(false) } else { state::is_answered(&*link.namespace.kv(), sessions, seq) } {
             Ok(repeated) => repeated,
             Err(error) => {
-                return Ok(Done::Reply(reply(seq, failed(store_failed("looking for an answer", &error)))));
+                return Ok(Done::Reply(reply(
+                    seq,
+                    failed(store_failed("looking up a recorded response", &error)),
+                )));
             }
         };
     if let Some(mutation::Op::Commit(commit)) = &mutation.op

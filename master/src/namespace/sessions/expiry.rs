@@ -57,7 +57,7 @@ impl BackgroundJob for SessionExpiry {
             if now.saturating_sub(last) > EXPIRY_TICK + STALL {
                 tracing::warn!(
                     stalled_ms = (now - last).as_millis(),
-                    "this master stood still: no session expires yet"
+                    "leader was paused; deferring session expiry"
                 );
                 not_before = now + ttl;
             }

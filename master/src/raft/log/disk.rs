@@ -97,7 +97,7 @@ impl Open {
     fn try_to_hold(&mut self, bytes: u64) {
         if let Err(error) = self.hold(bytes) {
             // The write itself may find room yet, and says so if it does not.
-            tracing::warn!(%error, "no room is held for the Raft log");
+            tracing::warn!(%error, "cannot reserve disk space for the Raft log");
         }
     }
 

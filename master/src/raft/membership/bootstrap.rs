@@ -51,7 +51,10 @@ pub(crate) async fn form_cluster(
                 Ok(row) if !row.initialized => {}
                 Ok(_) => {
                     if !asked_at_all {
-                        tracing::info!(master = other, "there is a cluster already, waiting to be taken in");
+                        tracing::info!(
+                            master = other,
+                            "a cluster already exists; waiting for its leader to add this master"
+                        );
                     }
                     asked_at_all = true;
                     all_empty = false;

@@ -56,7 +56,7 @@ pub async fn expect(raft: &Raft, vote: Vote) -> Result<(), Fatal<u64>> {
 pub async fn take_over(raft: &Raft, shared: &ReplicaState, leader: &Vote) -> io::Result<()> {
     let known = raft.server_metrics().borrow().vote;
     if known != *leader || !leader.is_committed() {
-        return Err(io::Error::other("the leader that hands over is not the one that is known here"));
+        return Err(io::Error::other("the leadership transfer does not come from the known leader"));
     }
     if !shared.elections.may_take_over() {
         return Err(io::Error::other("this master may not lead at the moment"));
@@ -146,7 +146,7 @@ impl Node {
     async fn give_up_lead(&self, to: u64, address: &str) -> Result<(), String> {
         let seen = self.raft.server_metrics().borrow().clone();
         if seen.vote.leader_id().node_id != self.id || !seen.vote.is_committed() {
-            return Err("this master does not lead any more".to_owned());
+            return Err("this master is no longer the leader".to_owned());
         }
         let next = Vote::new(seen.vote.leader_id().term + 1, to);
         let membership = seen.membership_config.membership();
@@ -159,7 +159,7 @@ impl Node {
         });
         for (voter, noted) in join_all(notes).await {
             if let Err(error) = noted {
-                tracing::info!(voter, %error, "a master does not hear of the hand-over");
+                tracing::info!(voter, %error, "cannot notify a master of the leadership transfer");
             }
         }
         let body = Body::TakeOver(TakeOverRow { vote: Some((&seen.vote).into()) });

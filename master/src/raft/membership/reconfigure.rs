@@ -99,7 +99,7 @@ impl Group {
     fn add(&self, address: &str, asked: &ProbedRow) -> Result<Option<Step>, String> {
         let id = asked.id;
         if id == 0 {
-            return Err(format!("{address}: the master there does not tell its number: it is too old"));
+            return Err(format!("{address}: the master there is too old to report its id: upgrade it"));
         }
         if let Some((other, _)) = self.nodes.iter().find(|(other, known)| **other != id && *known == address)
         {
@@ -111,7 +111,7 @@ impl Group {
                 Err(format!("there is a master {id} already, at {known}: give the new one another id"))
             }
             None if self.nodes.len() >= limits::MASTERS_MAX => {
-                Err(format!("{} masters are the most: remove one first", limits::MASTERS_MAX))
+                Err(format!("a group has at most {} masters: remove one first", limits::MASTERS_MAX))
             }
             None if asked.initialized => Err(format!(
                 "master {id} at {address} has been in a group already: stop it, remove its data directory, start it again"
@@ -195,7 +195,7 @@ impl Node {
             join_all(others.map(|(other, at)| async move { (*other, self.probe(*other, at, id).await) }));
         for (other, answer) in asked.await {
             let row = answer.map_err(|error| {
-                format!("master {other} cannot be asked where it looks for master {id}: {error}")
+                format!("cannot ask master {other} for its address of master {id}: {error}")
             })?;
             if !row.looks_at.is_empty() && row.looks_at != address {
                 return Err(differs(other, &row.looks_at));
@@ -264,10 +264,10 @@ impl Node {
         let mut reason = String::new();
         for _ in 0..limits::HAND_OVERS_MAX {
             reason = match self.hand_over(false).await {
-                Ok(_) => return ChangeError::Elsewhere("this master has handed over".to_owned()),
+                Ok(_) => return ChangeError::Elsewhere("this master has transferred leadership".to_owned()),
                 Err(reason) => reason,
             };
-            tracing::info!(%reason, "the hand-over did not come about");
+            tracing::info!(%reason, "the leadership transfer failed");
             let mut leadership = self.leadership();
             let bound = Duration::from_millis(limits::HAND_OVER_MS);
             let decided = leadership.wait_for(|now| now.leading || now.leader.is_some());
@@ -275,7 +275,7 @@ impl Node {
                 return ChangeError::Elsewhere("another master leads".to_owned());
             }
         }
-        ChangeError::Refused(format!("master {id} leads and cannot hand over: {reason}"))
+        ChangeError::Refused(format!("master {id} leads and cannot transfer leadership: {reason}"))
     }
 
     /// Finishes what an earlier leader began, and lets learners vote that have caught up.
@@ -323,9 +323,9 @@ impl Node {
         }
         let node = Arc::clone(self);
         tokio::spawn(async move {
-            tracing::info!("this master's disk is full: another one with room is to lead");
+            tracing::info!("this master's disk is full; transferring leadership to a master with free space");
             if let Err(reason) = node.hand_over(false).await {
-                tracing::warn!(%reason, "the lead stays with a master whose disk is full");
+                tracing::warn!(%reason, "cannot transfer leadership, and this master's disk is full: free space on it");
                 // Each attempt is a pause for the clients.
                 tokio::time::sleep(LEAVE_AGAIN).await;
             }
@@ -370,7 +370,7 @@ impl Node {
     }
 
     async fn carry_out(&self, step: Step) -> Result<(), ChangeError> {
-        tracing::info!(?step, "the group of masters changes");
+        tracing::info!(?step, "changing the group of masters");
         let one = |id: u64| BTreeSet::from([id]);
         let (change, retain) = match step {
             Step::Finish(voters) => (ChangeMembers::ReplaceAllVoters(voters), false),
@@ -385,13 +385,13 @@ impl Node {
         match timeout(bound, self.raft.change_membership(change, retain)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)) | RaftError::Fatal(_))) => {
-                Err(ChangeError::Elsewhere("this master does not lead any more".to_owned()))
+                Err(ChangeError::Elsewhere("this master is no longer the leader".to_owned()))
             }
             Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => {
                 Err(ChangeError::Refused(error.to_string()))
             }
             Err(_) => Err(ChangeError::Refused(format!(
-                "no majority agreed within {bound:?}; what was begun is finished when there is one"
+                "no majority agreed within {bound:?}; the change completes once a majority is available"
             ))),
         }
     }
@@ -432,7 +432,7 @@ mod tests {
             assert!(error.contains(reason) && !error.contains('\n'), "{error}");
         }
         let seven = group(&[1, 2, 3, 4, 5, 6, 7], &[]);
-        assert!(seven.add("m8:1", &asked(8, false)).unwrap_err().contains("7 masters are the most"));
+        assert!(seven.add("m8:1", &asked(8, false)).unwrap_err().contains("at most 7 masters"));
     }
 
     #[test]

@@ -27,7 +27,7 @@ fn stopped(error: impl std::fmt::Display) -> io::Error {
 /// Nothing may be written that does not fit: the leader, or the candidate, asks again.
 fn check_room(shared: &ReplicaState) -> io::Result<()> {
     if shared.room.look() == SpaceLevel::None {
-        return Err(io::Error::new(io::ErrorKind::StorageFull, "there is no room on this master's disk"));
+        return Err(io::Error::new(io::ErrorKind::StorageFull, "this master's disk is full"));
     }
     Ok(())
 }

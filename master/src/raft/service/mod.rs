@@ -125,10 +125,10 @@ impl v1::raft_server::Raft for RaftService {
         let mut parts = request.into_inner();
         let first = next_part(&mut parts).await?;
         let head = v1::RaftMessage::decode(first.meta.clone())
-            .map_err(|error| Status::invalid_argument(format!("a snapshot without its head: {error}")))?;
+            .map_err(|error| Status::invalid_argument(format!("a checkpoint without its header: {error}")))?;
         let head = self.auth.open(head).inspect_err(note_refusal)?;
         let Some(Body::Snapshot(SnapshotRow { vote, meta: Some(_) })) = head.body else {
-            return Err(Status::invalid_argument("a snapshot without its head"));
+            return Err(Status::invalid_argument("a checkpoint without its header"));
         };
         let vote = codec::vote(vote.as_ref()).map_err(refuse)?;
         // A leader of the first release sends no heartbeats meanwhile.
@@ -138,7 +138,7 @@ impl v1::raft_server::Raft for RaftService {
         let body = match install(&self.raft, &self.shared.elections, vote, snapshot).await {
             Ok(Ok(response)) => Body::Installed(InstalledRow { vote: Some((&response.vote).into()) }),
             Ok(Err(error)) => Body::Failed(error.to_string()),
-            Err(_) => return Err(Status::unavailable("this master stops")),
+            Err(_) => return Err(Status::unavailable("this master is stopping")),
         };
         Ok(Response::new(self.auth.seal(head.from, head.call, body)))
     }
@@ -171,9 +171,9 @@ fn refuse(error: std::io::Error) -> Status {
 async fn next_part(parts: &mut Streaming<v1::SnapshotPart>) -> Result<v1::SnapshotPart, Status> {
     match tokio::time::timeout(PART_TIME, parts.message()).await {
         Ok(Ok(Some(part))) => Ok(part),
-        Ok(Ok(None)) => Err(Status::aborted("the snapshot ended before its last part")),
+        Ok(Ok(None)) => Err(Status::aborted("the checkpoint ended before its last part")),
         Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::deadline_exceeded("no further part of the snapshot came")),
+        Err(_) => Err(Status::deadline_exceeded("timed out waiting for the next part of the checkpoint")),
     }
 }
 
@@ -187,7 +187,7 @@ impl RaftService {
         mut parts: Streaming<v1::SnapshotPart>,
     ) -> Result<checkpoint::Kept, Status> {
         let env = &self.shared.env;
-        let short = || Status::resource_exhausted("there is no room for a snapshot on this master's disk");
+        let short = || Status::resource_exhausted("this master's disk has no free space for a checkpoint");
         if self.shared.room.look() != SpaceLevel::Plenty {
             return Err(short());
         }

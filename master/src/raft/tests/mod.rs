@@ -285,7 +285,7 @@ async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_olde
     fs::remove_dir_all(home.path().join("snapshots")).unwrap();
     match Node::start(Env::real(), settings).await.err() {
         Some(StartError::Failed(line)) => {
-            assert!(line.contains("no readable snapshot") && !line.contains('\n'), "{line}");
+            assert!(line.contains("no readable checkpoint") && !line.contains('\n'), "{line}");
         }
         other => panic!("{other:?}"),
     }

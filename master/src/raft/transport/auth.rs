@@ -87,12 +87,13 @@ impl Group {
             return Ok(());
         }
         if theirs < ours {
-            let text = "a master of before the last restore or recovery: its data directory must be emptied";
+            let text =
+                "a master that predates the last restore or recovery: its data directory must be emptied";
             return Err(Status::failed_precondition(text));
         }
         let Some(dir) = empty.as_ref() else {
             let text =
-                "this master is of before the last restore or recovery: its data directory must be emptied";
+                "this master predates the last restore or recovery: its data directory must be emptied";
             return Err(Status::failed_precondition(text));
         };
         // Once in the life of a data directory, before anything of that history is kept in it.
@@ -129,7 +130,9 @@ impl Auth {
     pub fn open(&self, message: v1::RaftMessage) -> Result<Envelope, Status> {
         self.check_peer(message.version, &message.cluster_id)?;
         if !self.key.verify(MESSAGE, &message.body, &message.proof) {
-            return Err(Status::unauthenticated("the message's proof is wrong: another cluster key?"));
+            return Err(Status::unauthenticated(
+                "the message's signature is invalid: check that all masters have the same cluster key",
+            ));
         }
         let unreadable = |error| Status::invalid_argument(format!("a message that cannot be read: {error}"));
         let levels = Levels::decode(message.body.clone()).map_err(unreadable)?;
@@ -190,7 +193,7 @@ impl Auth {
     pub fn open_part(&self, call: u64, offset: u64, part: &v1::SnapshotPart) -> Result<(), Status> {
         self.check_peer(part.version, &part.cluster_id)?;
         if !self.key.verify(PART, &part_bytes(call, offset, &part.data, part.last), &part.proof) {
-            return Err(Status::unauthenticated("the snapshot part's proof is wrong"));
+            return Err(Status::unauthenticated("the checkpoint part's signature is invalid"));
         }
         Ok(())
     }

@@ -285,7 +285,10 @@ impl Peer {
                     // The follower has ended the transfer: its answer says why.
                     Ok(Err(_)) => return Ok(()),
                     Err(_) => {
-                        return Err(io::Error::new(io::ErrorKind::TimedOut, "no progress with the snapshot"));
+                        return Err(io::Error::new(
+                            io::ErrorKind::TimedOut,
+                            "the checkpoint transfer makes no progress",
+                        ));
                     }
                 }
                 if last {
@@ -299,7 +302,7 @@ impl Peer {
         let answer = answer.map_err(|status| io::Error::other(status.message().to_owned()))?;
         match reply_body(auth.open(answer.into_inner()).map_err(io::Error::other)?)? {
             Body::Installed(row) => codec::vote(row.vote.as_ref()),
-            _ => Err(files::invalid("an unexpected answer to a snapshot")),
+            _ => Err(files::invalid("an unexpected answer to a checkpoint")),
         }
     }
 }
@@ -315,7 +318,7 @@ async fn transfer<T>(
         answered = &mut answer => return Ok(answered),
         fed = feed => fed?,
     }
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the snapshot was not installed in time");
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the checkpoint was not installed in time");
     timeout(INSTALL_TIME, answer).await.map_err(late)
 }
 
@@ -420,7 +423,7 @@ async fn serve_stream(
             waiting.insert(number, call.reply);
             let message = auth.seal(to, number, call.body);
             in_transit = in_transit.max(transfer_time(message.body.len() as u64));
-            sender.try_send(message).map_err(|_| io::Error::other("the connection takes nothing more"))?;
+            sender.try_send(message).map_err(|_| io::Error::other("the connection accepts no more data"))?;
         }
         tokio::select! {
             reply = replies.message() => match reply {
@@ -502,10 +505,10 @@ impl RaftNetwork<TypeConfig> for Client {
                 if network.shared.elections.bar(Bar::Removed) {
                     tracing::warn!(
                         by = id,
-                        "this master was removed from the group: it is of no more use, unless a leader takes it in again"
+                        "this master was removed from the group: stop it, or add it again with an empty data directory"
                     );
                 }
-                Err(rpc_error(&io::Error::other("this master is none of the others' group any more")))
+                Err(rpc_error(&io::Error::other("this master is no longer a member of the group")))
             }
             Ok(Body::Voted(row)) => {
                 let vote = codec::vote(row.vote.as_ref()).map_err(|error| rpc_error(&error))?;

@@ -201,7 +201,7 @@ impl Memtable {
         // What there is no room for the next start takes from the log.
         let written = self.inner.write_out_if_there_is_room();
         if let Err(error) = &written {
-            tracing::error!(%error, "the last rows do not reach the state store");
+            tracing::error!(%error, "cannot flush the memtable to the state store");
             // Closing it would call it clean.
             self.distrust();
             return written;
@@ -249,14 +249,14 @@ impl MemtableCore {
         match self.store.hold(&self.room, rows, bytes) {
             Err(error) if is_full(&error) => {
                 if self.room.owe(true) {
-                    tracing::warn!(%error, "the state store waits for room");
+                    tracing::warn!(%error, "the state store waits for free disk space");
                 }
                 Err(error)
             }
             Err(_) => Ok(()),
             Ok(()) => {
                 if self.room.owe(false) {
-                    tracing::info!("there is room for the state store again");
+                    tracing::info!("the state store has free disk space again");
                 }
                 Ok(())
             }
@@ -365,7 +365,7 @@ impl Frozen<'_> {
             && error.kind() == io::ErrorKind::InvalidData
             && !self.inner.failed.swap(true, Ordering::AcqRel)
         {
-            tracing::error!(%error, "this master stops at the next change; the next start builds the state store again");
+            tracing::error!(%error, "this master stops at the next change; the next start rebuilds the state store");
         }
         result
     }

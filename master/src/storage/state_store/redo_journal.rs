@@ -39,7 +39,7 @@ pub fn put(dir: &Path, writes: &WriteSet) -> io::Result<()> {
 pub fn find(dir: &Path) -> io::Result<WriteSet> {
     match fs::read(dir.join(FILE)) {
         Ok(bytes) => decode(&bytes)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "what it was to take last is damaged")),
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its redo journal is damaged")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(WriteSet::new()),
         Err(error) => Err(error),
     }

@@ -299,7 +299,7 @@ impl SledKv {
         // Without a note it is not believed either, and that takes no room.
         let noted = self.note(0, false).or_else(|_| fs::remove_file(self.dir.join("STATE")));
         if let Err(error) = noted {
-            tracing::error!(%error, "cannot note that the state store has failed");
+            tracing::error!(%error, "cannot record that the state store has failed");
         }
     }
 
@@ -332,7 +332,7 @@ impl SledKv {
             // A kill must not take what came before and leave the file.
             opened.db.flush().map_err(sled_error)?;
             if let Err(error) = redo_journal::put(&dir, writes) {
-                tracing::debug!(%error, "the state store takes a long batch at once");
+                tracing::debug!(%error, "cannot write the redo journal; applying the batch in one step");
                 // The disk is full by now, most often, and with the flush sled may have cut its file and given back what
                 // was held for the batch. Who is told so sees to it that there is room again.
                 taken(0);
