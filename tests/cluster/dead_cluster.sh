@@ -160,6 +160,6 @@ wait_for 10 grep -q 'no session with this master' "$WORK/early.log" || fail "it 
 kill -TERM $early   # a shell has what it starts in the background ignore SIGINT
 wait_for 5 gone $early || fail "dfs-mount that finds no master does not end"
 not_mounted || fail "a mount is left"
-refused 1 'no master took the session within 10s' dfs-mount "$SECOND"
+refused 1 'no master accepted the session within 10s' dfs-mount "$SECOND"
 not_mounted || fail "a mount is left"
 eval "$CONT"
