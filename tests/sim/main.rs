@@ -76,12 +76,14 @@ enum Scenario {
     EmptyMaster,
     /// Two of three chunk daemons fail.
     LostQuorum,
+    /// One fails under files that need all three.
+    StrictQuorum,
     /// Files are removed and compacted after a backup.
     Backup,
 }
 
 impl Scenario {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -93,6 +95,7 @@ impl Scenario {
         Self::SlowLink,
         Self::EmptyMaster,
         Self::LostQuorum,
+        Self::StrictQuorum,
         Self::Backup,
     ];
 
@@ -109,6 +112,7 @@ impl Scenario {
             Self::SlowLink => slow_link::run(seed),
             Self::EmptyMaster => mishaps::empty_master(seed),
             Self::LostQuorum => mishaps::lost_quorum(seed),
+            Self::StrictQuorum => mishaps::strict_quorum(seed),
             Self::Backup => mishaps::backup(seed),
         }
     }
@@ -124,7 +128,9 @@ impl Scenario {
             Self::Wipes => "a_wiped_master_forms_no_majority_with_a_former_leader",
             Self::Rollbacks => "a_master_that_went_back_in_time_loses_nothing",
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
-            Self::EmptyMaster | Self::LostQuorum | Self::Backup => "the_mishaps_of_an_operator_lose_nothing",
+            Self::EmptyMaster | Self::LostQuorum | Self::StrictQuorum | Self::Backup => {
+                "the_mishaps_of_an_operator_lose_nothing"
+            }
         }
     }
 }
@@ -209,6 +215,7 @@ fn a_follower_catches_up_over_a_slow_link() {
 fn the_mishaps_of_an_operator_lose_nothing() {
     let run = |scenario| seeds::all(scenario, seeds::chosen_from(MISHAP_FIRST_SEED, MISHAP_SEEDS));
     run(Scenario::EmptyMaster);
+    run(Scenario::StrictQuorum);
     seeds::assert_fired(&run(Scenario::LostQuorum), [mishaps::WRITE_REFUSED]);
     seeds::assert_fired(&run(Scenario::Backup), [mishaps::HELD]);
 }

@@ -13,7 +13,7 @@ use dfs_env::rpc::{Tuning, connect};
 use dfs_master::state;
 use dfs_master::storage::SimStorage;
 use dfs_proto::v1::admin_client::AdminClient;
-use dfs_proto::v1::{BackupRequest, ChunkState, Cred, ReleaseBackupRequest, StatusRequest};
+use dfs_proto::v1::{BackupRequest, ChunkState, Cred, ReleaseBackupRequest, SetAttr, StatusRequest};
 use dfs_proto::{ChunkId, InodeNo};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::cell::Cell;
@@ -99,6 +99,17 @@ impl Site<'_> {
 
     fn verify(&mut self, name: &'static str, model: Model) -> Result<(), Violation> {
         self.run(async move |env| Ok(verify_dir(&client(env).await?, name, &model).await?))
+    }
+
+    fn remove_all_but_one(&mut self, name: &'static str, model: Model) -> Result<(), Violation> {
+        self.run(async move |env| {
+            let client = client(env).await?;
+            let dir = client.lookup(&Cred::default(), InodeNo::ROOT, name.as_bytes()).await?;
+            for name in model.keys().skip(1) {
+                client.unlink(&Cred::default(), InodeNo(dir.ino), name.as_bytes()).await?;
+            }
+            Ok(client.shutdown().await?)
+        })
     }
 
     fn restart_master_on(&mut self, disk: &SimStorage) -> Result<Arc<SimStorage>, Violation> {
@@ -189,6 +200,27 @@ pub fn lost_quorum(seed: u64) -> Result<Report, Violation> {
     Ok(site.report(Some((WRITE_REFUSED, refused.into()))))
 }
 
+/// Files need all three replicas, and a chunk daemon fails before compaction and defragmentation move their data.
+pub fn strict_quorum(seed: u64) -> Result<Report, Violation> {
+    let mut site = Site::start(seed)?;
+    site.run(async |env| {
+        let client = client(env).await?;
+        let strict = SetAttr { ino: InodeNo::ROOT.get(), min_replicas: Some(3), ..SetAttr::default() };
+        client.setattr(&Cred::default(), strict).await?;
+        Ok(client.shutdown().await?)
+    })?;
+    let model = site.write("three")?;
+    let victim = site.disks[site.random.random_range(0..3)].0.clone();
+    site.sim.crash(victim);
+    site.wait(COLLECTION / 2)?;
+    site.remove_all_but_one("three", model)?;
+    site.wait(COLLECTION)?;
+    if site.copies(&site.live_chunks()?).iter().any(|copies| *copies < 3) {
+        return Err("I12: data was moved to fewer replicas than its file's min_replicas".to_owned());
+    }
+    Ok(site.report(None))
+}
+
 /// Most files are removed after a backup, so that the rest is compacted. The master restarts meanwhile.
 pub fn backup(seed: u64) -> Result<Report, Violation> {
     let mut site = Site::start(seed)?;
@@ -205,14 +237,7 @@ pub fn backup(seed: u64) -> Result<Report, Violation> {
         }
         Ok(hold.map_or(0, |hold| hold.id))
     })?;
-    site.run(async move |env| {
-        let client = client(env).await?;
-        let dir = client.lookup(&Cred::default(), InodeNo::ROOT, b"files").await?;
-        for name in model.keys().skip(1) {
-            client.unlink(&Cred::default(), InodeNo(dir.ino), name.as_bytes()).await?;
-        }
-        Ok(client.shutdown().await?)
-    })?;
+    site.remove_all_but_one("files", model)?;
     site.wait_up_to(10)?;
     site.sim.bounce(site.master.host.as_str());
     site.wait(COLLECTION)?;

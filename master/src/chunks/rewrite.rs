@@ -13,6 +13,7 @@ use super::placement::{Health, Holder};
 use super::queue::Job;
 use super::{compact, repair, write_quorum};
 use crate::leader::NotLeading;
+use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::GATHER_PIECE_MS;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, OrderDone, order, system, system_answer};
 use dfs_proto::{ByteLen, ChunkId, Epoch, NodeId};
@@ -64,6 +65,15 @@ pub async fn make<'t>(
         );
         return Ok(Err(RewriteError::NoPlace));
     };
+    if !defect::has(Defect::QuorumIgnored)
+        && !write_quorum::satisfies_files(manager, what.sources, what.replicas, nodes.len()).await
+    {
+        tracing::debug!(
+            replicas = nodes.len(),
+            "a rewrite waits for more chunk daemons (min_replicas of its files)"
+        );
+        return Ok(Err(RewriteError::NoPlace));
+    }
     let id = match manager.leader.master.system(system::Op::ReserveChunk(v1::ReserveChunk {})).await? {
         Ok(system_answer::Body::Chunks(list)) if list.chunks.len() == 1 => ChunkId(list.chunks[0]),
         other => {

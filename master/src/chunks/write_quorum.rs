@@ -1,5 +1,5 @@
-//! The write quorum (I12) where placement cannot enforce it: copies by reference, and clients that allocate chunks without knowing
-//! a file's quorum.
+//! The write quorum (I12) where placement cannot enforce it: rewrites, copies by reference, and clients that allocate chunks without
+//! knowing a file's quorum.
 
 use super::manager::ChunkManager;
 use crate::leader::store_failed;
@@ -7,7 +7,7 @@ use crate::state::{self, write_quorum};
 use dfs_proto::limits::LAYOUT_SLICES_MAX;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode};
-use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -17,11 +17,50 @@ const RETRIES: u32 = 8;
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// The most files of one session whose refusals are counted. Further ones fail at once.
 const FILES_MAX: usize = 4096;
+/// The most files whose settings one rewrite reads. Beyond that it waits until all replicas can be placed.
+const SOURCE_FILES_MAX: usize = 8192;
 
 /// The quorum of a file with this replication factor and this `min_replicas` of its own (0: none).
 pub fn required(manager: &ChunkManager, own: u32, replicas: u32) -> usize {
     let setting = if own == 0 { manager.leader.master.settings.min_replicas } else { own };
     write_quorum::required(setting, replicas, manager.nodes.registered())
+}
+
+/// Whether `copies` replicas satisfy the own `min_replicas` of every file with data in `sources`. False if that cannot be established.
+pub async fn satisfies_files(
+    manager: &ChunkManager,
+    sources: &[v1::ChunkState],
+    replicas: u32,
+    copies: usize,
+) -> bool {
+    if copies >= required(manager, replicas, replicas) {
+        return true;
+    }
+    let mut budget = SOURCE_FILES_MAX;
+    for source in sources {
+        match highest_setting(&*manager.kv(), ChunkId(source.chunk), budget) {
+            Ok((own, files)) if files < budget && copies >= required(manager, own, replicas) => {
+                budget -= files
+            }
+            Ok(_) => return false,
+            Err(error) => {
+                store_failed("reading the files of a chunk", &error);
+                return false;
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    true
+}
+
+/// The highest own `min_replicas` among up to `limit` files of a chunk, and how many files were read.
+fn highest_setting(kv: &dyn state::Kv, chunk: ChunkId, limit: usize) -> std::io::Result<(u32, usize)> {
+    let files = state::files_in(kv, chunk, limit)?;
+    let mut highest = 0;
+    for ino in &files {
+        highest = highest.max(state::attr(kv, *ino)?.map_or(0, |attr| attr.min_replicas));
+    }
+    Ok((highest, files.len()))
 }
 
 /// Refuses a copy by reference of bytes that have fewer replicas than the target's quorum. The kernel then copies the bytes.
