@@ -91,20 +91,26 @@ pub async fn detected(
     if defect::has(Defect::RollbackUnnoticed) || !shared.joining.begin_again() {
         return Ok(());
     }
-    let transition = shared.joining.transition.lock().await;
-    // An end of joining that was in progress has made the master a member meanwhile.
-    shared.joining.begin_again();
-    shared.elections.bar(Bar::Joining);
-    shared.rollback.checks().start = None;
     tracing::error!(
         witness,
         evidence,
         "the data directory is older than what this master has acknowledged (an old copy, or a disk that lost synced writes): the master counts in no quorum until it has caught up with the others"
     );
-    let noting = Arc::clone(shared);
+    shared.elections.bar(Bar::Joining);
+    // In a task, because the request that brought the evidence may be cancelled, and no master is compared twice.
+    tokio::spawn(record(raft.clone(), Arc::clone(shared), id)).await.map_err(io::Error::other)?
+}
+
+async fn record(raft: Raft, shared: Arc<ReplicaState>, id: u64) -> io::Result<()> {
+    let transition = shared.joining.transition.lock().await;
+    // An end of joining that was in progress has made the master a member meanwhile.
+    shared.joining.begin_again();
+    shared.elections.bar(Bar::Joining);
+    shared.rollback.checks().start = None;
+    let noting = Arc::clone(&shared);
     let noted = shared.env.blocking(move || noting.joining.save()).await;
     drop(transition);
-    step_down(raft, id).await?;
+    step_down(&raft, id).await?;
     noted
 }
 
