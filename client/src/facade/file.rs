@@ -1,7 +1,7 @@
 //! File handles of the facade: open options, positional reads and writes, sync and close.
 
-use super::FileSystem;
-use super::path::{self, at};
+use super::path::{self, ATTEMPTS, READ, WRITE, at};
+use super::{FileSystem, READ_MAX, to_completion};
 use crate::{OpenFile, OpenFlags, Privileges};
 use bytes::Bytes;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
@@ -85,15 +85,12 @@ impl FileSystem {
     /// another file type or contradictory options.
     pub async fn open(&self, path: impl AsRef<[u8]>, options: OpenOptions) -> FsResult<File> {
         let (fs, owned) = (self.clone(), path.as_ref().to_vec());
-        // An open that is cancelled halfway would never be released. A task always finishes, and drops its `File` if
-        // the caller has gone.
-        let task = tokio::spawn(async move {
-            let open = fs.open_inode(&owned, options).await?;
+        // The task drops its `File` if the caller has gone.
+        let opened = to_completion(async move {
+            let open = fs.open_retrying(&owned, options).await?;
             Ok(File { fs, open, path: owned, runtime: Handle::current(), released: false })
         });
-        let opened =
-            task.await.unwrap_or_else(|error| Err(FsError::new(ErrorCode::ErrorIo, error.to_string())));
-        opened.map_err(at(path.as_ref()))
+        opened.await.map_err(at(path.as_ref()))
     }
 
     /// Opens a file for writing: truncates it, or creates it with mode `0o644`.
@@ -104,13 +101,39 @@ impl FileSystem {
         self.open(path, OpenOptions::new().write(true).create(true).truncate(true)).await
     }
 
+    /// Another client may create or replace the file between the lookup and the open.
+    async fn open_retrying(&self, path: &[u8], options: OpenOptions) -> FsResult<Arc<OpenFile>> {
+        let raced =
+            |code| code == ErrorCode::ErrorStale || (code == ErrorCode::ErrorExists && !options.create_new);
+        for _ in 1..ATTEMPTS {
+            match self.open_inode(path, options).await {
+                Err(error) if raced(error.code) => {}
+                result => return result,
+            }
+        }
+        self.open_inode(path, options).await
+    }
+
+    /// The master lets an owner open a file whatever its mode, because under a mount the kernel has checked that.
+    fn check_owner(&self, attr: &Attr, flags: OpenFlags) -> FsResult<()> {
+        let user = self.client.taken_for(&self.cred);
+        let wanted = if flags.read { READ } else { 0 } | if flags.write { WRITE } else { 0 };
+        if user.uid == attr.uid && !user.is_root() && (attr.mode >> 6) & wanted != wanted {
+            return Err(ErrorCode::ErrorAccess.into());
+        }
+        Ok(())
+    }
+
     async fn open_inode(&self, path: &[u8], options: OpenOptions) -> FsResult<Arc<OpenFile>> {
         options.check()?;
         let target = self.locate(path).await?.ok_or(ErrorCode::ErrorIsDir)?;
         match self.lookup(&target).await {
             Ok(_) if options.create_new => Err(ErrorCode::ErrorExists.into()),
             Ok(attr) => match attr.kind() {
-                Kind::File => self.client.open(&self.cred, InodeNo(attr.ino), options.flags).await,
+                Kind::File => {
+                    self.check_owner(&attr, options.flags)?;
+                    self.client.open(&self.cred, InodeNo(attr.ino), options.flags).await
+                }
                 Kind::Dir => Err(ErrorCode::ErrorIsDir.into()),
                 Kind::Symlink => Err(FsError::new(ErrorCode::ErrorLoop, "symlinks are not followed")),
                 _ => Err(FsError::new(ErrorCode::ErrorInvalid, "not a regular file")),
@@ -121,7 +144,8 @@ impl FileSystem {
                 if target.wants_dir {
                     return Err(FsError::new(ErrorCode::ErrorIsDir, "a file's path must not end with '/'"));
                 }
-                let what = target.create(Kind::File, options.mode, options.create_new);
+                // Always exclusive: a file that has appeared meanwhile must pass the checks above.
+                let what = target.create(Kind::File, options.mode, true);
                 Ok(self.client.create_open(&self.cred, what, options.flags).await?.1)
             }
             Err(error) => Err(error),
@@ -151,8 +175,15 @@ impl File {
     /// Reads up to `len` bytes at `offset`. Returns fewer only at the end of the file.
     ///
     /// # Errors
-    /// `ErrorAccess` if the file was not opened for reading; `ErrorIo` if no replica has the data.
+    /// `ErrorAccess` if the file was not opened for reading; `ErrorInvalid` if `len` is above 1 GiB; `ErrorIo` if no
+    /// replica has the data.
     pub async fn read_at(&self, offset: u64, len: usize) -> FsResult<Bytes> {
+        if len > READ_MAX {
+            return Err(at(&self.path)(FsError::new(
+                ErrorCode::ErrorInvalid,
+                "one read may have at most 1 GiB",
+            )));
+        }
         // The client does not check this, and another user's open may have authorized the session to read.
         let read = if self.open.flags.read {
             self.fs.client.read(&self.open, offset, len).await

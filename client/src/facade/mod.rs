@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// How many bytes [`FileSystem::read`] requests at a time.
 const READ_STEP: usize = 4 << 20;
+/// The most bytes that one call returns.
+const READ_MAX: usize = 1 << 30;
 
 /// A connection to a cluster, acting as one user. Clones are cheap and share one session and its caches.
 ///
@@ -45,6 +47,8 @@ const READ_STEP: usize = 4 << 20;
 /// [`File::close`] after writing, and [`sync`](Self::sync) wait until it is. If the masters refuse a namespace change
 /// after its call has returned, the next change in that directory and the next [`sync`](Self::sync) report the error,
 /// whichever user of this session makes the call.
+///
+/// A call that opens a file or changes the namespace runs to its end even if its future is dropped.
 ///
 /// # Errors
 ///
@@ -157,12 +161,12 @@ impl FileSystem {
     /// # Errors
     /// `ErrorExists`; `ErrorAccess` without write permission on the parent.
     pub async fn mkdir(&self, path: impl AsRef<[u8]>, mode: u32) -> FsResult<Attr> {
-        let path = path.as_ref();
-        let mkdir = async {
-            let target = self.locate(path).await?.ok_or(ErrorCode::ErrorExists)?;
-            Ok(self.client.create(&self.cred, target.create(Kind::Dir, mode, true)).await?.attr)
-        };
-        mkdir.await.map_err(at(path))
+        let (fs, owned) = (self.clone(), path.as_ref().to_vec());
+        let mkdir = to_completion(async move {
+            let target = fs.locate(&owned).await?.ok_or(ErrorCode::ErrorExists)?;
+            Ok(fs.client.create(&fs.cred, target.create(Kind::Dir, mode, true)).await?.attr)
+        });
+        mkdir.await.map_err(at(path.as_ref()))
     }
 
     /// Renames atomically, and replaces what is at `to`.
@@ -171,14 +175,15 @@ impl FileSystem {
     /// As rename(2); `ErrorInvalid` if either path is the root.
     pub async fn rename(&self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> FsResult<()> {
         let (from, to) = (from.as_ref(), to.as_ref());
-        let rename = async {
-            let old = self.locate(from).await?.ok_or_else(path::is_root)?;
-            let new = self.locate(to).await?.ok_or_else(path::is_root)?;
-            if (old.wants_dir || new.wants_dir) && self.lookup(&old).await?.kind() != Kind::Dir {
+        let (fs, owned) = (self.clone(), (from.to_vec(), to.to_vec()));
+        let rename = to_completion(async move {
+            let old = fs.locate(&owned.0).await?.ok_or_else(path::is_root)?;
+            let new = fs.locate(&owned.1).await?.ok_or_else(path::is_root)?;
+            if (old.wants_dir || new.wants_dir) && fs.lookup(&old).await?.kind() != Kind::Dir {
                 return Err(ErrorCode::ErrorNotDir.into());
             }
-            self.client.rename(&self.cred, old.dir, old.name, new.dir, new.name, false, false).await
-        };
+            fs.client.rename(&fs.cred, old.dir, old.name, new.dir, new.name, false, false).await
+        });
         rename.await.map_err(|error| error.during(format!("{} to {}", path::show(from), path::show(to))))
     }
 
@@ -188,26 +193,30 @@ impl FileSystem {
     /// `ErrorNotFound`, `ErrorNotEmpty`; `ErrorAccess` without write permission on the parent; `ErrorNotPermitted` in
     /// a sticky directory; `ErrorInvalid` for the root.
     pub async fn remove(&self, path: impl AsRef<[u8]>) -> FsResult<()> {
-        let path = path.as_ref();
-        let remove = async {
-            let target = self.locate(path).await?.ok_or_else(path::is_root)?;
-            if self.lookup(&target).await?.kind() == Kind::Dir {
-                self.client.rmdir(&self.cred, target.dir, target.name).await
+        let (fs, owned) = (self.clone(), path.as_ref().to_vec());
+        let remove = to_completion(async move {
+            let target = fs.locate(&owned).await?.ok_or_else(path::is_root)?;
+            if fs.lookup(&target).await?.kind() == Kind::Dir {
+                fs.client.rmdir(&fs.cred, target.dir, target.name).await
             } else {
-                self.client.unlink(&self.cred, target.dir, target.name).await
+                fs.client.unlink(&fs.cred, target.dir, target.name).await
             }
-        };
-        remove.await.map_err(at(path))
+        });
+        remove.await.map_err(at(path.as_ref()))
     }
 
     /// Reads a whole file into memory. The result is not a snapshot if the file is written meanwhile.
     ///
     /// # Errors
-    /// Those of [`open`](Self::open) and [`File::read_at`].
+    /// `ErrorFileTooBig` above 1 GiB, and those of [`open`](Self::open) and [`File::read_at`].
     pub async fn read(&self, path: impl AsRef<[u8]>) -> FsResult<Vec<u8>> {
-        let file = self.open(path, OpenOptions::new().read(true)).await?;
+        let file = self.open(path.as_ref(), OpenOptions::new().read(true)).await?;
         let mut contents = Vec::new();
         loop {
+            if file.stat().await?.size > READ_MAX as u64 {
+                let why = "the file is above 1 GiB: read it in pieces with read_at";
+                return Err(at(path.as_ref())(FsError::new(ErrorCode::ErrorFileTooBig, why)));
+            }
             let piece = file.read_at(contents.len() as u64, READ_STEP).await?;
             contents.extend_from_slice(&piece);
             if piece.len() < READ_STEP {
@@ -244,4 +253,13 @@ impl FileSystem {
     pub async fn shutdown(&self) -> FsResult<()> {
         self.client.shutdown().await
     }
+}
+
+/// Runs an operation in a task. One that was cancelled halfway would leave a file open, or the cache without its result.
+async fn to_completion<T: Send + 'static>(
+    operation: impl Future<Output = FsResult<T>> + Send + 'static,
+) -> FsResult<T> {
+    tokio::spawn(operation)
+        .await
+        .unwrap_or_else(|error| Err(FsError::new(ErrorCode::ErrorIo, error.to_string())))
 }

@@ -8,7 +8,10 @@ use dfs_proto::{FsError, FsResult, InodeNo};
 
 /// Permission bits, as in access(2).
 pub(super) const READ: u32 = 4;
+pub(super) const WRITE: u32 = 2;
 pub(super) const SEARCH: u32 = 1;
+/// How often a path is resolved while other clients replace the inodes on it.
+pub(super) const ATTEMPTS: usize = 8;
 /// How many bytes of a path an error message shows.
 const SHOWN_MAX: usize = 512;
 
@@ -37,6 +40,16 @@ impl Target<'_> {
 impl FileSystem {
     /// Walks to the directory that holds a path's last name. `None`: the path is the root.
     pub(super) async fn locate<'p>(&self, path: &'p [u8]) -> FsResult<Option<Target<'p>>> {
+        for _ in 1..ATTEMPTS {
+            match self.walk(path).await {
+                Err(error) if error.code == ErrorCode::ErrorStale => {}
+                result => return result,
+            }
+        }
+        self.walk(path).await
+    }
+
+    async fn walk<'p>(&self, path: &'p [u8]) -> FsResult<Option<Target<'p>>> {
         let names = split(path)?;
         let Some((name, parents)) = names.split_last() else { return Ok(None) };
         let mut dir = self.client.getattr(InodeNo::ROOT).await?;

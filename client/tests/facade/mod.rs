@@ -196,3 +196,46 @@ async fn a_squashed_root_has_no_privileges() {
     assert_eq!(owner.stat("/private/f").await.expect("stat").uid, 1000);
     assert_eq!(code(owner.as_user(root()).stat("/private/f").await), ErrorCode::ErrorAccess);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_mode_binds_the_owner_too() {
+    let (_cluster, _, fs) = start(0).await;
+    fs.mkdir("/tmp", 0o777).await.expect("mkdir");
+    let owner = fs.as_user(user(1000));
+    touch(&owner, "/tmp/read-only", 0o444).await;
+    touch(&owner, "/tmp/write-only", 0o200).await;
+    assert_eq!(code(owner.create("/tmp/read-only").await), ErrorCode::ErrorAccess);
+    assert_eq!(code(owner.read("/tmp/write-only").await), ErrorCode::ErrorAccess);
+    owner.read("/tmp/read-only").await.expect("readable");
+    owner.create("/tmp/write-only").await.expect("writable");
+    fs.read("/tmp/write-only").await.expect("root");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_is_bounded() {
+    let (_cluster, client, fs) = start(0).await;
+    touch(&fs, "/sparse", 0o644).await;
+    let ino = fs.stat("/sparse").await.expect("stat").ino;
+    client
+        .setattr(&root(), v1::SetAttr { ino, size: Some(1 << 40), ..Default::default() })
+        .await
+        .expect("truncate");
+    assert_eq!(code(fs.read("/sparse").await), ErrorCode::ErrorFileTooBig);
+    let file = fs.open("/sparse", reading()).await.expect("open");
+    assert_eq!(code(file.read_at(0, usize::MAX).await), ErrorCode::ErrorInvalid);
+    assert_eq!(file.read_at(1 << 39, 2).await.expect("read"), [0, 0][..]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_removal_completes() {
+    let (_cluster, _, fs) = start(0).await;
+    fs.mkdir("/d", 0o755).await.expect("mkdir");
+    drop(futures::FutureExt::now_or_never(fs.remove("/d")));
+    let removed = async {
+        while fs.stat("/d").await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), removed).await.expect("removed");
+    assert_eq!(code(fs.stat("/d").await), ErrorCode::ErrorNotFound);
+}

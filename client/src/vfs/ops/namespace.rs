@@ -121,8 +121,10 @@ impl Client {
         let opened = self.open(cred, ino, flags).await;
         self.inner.session.close(ino).await?;
         let file = opened?;
-        let attr = self.inner.attr_now(ino).await?;
-        Ok((Entry { attr, created: false }, file))
+        match self.inner.attr_now(ino).await {
+            Ok(attr) => Ok((Entry { attr, created: false }, file)),
+            Err(error) => self.release(file).await.and(Err(error)),
+        }
     }
 
     /// Removes a name that is not a directory's. A file that is open lives on until it is closed.
