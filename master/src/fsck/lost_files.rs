@@ -7,14 +7,14 @@ use dfs_proto::limits::PATH_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// Chunks of which no daemon that is there has every byte. True: they may be whole again when others are back, or their disks.
+/// Chunks without a complete replica on an available daemon. True: the chunk may recover when a daemon or its disk returns.
 pub type Lost = BTreeMap<ChunkId, bool>;
 
-/// The files with bytes in these chunks, in words.
+/// Report lines for the files with data in these chunks.
 pub fn tell(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
     let (mut files, mut untold) = (BTreeMap::new(), 0);
     for (chunk, may_return) in lost {
-        // What was synced just before its client was lost is committed, or not, when the chunk is sealed.
+        // Data that was synced just before its client was lost is committed or dropped when the chunk is sealed.
         let waiting = state::prepared_in(kv, *chunk)?;
         // Its files may have been removed meanwhile, or their bytes moved.
         if waiting.is_empty() && state::chunk_state(kv, *chunk)?.is_none_or(|state| state.live == 0) {

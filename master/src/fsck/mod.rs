@@ -31,19 +31,19 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 use tonic::Status;
 
-/// Chunks read at once, replicas asked for at once, and how many of these between two words about the progress.
+/// Chunks read per page, replicas checked concurrently, and replicas checked between two progress replies.
 const PAGE: usize = 1024;
 const AT_ONCE: usize = 16;
 const PROGRESS: u64 = 256;
-/// How many violations of the state's own rules, and how many files that have lost bytes, are told one by one.
+/// The maximum number of invariant violations, and of files with lost data, that are reported individually.
 const PROBLEMS_MAX: usize = 1000;
-/// How many problems one reply tells: a line may have a whole path.
+/// The maximum number of problems in one reply: a line may contain a whole path.
 const PROBLEMS_AT_ONCE: usize = 64;
 
 type Replies = mpsc::Sender<Result<FsckReply, Status>>;
 
-/// Checks everything and tells what it finds, until it is done or nobody listens. `_alone`: a check keeps about what the state
-/// takes in memory, so there is one at a time.
+/// Runs the check and streams its findings, until it is done or the requester disconnects. `_alone` allows one check at a time,
+/// because a check holds about the whole state in memory.
 pub async fn run(namespace: Arc<Namespace>, wish: Options, replies: Replies, _alone: OwnedSemaphorePermit) {
     let mut ended = namespace.leader.ended();
     let result = tokio::select! {
@@ -58,20 +58,20 @@ pub async fn run(namespace: Arc<Namespace>, wish: Options, replies: Replies, _al
         }
         Err(Stop::Failed(error)) => Status::internal(error.to_string()),
     };
-    // Whoever asked may have gone.
+    // The requester may have disconnected.
     drop(replies.send(Err(last)).await);
 }
 
-/// What is to be done besides looking at the state and asking for replicas.
+/// What to do besides checking the state and the presence of replicas.
 #[derive(Clone, Copy)]
 pub struct Options {
-    /// Have every byte of every replica read.
+    /// Verify every byte of every replica.
     pub deep: bool,
-    /// Mend what can be mended.
+    /// Repair the faults that can be repaired.
     pub repair: bool,
 }
 
-/// Why a check did not come to its end.
+/// Why a check did not finish.
 enum Stop {
     NotLeading,
     Failed(FsError),
@@ -121,8 +121,8 @@ async fn check(namespace: &Arc<Namespace>, wish: Options, replies: &Replies) -> 
     send(replies, &mut reply).await
 }
 
-/// Asks for every replica of some chunks. Answers those that are missing or damaged, and notes the chunks of which nobody who is
-/// there has all.
+/// Checks every replica of these chunks. Returns the missing or corrupt ones, and adds to `lost` the chunks without a complete
+/// replica on an available daemon.
 async fn check_chunks(
     manager: &ChunkManager,
     chunks: &[ChunkState],
@@ -135,7 +135,7 @@ async fn check_chunks(
     for chunk in chunks {
         let id = ChunkId(chunk.chunk);
         if chunk.phase() != Phase::Sealed {
-            // A file may wait for it though no byte of it is committed.
+            // A file may be waiting for the seal even if the chunk has no committed data.
             if manager.jobs.is_parked(id) {
                 lost.insert(id, true);
             }
@@ -143,7 +143,7 @@ async fn check_chunks(
             reply.lacking += u64::from(chunk.nodes.len() < chunk.wanted_replicas as usize);
             let length = ByteLen(chunk.committed);
             replicas.extend(chunk.nodes.iter().map(|node| (id, length, NodeId(*node))));
-            // Until somebody has it.
+            // The chunk counts as lost until a replica is found.
             lost.insert(id, false);
         }
     }
@@ -158,7 +158,7 @@ async fn check_chunks(
         let may_return = match &found {
             Replica::Away => Some(true),
             Replica::Flawed(flaw, _) if flaw.away || flaw.missing => Some(flaw.away),
-            // Others may have what is damaged here.
+            // Other replicas may have the bytes that are corrupt in this one.
             Replica::Whole | Replica::Flawed(..) => None,
         };
         if let Some(may_return) = may_return {
@@ -180,12 +180,12 @@ async fn check_chunks(
             send(replies, reply).await?;
         }
     }
-    // There is nothing to make these from.
+    // Lost chunks have no source for re-replication.
     flawed.retain(|flawed| !lost.contains_key(&flawed.chunk));
     Ok(flawed)
 }
 
-/// Tells problems, some with each reply.
+/// Reports problems, a limited number in each reply.
 async fn tell(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -> Result<(), Stop> {
     for some in problems.chunks(PROBLEMS_AT_ONCE) {
         reply.problems.extend_from_slice(some);
@@ -194,13 +194,13 @@ async fn tell(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -> 
     Ok(())
 }
 
-/// Sends what was found; problems are told once.
+/// Sends the findings so far; each problem is reported once.
 async fn send(replies: &Replies, reply: &mut FsckReply) -> Result<(), Stop> {
     let next = FsckReply { problems: Vec::new(), mended: Vec::new(), ..reply.clone() };
     replies.send(Ok(std::mem::replace(reply, next))).await.map_err(|_| Stop::NotLeading)
 }
 
-/// Reads the whole state as it is now, and counts what is in it.
+/// Checks a consistent view of the whole state, and counts its files and chunks.
 async fn check_state(leader: &LeaderState, reply: &mut FsckReply) -> FsResult<Findings> {
     let export = Arc::new(leader.master.node.export());
     let mut check = state::Check::default();
@@ -234,7 +234,7 @@ async fn check_state(leader: &LeaderState, reply: &mut FsckReply) -> FsResult<Fi
     Ok(leader.master.env.blocking(move || Ok(check.findings())).await?)
 }
 
-/// As many problems as are told one by one.
+/// Truncates the list to the problems that are reported individually.
 fn shortened(mut problems: Vec<String>) -> Vec<String> {
     if problems.len() > PROBLEMS_MAX {
         let more = format!("and {} more", problems.len() - PROBLEMS_MAX);
@@ -246,7 +246,7 @@ fn shortened(mut problems: Vec<String>) -> Vec<String> {
 
 enum Replica {
     Whole,
-    /// Its daemon is not there: what is known of it is what it said last.
+    /// The replica's daemon is unavailable, so only its last report is known.
     Away,
     Flawed(Flaw, String),
 }
@@ -272,7 +272,7 @@ async fn check_replica(
         return Replica::Whole;
     }
     chunks::repair::consider(manager, id);
-    // It may have been dropped, or moved, or its daemon may have gone while it was asked for.
+    // The replica may have been dropped or moved, or its daemon may have disconnected, during the check.
     let listed = replicas::read(manager, id).is_some_and(|chunk| chunk.nodes.contains(&node.get()));
     match manager.repairs.flaws(id).get(&node) {
         Some(flaw) if listed => {

@@ -16,15 +16,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often the state is checked and mended at most. Damage that shows only when other damage is mended takes a few; a state that
-/// is still being damaged takes for ever.
+/// The maximum number of check-and-repair rounds. Faults that other repairs expose need a few; without a limit, ongoing
+/// corruption would never let the repair end.
 const ROUNDS: usize = 6;
-/// How long it is waited for clients that cache what is to be mended: those that do not answer are cut off sooner.
+/// How long to wait for clients that cache the inodes to repair. Unresponsive clients are cut off sooner.
 const CLAIM_WAIT: Duration = Duration::from_millis(OPERATION_MS);
-/// How often it is looked whether replicas have been made anew.
+/// The interval for polling whether replicas have been re-replicated.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Checks the state and mends what was found, until there is nothing left that can be.
+/// Checks and repairs the state until no repairable fault remains.
 pub async fn mend_state(
     namespace: &Arc<Namespace>,
     replies: &Replies,
@@ -34,7 +34,7 @@ pub async fn mend_state(
         let findings = check_state(&namespace.leader, reply).await?;
         let (mut seen, mut any) = (findings.mended, false);
         for faults in findings.faults.chunks(MEND_FAULTS_MAX) {
-            // Whoever asked may go at any time: what is proposed is not left without its claim for that.
+            // The requester may disconnect at any time. A separate task keeps the claim until the proposal completes.
             let mending = tokio::spawn(mend(Arc::clone(namespace), seen, faults.to_vec()));
             let mended = mending.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
             let Some(lines) = mended else { continue };
@@ -57,7 +57,7 @@ fn unfinished(error: &tokio::task::JoinError) -> FsError {
     FsError::new(ErrorCode::ErrorIo, format!("the repair did not finish: {error}"))
 }
 
-/// Has some faults mended, while nobody caches anything of the inodes that they are about. None: they are left as they are.
+/// Repairs some faults while no client caches the affected inodes. None: the faults were skipped.
 async fn mend(
     namespace: Arc<Namespace>,
     mended: u64,
@@ -68,7 +68,7 @@ async fn mend(
     for fault in found {
         let inos = state::mended_inodes(&*namespace.kv(), std::slice::from_ref(&fault));
         let inos = inos.map_err(|error| leader::store_failed("reading the rows to repair", &error))?;
-        // A claim on these would wait for chunk daemons that may be lost, and hold up the others.
+        // A claim on these inodes would wait for chunk daemons that may be lost, and delay the other repairs.
         if !inos.iter().any(|ino| namespace.tables().leases.awaits_sealing(*ino)) {
             touched.extend(inos);
             faults.push(fault);
@@ -85,7 +85,7 @@ async fn mend(
         namespace.leader.master.system(system::Op::Mend(op)).await.map_err(|_| Stop::NotLeading)??;
     drop(claim);
     let system_answer::Body::Mended(v1::Mended { lines }) = answer else { return Ok(Some(Vec::new())) };
-    // Who looks after chunks knows them by rows that may only now be there.
+    // The chunk jobs find chunks through rows that this repair may only just have restored.
     for what in faults.iter().filter_map(|fault| fault.what.as_ref()) {
         if let What::Chunk(chunk) = what
             && let Some(state) = replicas::read(&namespace.chunks, ChunkId(*chunk))
@@ -105,19 +105,19 @@ pub struct Flawed {
     pub chunk: ChunkId,
     pub length: ByteLen,
     pub node: NodeId,
-    /// In words.
+    /// A description of the problem.
     pub problem: String,
 }
 
 impl Flawed {
-    /// As a problem, while it is not made anew or dropped.
+    /// Whether the problem remains: the replica has been neither re-replicated nor dropped.
     fn is_left(&self, manager: &ChunkManager) -> bool {
         let listed =
             replicas::read(manager, self.chunk).is_some_and(|state| state.nodes.contains(&self.node.get()));
         listed && manager.repairs.flaws(self.chunk).contains_key(&self.node)
     }
 
-    /// Whether a daemon that is there has a replica of the chunk that nothing is known against.
+    /// Whether a connected daemon has a replica of the chunk with no known fault.
     fn has_others(&self, manager: &ChunkManager) -> bool {
         let flaws = manager.repairs.flaws(self.chunk);
         let is_good =
@@ -126,8 +126,8 @@ impl Flawed {
     }
 }
 
-/// Waits until flawed replicas have been made anew: until none was for as long as one may take. Answers the problems that are left;
-/// chunks of which every replica is flawed are lost.
+/// Waits until the faulty replicas are re-replicated, or until none has completed for as long as one copy may take. Returns the
+/// remaining problems, and adds chunks without a good replica to `lost`.
 pub async fn await_replicas(
     manager: &ChunkManager,
     replies: &Replies,
@@ -141,7 +141,7 @@ pub async fn await_replicas(
     while !flawed.is_empty() {
         let (left, gone): (Vec<_>, Vec<_>) = flawed.into_iter().partition(|flawed| flawed.is_left(manager));
         flawed = left;
-        // Very many may have been made anew while others were still being asked for.
+        // Many may have been re-replicated while the check was still querying others.
         for some in gone.chunks(PROBLEMS_AT_ONCE) {
             reply.mended =
                 some.iter().map(|flawed| format!("{}, and was re-replicated", flawed.problem)).collect();

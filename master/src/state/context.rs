@@ -13,31 +13,31 @@ use std::io;
 pub struct ApplyContext<'k> {
     pub tx: Tx<'k>,
     pub cluster: v1::ClusterRow,
-    /// The time of the command under way; it never runs backwards.
+    /// The time of the current command; it never runs backwards.
     pub now: Timestamp,
     pub hash_key: [u8; 16],
-    /// Chunks follow what files want of replicas: see `ops/data/replication_factor.rs`.
+    /// Chunks follow the replication factors of their files: see `ops/data/replication_factor.rs`.
     pub keeps_wishes: bool,
-    /// What takes long is done in part, and the rest by later commands.
+    /// A long operation does part of its work and leaves the rest to later commands.
     pub takes_steps: bool,
 }
 
-/// On whose behalf a mutation runs.
+/// The caller on whose behalf a mutation runs.
 pub struct Caller<'c> {
     pub cred: &'c Cred,
     pub session: SessionId,
-    /// Sessions that he had before.
+    /// The client's earlier sessions.
     pub earlier: &'c [v1::EarlierSession],
-    /// He was told of it already, as it was here then.
+    /// Set for an asynchronous operation, which the client has already acknowledged: the state that it assumed.
     pub behind: Option<&'c v1::Behind>,
-    /// A step of the mutation was taken before. He had the right to all of it then, whatever has become of the inode since.
+    /// An earlier step of the mutation has run. Its permission check covers all steps, even if the inode has changed since.
     pub begun: bool,
     /// Further steps follow.
     pub goes_on: bool,
 }
 
 impl Caller<'_> {
-    /// Refuses a change that was lost with its session, and made for an inode that somebody has changed since.
+    /// Refuses an asynchronous operation that is replayed from a lost session, if the inode changed after it was acknowledged.
     pub fn expects_unchanged(&self, inode: &Inode) -> OpResult<()> {
         let made = self.behind.filter(|_| !self.earlier.is_empty()).and_then(|behind| behind.made);
         match (made, inode.attr.ctime) {
@@ -49,7 +49,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Refuses a change that was made for something else than what a name stands for now.
+    /// Refuses an asynchronous operation if the name no longer refers to the inode that the client expected.
     pub fn expects(
         &self,
         found: Option<&v1::DentryRow>,
@@ -83,7 +83,7 @@ impl ApplyContext<'_> {
         self.tx.put_row(self.dentry_key(dir, name), &row);
     }
 
-    /// The inode that a dentry names; it exists, or the state is broken.
+    /// The inode that a dentry refers to. If it is missing, the state is corrupt.
     pub fn named(&self, dentry: &v1::DentryRow) -> io::Result<Inode> {
         let ino = InodeNo(dentry.ino);
         self.tx.find_inode(ino)?.ok_or_else(|| corrupt(&keys::inode(ino), "named, but not there"))
@@ -114,7 +114,7 @@ pub fn directory(tx: &Tx<'_>, ino: InodeNo) -> OpResult<Inode> {
     if inode.is_dir() { Ok(inode) } else { Err(ErrorCode::ErrorNotDir.into()) }
 }
 
-/// Refuses what can not be a name. "." and ".." are the caller's to treat: each call answers them differently.
+/// Refuses invalid names. The caller handles "." and "..", because each system call treats them differently.
 pub fn check_name(name: &[u8]) -> OpResult<()> {
     if name.is_empty() {
         return refused(ErrorCode::ErrorNotFound, "an empty name");
@@ -132,7 +132,7 @@ pub fn is_dots(name: &[u8]) -> bool {
     matches!(name, b"." | b"..")
 }
 
-/// The answer that shows an inode as it is now.
+/// The response with an inode's current attributes.
 pub fn entry(inode: &Inode, created: bool) -> v1::answer::Body {
     v1::answer::Body::Entry(v1::Entry { attr: Some(inode.attr), created, dir_version: 0 })
 }

@@ -18,7 +18,7 @@ pub fn batch_version(level: FeatureLevel) -> u32 {
     if level == FeatureLevel::V1 { LEVEL_1_BATCH } else { BATCH_VERSION }
 }
 
-/// The level that a state has at least after a batch of this version.
+/// The minimum level of a state after a batch of this version.
 #[must_use]
 pub const fn of_batch(version: u32) -> FeatureLevel {
     if version <= LEVEL_1_BATCH { FeatureLevel::V1 } else { FeatureLevel::V2 }

@@ -15,26 +15,26 @@ use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, Answer, Cred, query};
 use std::io;
 
-/// The names that a change makes, removes or replaces.
+/// The names that a mutation creates, removes or replaces.
 #[must_use]
 pub fn names_of(op: &Op) -> Vec<(InodeNo, Bytes)> {
     op.describe().names().map(|name| (name.parent, name.name.clone())).collect()
 }
 
-/// The inode of which an answer says something that whoever holds a write lease on it may have changed without the masters: bytes, size,
-/// times, owner, mode, extended attributes and what follows from them. None: whatever he keeps, the answer is true.
+/// The inode whose write lease holder may have outdated this response with buffered changes: to data, size, times, owner, mode,
+/// xattrs or anything derived from them. None: no buffered change can affect the response.
 #[must_use]
 pub fn shown_as_committed(question: &query::Op, answer: &Answer) -> Option<InodeNo> {
     let ino = match (question, answer.body.as_ref()?) {
         (query::Op::GetSlices(op), Body::Layout(_)) => op.ino,
-        // ACLs and capabilities are the master's to set.
+        // Only the master sets ACLs and capabilities.
         (query::Op::GetXattr(op), _) if op.name == acl::DEFAULT => return None,
         (query::Op::GetXattr(op), Body::Failure(_)) if [CAPABILITY, acl::ACCESS].contains(&&op.name[..]) => {
             return None;
         }
         (query::Op::GetXattr(op), _) => op.ino,
         (query::Op::ListXattr(op), _) => op.ino,
-        // Refused by what the attributes said, or not.
+        // The attributes decide the result, whether access is granted or refused.
         (query::Op::Access(op), _) => op.ino,
         (_, Body::Entry(entry)) => entry.attr.as_ref()?.ino,
         _ => return None,
@@ -42,8 +42,8 @@ pub fn shown_as_committed(question: &query::Op, answer: &Answer) -> Option<Inode
     Some(InodeNo(ino))
 }
 
-/// Whether an answer about extended attributes may be another one once everything is committed that is kept with the bytes of a file: writing
-/// ends capabilities, the mode is a part of the ACL, and who may see the user's own ones depends on mode and owner.
+/// Whether an xattr response may change once the client commits a file's buffered data and attributes. A write clears
+/// capabilities, the mode is part of the ACL, and access to `user.` xattrs depends on mode and owner.
 #[must_use]
 pub fn changes_with_bytes(question: &query::Op, cred: &Cred, answer: &Answer) -> bool {
     match (question, &answer.body) {
@@ -56,8 +56,8 @@ pub fn changes_with_bytes(question: &query::Op, cred: &Cred, answer: &Answer) ->
     }
 }
 
-/// The inodes whose attributes, names or bytes a change may alter, as long as its names stand for what they do now. Those
-/// that it makes are not among them: nobody knows of them.
+/// The inodes whose attributes, entries or data a mutation may change, provided that its names still resolve as they do now.
+/// Inodes that it creates are excluded: no other client knows them yet.
 ///
 /// # Errors
 /// The store's.
@@ -83,7 +83,7 @@ pub fn touched(kv: &dyn Kv, op: &Op) -> io::Result<Vec<InodeNo>> {
     Ok(inos)
 }
 
-/// The inodes whose attributes or names mending these faults may alter.
+/// The inodes whose attributes or entries the repair of these faults may change.
 ///
 /// # Errors
 /// The store's.

@@ -35,7 +35,7 @@ use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
 
 /// The newest version of this layout. The version of a state is its feature level.
 pub const FORMAT: u32 = FeatureLevel::NEWEST.get();
-/// The most bytes of an xattr value in one row: the state store likes small values.
+/// The maximum number of bytes of an xattr value in one row: the state store works best with small values.
 pub const XATTR_PART: usize = 16 << 10;
 
 /// The first byte of a key: which table it belongs to.
@@ -65,7 +65,7 @@ pub mod tag {
     pub const HOLD: u8 = 0x19;
 }
 
-/// A range of keys: from the first, up to but without the second.
+/// A half-open range of keys: the first is included, the second is not.
 pub type KeyRange = (Vec<u8>, Vec<u8>);
 
 fn key(tag: u8, numbers: &[u64], tail: &[u8]) -> Vec<u8> {
@@ -115,7 +115,7 @@ pub fn table(tag: u8) -> KeyRange {
     (vec![tag], vec![tag + 1])
 }
 
-/// Every key of the state machine: what a snapshot holds, without the Raft layer's own keys.
+/// Every key of the state machine: what a checkpoint holds, without the Raft layer's own keys.
 #[must_use]
 pub fn everything() -> KeyRange {
     (vec![tag::CLUSTER], vec![u8::MAX])
@@ -220,13 +220,13 @@ pub fn answer(session: SessionId, seq: u64) -> Vec<u8> {
     key(tag::ANSWER, &[session.get(), seq], &[])
 }
 
-/// The session's recorded answers with sequences in `[from, to)`.
+/// The session's stored results with sequences in `[from, to)`.
 #[must_use]
 pub fn answers(session: SessionId, from: u64, to: u64) -> KeyRange {
     (answer(session, from), answer(session, to))
 }
 
-/// All of the session's recorded answers.
+/// All of the session's stored results.
 #[must_use]
 pub fn answers_of(session: SessionId) -> KeyRange {
     all_with(key(tag::ANSWER, &[session.get()], &[]))
@@ -238,7 +238,7 @@ pub fn leased(session: SessionId, kind: u64, bucket: u32) -> Vec<u8> {
     key(tag::LEASED, &[session.get(), kind, bucket.into()], &[])
 }
 
-/// Where the session may hold leases.
+/// The session's lease hints.
 #[must_use]
 pub fn leased_of(session: SessionId) -> KeyRange {
     all_with(key(tag::LEASED, &[session.get()], &[]))
@@ -313,7 +313,7 @@ pub fn replicas_of(node: NodeId) -> KeyRange {
     all_with(key(tag::REPLICA, &[node.get()], &[]))
 }
 
-/// The number at place `index` after the tag; None when the key is too short to hold it.
+/// The number at position `index` after the tag; None when the key is too short to hold it.
 #[must_use]
 pub fn number(key: &[u8], index: usize) -> Option<u64> {
     let at = 1 + 8 * index;

@@ -9,7 +9,7 @@ use std::sync::{PoisonError, RwLock};
 /// What a batch changes: the new value of each key, or None where it is deleted.
 pub type WriteSet = BTreeMap<Key, Write>;
 
-/// A key as a map holds it. Nearly all are short enough to lie in the map itself, so that looking for one reads no other memory.
+/// A key in a map. Nearly all keys are short enough to be stored inline, so a lookup follows no extra pointer.
 pub type Key = SmallVec<[u8; 40]>;
 
 /// A key's new value, or None where it is deleted.
@@ -23,7 +23,7 @@ pub fn write_set<K: Into<Key>>(rows: impl IntoIterator<Item = (K, Write)>) -> Wr
 /// What a scan calls for each key and value.
 pub type Each<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// Says of a key that it is not meant.
+/// A predicate for the keys to skip.
 pub type Skip<'a> = dyn Fn(&[u8]) -> bool + 'a;
 
 /// An ordered map of bytes to bytes, with atomic batches.
@@ -52,7 +52,7 @@ pub trait Kv: Send + Sync {
     /// When the store cannot be written; then nothing has changed.
     fn apply(&self, writes: &WriteSet) -> io::Result<()>;
 
-    /// The same with writes that nobody needs any more: a store that keeps them in memory need not copy them.
+    /// The same, but takes ownership of the writes, so an in-memory store need not copy them.
     ///
     /// # Errors
     /// As [`Kv::apply`].
@@ -60,18 +60,18 @@ pub trait Kv: Send + Sync {
         self.apply(&writes)
     }
 
-    /// Puts what was applied on disk, as far as the store can.
+    /// Makes the applied writes durable, as far as the store can.
     ///
     /// # Errors
     /// When the store cannot be written.
     fn flush(&self) -> io::Result<()>;
 
-    /// Calls `look` once with the store as it is at one moment; nothing is applied until it returns. It must not call this store itself.
-    /// See [`at_one_moment`].
+    /// Calls `look` once with a consistent view of the store; nothing is applied until it returns. `look` must not call this
+    /// store directly. See [`at_one_moment`].
     fn freeze(&self, look: &mut dyn FnMut(&dyn Kv));
 }
 
-/// Looks at several rows as they are at one moment, whatever is applied meanwhile.
+/// Reads several rows from one consistent view, regardless of concurrent writes.
 pub fn at_one_moment<T>(kv: &dyn Kv, look: impl FnOnce(&dyn Kv) -> T) -> T {
     let (mut look, mut seen) = (Some(look), None);
     kv.freeze(&mut |kv| seen = look.take().map(|look| look(kv)));
@@ -138,13 +138,13 @@ impl Kv for MemKv {
         Ok(())
     }
 
-    /// For one thread: others may change it meanwhile.
+    /// For single-threaded use only: it does not block other writers.
     fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
         look(self);
     }
 }
 
-/// A transaction: sees the store through the writes made so far, and can take back those of the command under way.
+/// A transaction: reads the store through its own writes, and can roll back those of the current command.
 pub struct Tx<'k> {
     base: &'k dyn Kv,
     writes: WriteSet,
@@ -163,7 +163,7 @@ impl<'k> Tx<'k> {
         Over { layers: &[&self.writes], base: self.base }.get(key)
     }
 
-    /// The same, read where it is: what this transaction has written is not copied.
+    /// The same, but reads in place: a value that this transaction wrote is not copied.
     pub fn read<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> io::Result<Option<T>> {
         match self.writes.get(key) {
             Some(value) => Ok(value.as_deref().map(read)),
@@ -191,7 +191,7 @@ impl<'k> Tx<'k> {
         self.undo.clear();
     }
 
-    /// Takes back the writes since the last [`Tx::keep`].
+    /// Undoes the writes since the last [`Tx::keep`].
     pub fn rollback(&mut self) {
         while let Some((key, before)) = self.undo.pop() {
             match before {
@@ -201,7 +201,7 @@ impl<'k> Tx<'k> {
         }
     }
 
-    /// Ends the transaction: what it wrote.
+    /// Ends the transaction and returns its writes.
     pub fn into_writes(self) -> WriteSet {
         self.writes
     }
@@ -217,7 +217,7 @@ impl<'k> Tx<'k> {
     }
 }
 
-/// A store as it looks once writes are applied that it does not have yet.
+/// A view of a store with layers of unapplied writes on top.
 #[derive(Clone, Copy)]
 pub struct Over<'a> {
     /// The newest first.
@@ -280,7 +280,7 @@ impl<'a> Over<'a> {
         let Some(bounds) = range(from, to) else { return Ok(None) };
         let mut ours = writes.range::<[u8], _>(bounds).rev().filter(|(key, _)| !skip(key));
         let ours = ours.find_map(|(key, value)| Some((key, value.as_ref()?)));
-        // What is here counts, whatever it says; below there may be something that is greater.
+        // This layer's writes and deletions shadow the layers below, but those may hold a greater key.
         let from = ours.map_or(from, |(key, _)| key);
         let theirs = below.last(from, to, &|key| skip(key) || writes.contains_key(key))?;
         Ok(theirs.or_else(|| ours.map(|(key, value)| (key.to_vec(), value.clone()))))

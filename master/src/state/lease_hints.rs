@@ -9,11 +9,11 @@ use std::ops::Range;
 
 /// How many buckets there are.
 pub const BUCKETS: u32 = 4096;
-/// So many inodes that follow each other share a bucket: those that one client makes at a time do.
+/// The number of consecutive inodes that share a bucket, so inodes that one client creates together do.
 pub const NEIGHBOURS: u64 = 512;
 
-/// A session that has read leases in so many has the log note `NOTED_TOGETHER` of them at a time: each command costs it a wait, and
-/// it holds up others at many places anyway if it has not reported after an election.
+/// A session with read hints in this many buckets gets `NOTED_TOGETHER` hints at a time. Each command makes it wait, and after an
+/// election it blocks other sessions in many buckets anyway until it reclaims.
 pub const MANY_BUCKETS: u32 = 64;
 const NOTED_TOGETHER: u32 = 16;
 
@@ -24,7 +24,7 @@ pub fn bucket_of(ino: InodeNo) -> u32 {
     u32::try_from(bucket).expect("below BUCKETS")
 }
 
-/// The buckets that are noted together with one for a session that reads in many.
+/// The buckets that get a hint together with `bucket`, for a session that reads in many buckets.
 pub fn neighbours_of(bucket: u32) -> Range<u32> {
     let first = bucket - bucket % NOTED_TOGETHER;
     first..first + NOTED_TOGETHER
@@ -40,7 +40,7 @@ impl HintBuckets {
         self.0.get(bucket as usize / 8).is_some_and(|byte| byte & (1 << (bucket % 8)) != 0)
     }
 
-    /// Adds a bucket; one that does not exist is left out.
+    /// Adds a bucket; ignores one that is out of range.
     pub fn add(&mut self, bucket: u32) {
         if bucket >= BUCKETS {
             return;
@@ -52,19 +52,19 @@ impl HintBuckets {
         self.0[at] |= 1 << (bucket % 8);
     }
 
-    /// Takes a bucket out.
+    /// Removes a bucket.
     pub fn remove(&mut self, bucket: u32) {
         if let Some(byte) = self.0.get_mut(bucket as usize / 8) {
             *byte &= !(1 << (bucket % 8));
         }
     }
 
-    /// Those that are in the set, in their order.
+    /// The buckets in the set, in ascending order.
     pub fn all(&self) -> impl Iterator<Item = u32> {
         (0..BUCKETS).filter(move |bucket| self.has(*bucket))
     }
 
-    /// How many are in the set.
+    /// The number of buckets in the set.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.0.iter().map(|byte| byte.count_ones()).sum()

@@ -43,14 +43,14 @@ pub use ops::data::replication_factor::of as wish;
 pub use query::{access_of_holder, check_open, layout, layouts_beside, names_shown, query};
 pub use read::*;
 
-/// The newest version of the log's batches (see [`feature_level::batch_version`]), the first one in which chunks follow what files want of replicas, and the first one in which
-/// what takes long is done in steps. Entries of earlier versions do what they did when they were written: another master may have
-/// applied them then.
+/// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the replication factors of
+/// their files, and the first in which long operations run in steps. Entries of earlier versions keep their original behaviour,
+/// because another master may have applied them already.
 pub const BATCH_VERSION: u32 = 9;
 const WISHES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
 
-/// What one command answered.
+/// The result of one command.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "nearly all of them are answers")]
 pub enum Applied {
@@ -60,11 +60,11 @@ pub enum Applied {
 
 /// Applies one log entry: the writes it makes and one result for each command, in order.
 ///
-/// Pure: reads `kv`, writes nothing. A command that fails writes nothing but its recorded answer; one whose OpId was
-/// applied before gets the answer of then.
+/// Pure: reads `kv`, writes nothing. A command that fails writes only its stored result. A command whose OpId was applied before
+/// gets its original result.
 ///
 /// # Errors
-/// When the store cannot be read or holds what cannot be, or the batch is of another version: nothing may be applied.
+/// When the store cannot be read or is corrupt, or the batch's version is unsupported. Nothing may be applied then.
 pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applied>)> {
     if !(1..=BATCH_VERSION).contains(&batch.version) {
         let text = format!("a batch of version {}, this master knows 1 to {BATCH_VERSION}", batch.version);
@@ -86,7 +86,7 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
     Ok((state.tx.into_writes(), results))
 }
 
-/// The state as the batch finds it. Of a store without a cluster the first Init makes one; other commands find None.
+/// The state at the start of the batch. In a store without a cluster, the first Init creates one; other commands get None.
 fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<Option<ApplyContext<'k>>> {
     let (keeps_wishes, takes_steps) = (version >= WISHES_SINCE, version >= STEPS_SINCE);
     let tx = kv::Tx::new(kv);
@@ -126,7 +126,7 @@ fn uninitialised(command: &v1::Command) -> FsError {
     }
 }
 
-/// The answer to a command that is refused without being applied.
+/// The result of a command that is refused without being applied.
 #[must_use]
 pub fn fail(command: &v1::Command, error: FsError) -> Applied {
     match &command.body {
@@ -139,7 +139,7 @@ pub fn fail(command: &v1::Command, error: FsError) -> Applied {
     }
 }
 
-/// Applies one command. Whatever it refuses it leaves without a trace, but for the answer that dedup records.
+/// Applies one command. A refused command leaves no trace, except the result that deduplication stores.
 fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<Applied> {
     advance_time(state, command.now);
     if let Err(error) = feature_level::check(state.level(), command) {
@@ -154,7 +154,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
             Ok(Applied::System(v1::SystemAnswer { body: Some(body) }))
         }
         Some(command::Body::Mutation(op)) => {
-            // Without a credential it is nobody's, never root's.
+            // A command without credentials runs as `nobody`, never as root.
             let cred = command.cred.clone().unwrap_or_else(v1::Cred::nobody);
             let by = Caller {
                 cred: &cred,
@@ -181,7 +181,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
     }
 }
 
-/// A time by a client's idea of the master's clock, which may be ahead: then it is none.
+/// A client's estimate of master time; None if it is invalid or ahead of `now`.
 fn past(time: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
     time.filter(|time| time.nanos < 1_000_000_000 && time.key() <= now.key())
 }
@@ -195,7 +195,7 @@ fn advance_time(state: &mut ApplyContext<'_>, now: Option<Timestamp>) {
     }
 }
 
-/// Runs an operation; when it is refused, takes back all that it wrote.
+/// Runs an operation, and rolls back its writes if it is refused.
 fn attempt<T>(
     state: &mut ApplyContext<'_>,
     operation: impl FnOnce(&mut ApplyContext<'_>) -> OpResult<T>,

@@ -21,18 +21,18 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
 
-/// Slices told of each file that is told of along with another.
+/// The maximum number of slices in each prefetched layout.
 const SLICES_BESIDE: u32 = 4;
 
-/// A question's state: the store and the key of the directory hashes.
+/// The context of a query: the store and the key of the directory hashes.
 struct Reader<'k> {
     tx: Tx<'k>,
     cluster: v1::ClusterRow,
     hash_key: [u8; 16],
 }
 
-/// Answers a question; what the caller may not know is [`Body::Failure`]. Tokens and the space figures of statfs are left
-/// to the server, which knows the key and the daemons.
+/// Answers a query; a refusal is a [`Body::Failure`]. The server adds the tokens and the space figures of statfs, because it
+/// knows the key and the daemons.
 pub fn query(kv: &dyn Kv, cred: &Cred, query: &v1::Query) -> io::Result<v1::Answer> {
     let body = match answered(at_one_moment(kv, |kv| answer(kv, cred, query)))? {
         Ok(body) => body,
@@ -103,7 +103,7 @@ impl<'k> Reader<'k> {
         self.step(cred, dir, name)
     }
 
-    /// From a directory to what a name in it means.
+    /// Resolves one name in a directory.
     fn step(&self, cred: &Cred, dir: Inode, name: &[u8]) -> OpResult<Inode> {
         permissions::require(&self.tx, cred, &dir, EXEC)?;
         if name.len() > NAME_MAX {
@@ -124,7 +124,7 @@ impl<'k> Reader<'k> {
         Ok(inode.ok_or_else(|| corrupt(&keys::inode(ino), "named, but not there"))?)
     }
 
-    /// Walks an absolute path. Symlinks are not followed: one on the way is not a directory, one at the end is the answer.
+    /// Resolves an absolute path without following symlinks: one in the middle is ENOTDIR, and one at the end is returned.
     fn resolve(&self, cred: &Cred, path: &[u8]) -> OpResult<Inode> {
         if path.len() > PATH_MAX {
             return Err(ErrorCode::ErrorNameTooLong.into());
@@ -151,7 +151,7 @@ impl<'k> Reader<'k> {
         let wanted = if op.max_entries == 0 { DIR_PAGE_MAX } else { op.max_entries.min(DIR_PAGE_MAX) };
         let (entries, end) = page(&self.tx, dir.ino(), op.cookie, wanted as usize)?;
         let mut page = v1::DirPage { entries, end };
-        // What the entries are is for those who may search the directory.
+        // The entries' attributes require search permission on the directory.
         if op.plus && permissions::permits(&self.tx, cred, &dir, EXEC)? {
             for entry in &mut page.entries {
                 entry.attr = Some(self.named(InodeNo(entry.ino))?.attr);
@@ -161,8 +161,8 @@ impl<'k> Reader<'k> {
     }
 }
 
-/// The entries after a cookie, and whether nothing follows them. A page is longer than asked for rather than to part
-/// entries that share a cookie: the next page begins behind the cookie.
+/// The entries after a cookie, and whether they are the last. A page exceeds the requested size rather than split entries that
+/// share a cookie, because the next page begins after that cookie.
 fn page(tx: &Tx<'_>, dir: InodeNo, cookie: u64, wanted: usize) -> io::Result<(Vec<v1::DirEntry>, bool)> {
     let (from, to) = keys::dentries_after(dir, cookie.max(cookie::RESERVED));
     let mut entries: Vec<v1::DirEntry> = Vec::new();
@@ -230,7 +230,7 @@ fn get_chunks(tx: &Tx<'_>, op: &v1::GetChunks) -> OpResult<Body> {
     }
     let mut chunks = Vec::with_capacity(op.chunks.len());
     for (id, at) in op.chunks.iter().copied().map(ChunkId).zip(op.offsets.iter().copied().map(ByteOffset)) {
-        // Clients choose offsets freely: behind the last one there is nothing.
+        // Clients may send any offset, including the largest one, so saturate.
         let behind = ByteOffset(at.get().saturating_add(1));
         let slices = slices::overlapping(tx, InodeNo(op.ino), at, behind, 1)?;
         if slices.iter().all(|(_, row)| ChunkId(row.chunk) != id) {
@@ -265,7 +265,7 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
     })
 }
 
-/// The directories whose names decide an answer: whoever changes these on his own may have made it false.
+/// The directories whose entries determine a response. A client's asynchronous operations on them may have outdated it.
 ///
 /// # Errors
 /// The store's.
@@ -277,7 +277,7 @@ pub fn names_shown(kv: &dyn Kv, question: &v1::query::Op) -> io::Result<Vec<Inod
             let mut dirs = vec![InodeNo::ROOT];
             let Ok(reader) = Reader::new(kv) else { return Ok(dirs) };
             let names = op.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-            // One more directory than there are bytes in a path there is not.
+            // A path has at most as many components as bytes.
             for (dir, name) in (0..PATH_MAX).zip(names) {
                 match find_dentry(&reader.tx, &reader.hash_key, dirs[dir], name)? {
                     Some(entry) if entry.kind == Kind::Dir as i32 => dirs.push(InodeNo(entry.ino)),
@@ -290,7 +290,7 @@ pub fn names_shown(kv: &dyn Kv, question: &v1::query::Op) -> io::Result<Vec<Inod
     }
 }
 
-/// The slices of a file's range and where their chunks live, without tokens: for the answer to an open.
+/// The slices of a file range and the locations of their chunks, without tokens, for the response to an open.
 pub fn layout(
     kv: &dyn Kv,
     ino: InodeNo,
@@ -305,8 +305,8 @@ pub fn layout(
     })
 }
 
-/// Where the bytes of those files are that were made just before and after an inode, as far as the caller may read them and they are
-/// `wanted`: the first pieces of each, without tokens, each chunk once.
+/// Layout prefetch: the first slices of the files created just before and after an inode, if the caller may read them and they
+/// are `wanted`. Each chunk is listed once, without a token.
 ///
 /// # Errors
 /// The store's.
@@ -338,13 +338,13 @@ fn find_beside(
         if !permissions::permits(tx, cred, &inode, READ)? || !wanted(inode.ino()) {
             continue;
         }
-        // What is wrong with one of them is found when it is opened.
+        // An error in one of these files is reported when it is opened.
         layouts.extend(layout_of(tx, &inode, 0, attr.size, SLICES_BESIDE, &mut told).ok());
     }
     Ok(layouts)
 }
 
-/// `told`: the chunks that the caller knows of, and after this those of the layout, too.
+/// `told`: the chunks already listed for the caller. This layout's chunks are added to it.
 fn layout_of(
     tx: &Tx<'_>,
     inode: &Inode,
@@ -382,8 +382,8 @@ fn layout_of(
     Ok(v1::Layout { slices, chunks, complete_to: complete_to.get(), attr: Some(inode.attr) })
 }
 
-/// What somebody who says that he has an inode open may do with it: what he could open it for now, or owns. So it goes on
-/// after a failover for everybody but those whose right to open it was taken away meanwhile.
+/// The read and write access of a client that reclaims an open file: what its user could open now, or owns. An open thus survives
+/// a failover unless the user lost the permission meanwhile.
 pub fn access_of_holder(
     kv: &dyn Kv,
     ino: InodeNo,
@@ -418,7 +418,7 @@ fn may_open(tx: &Tx<'_>, cred: &Cred, open: &v1::Open) -> OpResult<Attr> {
     if !open.read && !open.write && !open.exec {
         return refused(ErrorCode::ErrorInvalid, "an open for nothing");
     }
-    // To be executed a file need not be readable.
+    // Executing a file does not require read permission.
     let read = open.read && !open.exec;
     for (asked, mask) in
         [(read, permissions::READ), (open.write, permissions::WRITE), (open.exec, permissions::EXEC)]

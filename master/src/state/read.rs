@@ -15,9 +15,9 @@ use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo, NodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// The most users of an extent that are looked at to find whether it is one file's alone.
+/// The maximum number of an extent's users to examine when checking whether it is shared.
 const USERS_MAX: usize = 1024;
-/// Rows read at once of tables that are gone through as a whole: nothing is applied meanwhile.
+/// The page size for full table scans: no write is applied while a page is read.
 const PAGE: usize = 4096;
 
 /// The cluster's settings and counters; None before Init was applied.
@@ -25,8 +25,8 @@ pub fn cluster_row(kv: &dyn Kv) -> io::Result<Option<v1::ClusterRow>> {
     Tx::new(kv).row(&keys::cluster())
 }
 
-/// Whether a chunk's number was given by this state: if there is no such chunk any more, nobody needs it. A number that was
-/// given by the history after the backup that this state is of was not.
+/// Whether this state assigned the chunk number, so that the chunk is garbage if it has no row. False for numbers that the lost
+/// history assigned after the backup that this state was restored from.
 #[must_use]
 pub fn was_given(cluster: &v1::ClusterRow, chunk: ChunkId) -> bool {
     let newer = |range: &v1::ChunkRange| (range.from..range.to).contains(&chunk.get());
@@ -38,7 +38,7 @@ pub fn session(kv: &dyn Kv, session: SessionId) -> io::Result<Option<v1::Session
     Tx::new(kv).find_session(session)
 }
 
-/// Whether an earlier session of the client may have carried a change out, or may yet, and does not say so.
+/// Whether an earlier session of the client leaves a mutation's outcome unknown: it is still open, or its results are gone.
 pub fn is_undecided(kv: &dyn Kv, command: &v1::Command) -> io::Result<bool> {
     let tx = Tx::new(kv);
     for before in &command.earlier {
@@ -51,7 +51,7 @@ pub fn is_undecided(kv: &dyn Kv, command: &v1::Command) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether a request was answered before in one of these sessions.
+/// Whether one of these sessions has a stored result for the request.
 pub fn is_answered(kv: &dyn Kv, sessions: impl IntoIterator<Item = SessionId>, seq: u64) -> io::Result<bool> {
     let tx = Tx::new(kv);
     for session in sessions {
@@ -62,12 +62,12 @@ pub fn is_answered(kv: &dyn Kv, sessions: impl IntoIterator<Item = SessionId>, s
     Ok(false)
 }
 
-/// Whether a change of a session was made, as far as its answer is remembered.
+/// Whether a session's mutation has a stored result that shows success.
 pub fn is_made(kv: &dyn Kv, session: SessionId, seq: u64) -> io::Result<bool> {
     Ok(dedup::is_done(Tx::new(kv).row(&keys::answer(session, seq))?.as_ref()))
 }
 
-/// Whether a session may make an inode of this number with the request `seq`, or has made it with that before.
+/// Whether request `seq` of a session may create an inode with this number, or has already created it.
 pub fn may_number(
     kv: &dyn Kv,
     session: SessionId,
@@ -85,7 +85,7 @@ pub fn may_number(
         };
         Ok(entry.created && entry.attr.is_some_and(|attr| attr.ino == ino.get()))
     };
-    // In this order: a number leaves the range when the answer comes.
+    // Check in this order: a number leaves the range when the result is stored.
     if tx.find_session(session)?.is_some_and(|row| has(&row.inos)) || made(session)? {
         return Ok(true);
     }
@@ -106,7 +106,7 @@ pub fn sessions(kv: &dyn Kv) -> io::Result<Vec<(SessionId, v1::SessionRow)>> {
     })
 }
 
-/// Where sessions may hold leases: the session, what kind, the bucket.
+/// Every lease hint: session, lease kind and bucket.
 pub fn leased(kv: &dyn Kv) -> io::Result<Vec<(SessionId, LeaseKind, u32)>> {
     Tx::new(kv).collect(&keys::table(tag::LEASED), usize::MAX, |key, _| {
         let number_32 = |index| {
@@ -119,7 +119,7 @@ pub fn leased(kv: &dyn Kv) -> io::Result<Vec<(SessionId, LeaseKind, u32)>> {
     })
 }
 
-/// Where a session has numbers left for what it makes: there the log keeps its notes of leases.
+/// The buckets with a session's remaining reserved inode numbers. Their lease hints are not removed.
 pub fn reserved_buckets(kv: &dyn Kv, session: SessionId) -> io::Result<HintBuckets> {
     let row = Tx::new(kv).find_session(session)?;
     Ok(row.map_or_else(HintBuckets::default, |row| buckets_of(&row.inos)))
@@ -130,7 +130,7 @@ pub fn node(kv: &dyn Kv, node: NodeId) -> io::Result<Option<v1::NodeRow>> {
     Tx::new(kv).find_node(node)
 }
 
-/// Every chunk daemon that ever registered.
+/// Every registered chunk daemon.
 pub fn nodes(kv: &dyn Kv) -> io::Result<Vec<v1::NodeRow>> {
     Tx::new(kv).collect(&keys::table(tag::NODE), usize::MAX, decode)
 }
@@ -151,7 +151,7 @@ pub fn unsealed_chunks_of(kv: &dyn Kv, session: SessionId) -> io::Result<Vec<Chu
     Tx::new(kv).collect(&keys::unsealed_of(session), usize::MAX, |key, _| Ok(ChunkId(number(key, 1)?)))
 }
 
-/// The inodes with prepared commits of a chunk's bytes, and up to where each needs the chunk.
+/// The inodes with prepared commits in a chunk, each with the chunk length that its commit needs.
 pub fn prepared_in(kv: &dyn Kv, chunk: ChunkId) -> io::Result<Vec<(InodeNo, ByteLen)>> {
     let tx = Tx::new(kv);
     let inos = tx.collect(&keys::prepared_in(chunk), usize::MAX, |key, _| Ok(InodeNo(number(key, 1)?)))?;
@@ -163,14 +163,15 @@ pub fn prepared_in(kv: &dyn Kv, chunk: ChunkId) -> io::Result<Vec<(InodeNo, Byte
     Ok(found)
 }
 
-/// Every chunk that is not sealed, with the session that appends or appended to it: what a new leader looks at.
+/// Every unsealed chunk, with the session that appends or appended to it. A new leader examines these.
 pub fn unsealed_chunks(kv: &dyn Kv) -> io::Result<Vec<(SessionId, ChunkId)>> {
     Tx::new(kv).collect(&keys::table(tag::UNSEALED), usize::MAX, |key, _| {
         Ok((SessionId(number(key, 0)?), ChunkId(number(key, 1)?)))
     })
 }
 
-/// A page of the sealed chunks above `after` without live bytes, and since when: what DropChunks may name after a grace.
+/// A page of the idle chunks above `after` (sealed, no live bytes), and since when. DropChunks may drop them after a grace
+/// period.
 pub fn idle_chunks(kv: &dyn Kv, after: ChunkId, limit: usize) -> io::Result<Vec<(ChunkId, Timestamp)>> {
     let range = (keys::idle(ChunkId(after.get() + 1)), keys::table(tag::IDLE).1);
     Tx::new(kv).collect(&range, limit, |key, value| Ok((ChunkId(number(key, 0)?), decode(key, value)?)))
@@ -198,7 +199,7 @@ pub fn extents(
     })
 }
 
-/// A page of the files above `after` whose chunks are to get what the files want, each with the version that the note was made at.
+/// A page of the files above `after` with a pending replication change, each with the inode version at which it was recorded.
 pub fn reviews(kv: &dyn Kv, after: InodeNo, limit: usize) -> io::Result<Vec<(InodeNo, u64)>> {
     let range = (keys::review(InodeNo(after.get() + 1)), keys::table(tag::REVIEW).1);
     Tx::new(kv)
@@ -222,7 +223,7 @@ pub fn slices(
     })
 }
 
-/// Where the first slice begins that follows `count` others in a range of a file; None: no more than these begin there.
+/// The offset of the next slice after the first `count` in a file range; None if no further slice begins in the range.
 pub fn slice_after(
     kv: &dyn Kv,
     ino: InodeNo,
@@ -233,7 +234,7 @@ pub fn slice_after(
     next_after(&Tx::new(kv), ino, from, to, count)
 }
 
-/// Whether other files use the extent that a slice of a file is of, too. One with very many users counts as shared.
+/// Whether other files also use the extent of this slice. An extent with very many users counts as shared.
 pub fn is_shared(kv: &dyn Kv, ino: InodeNo, slice: &v1::SliceRow) -> io::Result<bool> {
     let (tx, chunk, extent) = (Tx::new(kv), ChunkId(slice.chunk), ByteOffset(slice.extent));
     let Some(row) = tx.row::<v1::ExtentRow>(&keys::extent(chunk, extent))? else { return Ok(true) };
@@ -247,7 +248,7 @@ pub fn is_shared(kv: &dyn Kv, ino: InodeNo, slice: &v1::SliceRow) -> io::Result<
     Ok(users.len() > USERS_MAX || users.iter().any(|user| *user != ino.get()))
 }
 
-/// A slice that uses an extent of a chunk beside the extent's first user: in the order of the table.
+/// A user of an extent other than the first. Sorts in table order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct FurtherUser {
     pub extent: ByteOffset,
@@ -291,8 +292,7 @@ pub fn files_in(kv: &dyn Kv, chunk: ChunkId, limit: usize) -> io::Result<BTreeSe
     Ok(files.into_iter().take(limit).collect())
 }
 
-/// The paths of those of these inodes that have a name; one of them, if there are several. Reads all entries, and keeps those of
-/// directories in memory.
+/// One path for each of these inodes that has a name. Reads all entries, and keeps those of directories in memory.
 pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<InodeNo, Vec<u8>>> {
     let (tx, mut entries) = (Tx::new(kv), BTreeMap::new());
     let (mut from, to) = keys::table(tag::DENTRY);
@@ -314,7 +314,7 @@ pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<Inode
         while at != InodeNo::ROOT {
             let (parent, name) = entries.get(&at)?;
             names.push(name.as_slice());
-            // In a damaged state a directory may be inside of itself.
+            // A corrupt state may have a directory cycle.
             if names.len() > entries.len() {
                 return None;
             }
@@ -339,7 +339,7 @@ pub fn chunks_on(kv: &dyn Kv, node: NodeId, after: ChunkId, limit: usize) -> io:
     Tx::new(kv).collect(&range, limit, |key, _| Ok(ChunkId(number(key, 1)?)))
 }
 
-/// A page of the inodes above `after` that have no name: what Reap may name once nobody holds them open.
+/// A page of the orphans above `after`. Reap may free them once no session has them open.
 pub fn orphans(kv: &dyn Kv, after: InodeNo, limit: usize) -> io::Result<Vec<InodeNo>> {
     let range = (keys::orphan(InodeNo(after.get() + 1)), keys::table(tag::ORPHAN).1);
     Tx::new(kv).collect(&range, limit, |key, _| Ok(InodeNo(number(key, 0)?)))

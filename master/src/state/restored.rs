@@ -19,12 +19,12 @@ use dfs_proto::v1::{ChunkRange, ChunkState, ClusterRow, InodeRow};
 use prost::Message;
 use std::io;
 
-/// More than a cluster gives of any kind of number in a second.
+/// An upper bound on how many numbers of one kind a cluster assigns in a second.
 const PER_SECOND: u64 = 1 << 20;
-/// More fences than a chunk sees in its life.
+/// An upper bound on how often a chunk is ever fenced.
 const EPOCHS: u32 = 1024;
 
-/// Numbers that nobody has been given up to a moment.
+/// A bound above all numbers assigned up to some time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Base(u64);
 
@@ -35,20 +35,20 @@ impl Base {
         Self(seconds.saturating_mul(PER_SECOND))
     }
 
-    /// The least number that is surely above all that were given up to then, and `number`.
+    /// A number that is certainly above all those assigned up to that time, and above `number`.
     pub fn lift(self, number: u64) -> u64 {
         self.0.max(number.saturating_add(PER_SECOND))
     }
 }
 
-/// Whether a chunk was not sealed in the backup that the state is of: the lost history may have gone on filling it.
+/// Whether a chunk was unsealed in the restored backup, so the lost history may have appended to it.
 #[must_use]
 pub const fn was_open(chunk: &ChunkState) -> bool {
     chunk.epoch > EPOCHS
 }
 
-/// Whether a newer backup may need more of a chunk than this state knows: it was not sealed in the backup that the state is of, and what was
-/// made after that is kept.
+/// Whether a newer backup may need more of a chunk than this state knows: the chunk was unsealed in the restored backup, and data
+/// written after that backup is retained.
 #[must_use]
 pub fn may_have_more(cluster: &ClusterRow, chunk: &ChunkState) -> bool {
     !cluster.newer.is_empty() && was_open(chunk)
@@ -62,7 +62,7 @@ pub const fn was_restored(cluster: &ClusterRow) -> bool {
     cluster.next_session >= YEAR_2001.0
 }
 
-/// Goes through the rows of a backup.
+/// Transforms the rows of a backup for a restore.
 pub struct Restoring {
     base: Base,
     /// Replicas of chunks made after the backup are deleted.
@@ -75,7 +75,7 @@ impl Restoring {
         Self { base, discard_newer }
     }
 
-    /// A row as it is to be restored; None: not at all.
+    /// The restored value of a row; None if the row is dropped.
     ///
     /// # Errors
     /// When the row cannot be read, or is of a format that this program does not know.
@@ -126,7 +126,7 @@ mod tests {
     use dfs_proto::v1::{Attr, SessionRow};
     use std::ops::ControlFlow;
 
-    /// A state that was restored at a time.
+    /// The state that results from restoring `kv`.
     pub fn restored(kv: &dyn Kv, restoring: &Restoring) -> MemKv {
         let (mut rows, (from, to)) = (WriteSet::new(), keys::everything());
         kv.scan(&from, &to, &mut |key, value| {
@@ -195,7 +195,7 @@ mod tests {
             kv.get(&keys::ended(dfs_proto::SessionId(7))).unwrap().is_none(),
             "nobody of the lost history is answered"
         );
-        // Restored again a second later: numbers go on above those of the second history, and of a clock that went back.
+        // A second restore, with a clock that went back: numbers still continue above those of the second history.
         let again = restored(&kv, &Restoring::new(Base::of_second(1_700_000_000), false));
         assert_eq!(state::cluster_row(&again).unwrap().unwrap().next_chunk, cluster.next_chunk + PER_SECOND);
     }

@@ -12,12 +12,12 @@ use std::ops::ControlFlow;
 /// FS_FL_USER_MODIFIABLE of linux/fs.h: the flags that chattr may change.
 pub const FLAGS_MODIFIABLE: u32 = 0x0003_80ff;
 
-/// Why an operation did not happen.
+/// Why an operation failed.
 #[derive(Debug)]
 pub enum OpError {
-    /// The caller may not or can not: the command answers this and writes nothing.
+    /// The operation is not allowed or not possible: the command returns this error and writes nothing.
     Refused(FsError),
-    /// The store failed or holds nonsense: the whole batch stops, nothing of it is applied.
+    /// The store failed or is corrupt: the whole batch stops, and none of it is applied.
     Broken(io::Error),
 }
 
@@ -42,12 +42,12 @@ impl From<ErrorCode> for OpError {
     }
 }
 
-/// A refusal with its cause in words.
+/// A refusal with a message.
 pub fn refused<T>(code: ErrorCode, message: impl Into<String>) -> OpResult<T> {
     Err(OpError::Refused(FsError::new(code, message)))
 }
 
-/// Separates refusals, which are answers, from failures of the store.
+/// Separates refusals, which are results, from failures of the store.
 pub fn answered<T>(result: OpResult<T>) -> io::Result<Result<T, FsError>> {
     match result {
         Ok(value) => Ok(Ok(value)),
@@ -56,7 +56,7 @@ pub fn answered<T>(result: OpResult<T>) -> io::Result<Result<T, FsError>> {
     }
 }
 
-/// A row that cannot be, found at `key`.
+/// The error for a corrupt row at `key`.
 pub fn corrupt(key: &[u8], what: impl std::fmt::Display) -> io::Error {
     let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
     io::Error::new(io::ErrorKind::InvalidData, format!("state row {hex}: {what}"))
@@ -67,7 +67,7 @@ pub fn decode<M: Message + Default>(key: &[u8], value: &[u8]) -> io::Result<M> {
     M::decode(value).map_err(|error| corrupt(key, error))
 }
 
-/// A number of a key that the table's layout promises.
+/// The number at `index` of a key, which the table's layout requires to be there.
 pub fn number(key: &[u8], index: usize) -> io::Result<u64> {
     keys::number(key, index).ok_or_else(|| corrupt(key, "the key is too short"))
 }
@@ -152,7 +152,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Deletes an xattr; answers whether there was one.
+    /// Deletes an xattr; returns whether it existed.
     pub fn delete_xattr(&mut self, ino: InodeNo, name: &[u8]) -> io::Result<bool> {
         let old = self.collect(&keys::xattr_parts(ino, name), usize::MAX, |key, _| Ok(key.to_vec()))?;
         let found = !old.is_empty();
@@ -167,15 +167,15 @@ impl Tx<'_> {
     }
 }
 
-/// An inode's row, its parts always there.
+/// An inode's row, with its required fields unwrapped.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Inode {
     pub attr: Attr,
-    /// A symlink's text.
+    /// A symlink's target.
     pub target: Bytes,
     /// The sum of the slices' lengths.
     pub mapped: ByteLen,
-    /// A commit that is noted and not made: see `ops/data/prepared.rs`.
+    /// A commit that is stored but not yet applied: see `ops/data/prepared.rs`.
     pub prepared: Option<v1::Commit>,
 }
 
@@ -214,7 +214,7 @@ impl Inode {
         self.attr.flags & flag != 0
     }
 
-    /// Something about the inode changed, its content did not.
+    /// Records a change of the inode's metadata, not of its content.
     pub fn changed(&mut self, now: Timestamp) {
         self.attr.changed(now);
     }
@@ -224,7 +224,7 @@ impl Inode {
         self.attr.modified(now);
     }
 
-    /// More or fewer bytes are mapped than before; `blocks` follows.
+    /// Sets the mapped byte count and updates `blocks`.
     pub fn set_mapped(&mut self, mapped: ByteLen) {
         self.mapped = mapped;
         self.attr.blocks = mapped.get().div_ceil(512);

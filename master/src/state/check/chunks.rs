@@ -12,13 +12,13 @@ use dfs_proto::v1::{ChunkState, ClusterRow};
 use dfs_proto::{ChunkId, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the slices say.
+/// Totals computed from the slices.
 #[derive(Default)]
 pub struct Mapped {
     /// Bytes of each inode that are mapped, and where its last slice ends.
     pub bytes: BTreeMap<u64, u64>,
     pub ends: BTreeMap<u64, u64>,
-    /// The extents that slices name, by chunk and offset.
+    /// The extents that slices refer to, by chunk and offset.
     pub extents: BTreeSet<(u64, u64)>,
 }
 
@@ -53,7 +53,7 @@ pub fn check(found: &Found, violations: &mut Violations) -> Mapped {
     mapped
 }
 
-/// What is prepared for a file is of a chunk that is still to be sealed, and listed there.
+/// Checks that each prepared commit refers to an unsealed chunk and is in that chunk's index.
 fn check_prepared(found: &Found, violations: &mut Violations) {
     for (ino, inode) in &found.inodes {
         let Some(commit) = &inode.prepared else { continue };
@@ -77,7 +77,7 @@ fn check_prepared(found: &Found, violations: &mut Violations) {
     }
 }
 
-/// No chunk is to have fewer replicas than a file wants that uses it, unless that file is noted.
+/// Checks that no chunk's replication factor is below that of a file that uses it, unless the file has a pending change.
 pub fn check_wishes(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
     for ino in &found.reviews {
         let file = found.inodes.get(ino).is_some_and(Inode::is_file);
@@ -202,7 +202,7 @@ fn check_extents(found: &Found, violations: &mut Violations) {
     }
 }
 
-/// The user of an extent is a slice that says the same.
+/// Checks that an extent's user is a slice that refers back to the extent.
 fn check_user(found: &Found, extent: (u64, u64), user: (u64, u64), violations: &mut Violations) {
     let matches = found.slices.get(&user).is_some_and(|slice| (slice.chunk, slice.extent) == extent);
     violations.unless(matches, Subject::Extent(extent.0, extent.1), || {

@@ -9,8 +9,8 @@ use dfs_proto::v1::fault::What;
 use dfs_proto::v1::{self, Fault, Kind};
 use std::collections::BTreeSet;
 
-/// What something is wrong with. The order is that of mending: numbers before what takes some, slices before extents that
-/// they use, both before chunks that count them, names before the inodes that count them.
+/// The subject of a violation. Variants are in repair order: numbers before repairs that allocate one, slices before the extents
+/// that they use, both before the chunks that count them, and names before the inodes that count them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Numbers,
@@ -23,13 +23,13 @@ pub enum Subject {
     Chunk(u64),
     /// Parent, hash and name.
     Entry(u64, u64, Vec<u8>),
-    /// An inode that is not there.
+    /// A missing inode.
     Missing(u64),
     Inode(u64),
-    /// A file that wants more replicas than a chunk of it is to have.
+    /// A file whose replication factor exceeds that of one of its chunks.
     Wish(u64),
     Counters,
-    /// What has no mending.
+    /// A violation that cannot be repaired.
     Nothing,
 }
 
@@ -62,14 +62,14 @@ pub fn of(
     what.map(|what| Fault { what: Some(what) }).collect()
 }
 
-/// An inode of which only bytes or only entries are left. What had neither leaves nothing to be made again.
+/// A missing inode of which only slices or only entries remain. One that had neither cannot be recreated.
 fn missing(ino: u64, found: &Found, counts: &Counts, mapped: &Mapped) -> Option<v1::MissingInode> {
     let (entries, end) = (counts.entries(ino), mapped.ends.get(&ino).copied());
     let is_dir = entries > 0 || ino == InodeNo::ROOT.get();
     if found.inodes.contains_key(&ino) || is_dir == end.is_some() {
         return None;
     }
-    // Without a name it gets one next.
+    // If it has no name, the next round links it.
     let nlink = u32::try_from(counts.nlink(ino, is_dir)).ok()?.max(if is_dir { 2 } else { 1 });
     let named_in = found.dentries.iter().find(|(_, row)| row.ino == ino).map(|((parent, ..), _)| *parent);
     Some(v1::MissingInode {
@@ -93,7 +93,7 @@ fn inode(ino: u64, row: &Inode, found: &Found, counts: &Counts, mapped: &Mapped)
     let (size, parent) = match row.kind() {
         Kind::Dir => (counts.entries(ino), counts.parent(ino).unwrap_or(attr.parent)),
         Kind::Symlink => (row.target.len() as u64, attr.parent),
-        // Bytes beyond the size are shown, not thrown away.
+        // Extend the size over slices beyond it instead of discarding their data.
         Kind::File => (attr.size.max(mapped.ends.get(&ino).copied().unwrap_or(0)), attr.parent),
         Kind::Unspecified | Kind::Char | Kind::Block | Kind::Fifo | Kind::Socket => (attr.size, attr.parent),
     };
@@ -114,7 +114,7 @@ fn inode(ino: u64, row: &Inode, found: &Found, counts: &Counts, mapped: &Mapped)
 
 fn off(found: &Found, cluster: &v1::ClusterRow) -> v1::CountersOff {
     let (files, chunks, live) = found.counters();
-    // Wrapping: whatever nonsense is counted, adding the difference leads to what there is.
+    // Wrapping: adding the difference gives the actual total, however wrong the counter is.
     let off = |there: u64, counted: u64| there.wrapping_sub(counted).cast_signed();
     v1::CountersOff {
         files: off(files, cluster.files),

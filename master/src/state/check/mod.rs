@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::ControlFlow;
 
-/// Every violation found, in words; empty when all is well.
+/// A description of every violation; empty if the state is consistent.
 pub fn check_invariants(kv: &dyn Kv) -> Vec<String> {
     let mut check = Check::default();
     let (from, to) = keys::everything();
@@ -33,7 +33,7 @@ pub fn check_invariants(kv: &dyn Kv) -> Vec<String> {
     }
 }
 
-/// A check of a state that is read row by row. It keeps about what the rows take.
+/// A check of a state that is read row by row. It needs about as much memory as the rows.
 #[derive(Default)]
 pub struct Check {
     found: Found,
@@ -41,7 +41,7 @@ pub struct Check {
 }
 
 impl Check {
-    /// The next row. The Raft layer's own rows are none of the state.
+    /// Adds the next row. The Raft layer's own rows are not part of the state.
     pub fn row(&mut self, key: &[u8], value: &[u8]) {
         if let Err(error) = self.found.note(key, value) {
             self.violations.push(Subject::Nothing, error.to_string());
@@ -53,12 +53,12 @@ impl Check {
         (self.found.inodes.len() as u64, self.found.chunks.len() as u64)
     }
 
-    /// Every violation found, in words; empty when all is well.
+    /// A description of every violation; empty if the state is consistent.
     pub fn violations(self) -> Vec<String> {
         self.findings().problems
     }
 
-    /// Every violation found, and the faults that can be mended, in the order in which they are to be.
+    /// Every violation, and the repairable faults in repair order.
     pub fn findings(self) -> Findings {
         let Self { found, mut violations } = self;
         let Some(cluster) = &found.cluster else {
@@ -80,11 +80,11 @@ impl Check {
 /// What a check has found.
 #[derive(Default, Debug)]
 pub struct Findings {
-    /// In words.
+    /// A description of each violation.
     pub problems: Vec<String>,
-    /// What can be mended, each once; of those that several things are wrong with, all of them.
+    /// The repairable faults, each once. One fault covers all the violations of its subject.
     pub faults: Vec<v1::Fault>,
-    /// How many Mend commands the state had seen.
+    /// How many Mend commands the state had applied.
     pub mended: u64,
 }
 
@@ -137,13 +137,13 @@ struct Found {
     idle: BTreeSet<u64>,
     /// By node and chunk.
     replicas: BTreeSet<(u64, u64)>,
-    /// Where sessions may hold leases: session, kind and bucket.
+    /// Lease hints, by session, kind and bucket.
     leased: BTreeSet<(u64, u64, u64)>,
-    /// Numbers of chunks that are being made.
+    /// Chunk numbers that are reserved for rewrites.
     reserved: BTreeSet<u64>,
-    /// Files whose chunks are to get what they want.
+    /// Files with a pending replication change.
     reviews: BTreeSet<u64>,
-    /// Chunks and inodes with prepared commits of their bytes.
+    /// Prepared commits, by chunk and inode.
     prepared: BTreeSet<(u64, u64)>,
 }
 

@@ -29,7 +29,7 @@ impl Counts {
         self.entries.get(&ino).copied().unwrap_or(0)
     }
 
-    /// What an inode's link count should be: a directory's are its name, its own dot and its directories' dots.
+    /// An inode's correct link count. For a directory, that counts its name, its "." and the ".." of each subdirectory.
     pub fn nlink(&self, ino: u64, is_dir: bool) -> u64 {
         let names = self.names(ino);
         match (is_dir, names > 0 || ino == InodeNo::ROOT.get()) {
@@ -39,7 +39,7 @@ impl Counts {
         }
     }
 
-    /// In which directory the name of a directory is; the root is in itself.
+    /// The directory that contains a directory's entry; the root is its own parent.
     pub fn parent(&self, ino: u64) -> Option<u64> {
         if ino == InodeNo::ROOT.get() { Some(ino) } else { self.parent.get(&ino).copied() }
     }
@@ -81,7 +81,7 @@ fn check_dentries(found: &Found, cluster: &v1::ClusterRow, violations: &mut Viol
             }
             Some(inode) if inode.is_dir() => {}
             Some(_) => {
-                // Nobody gets there: it is no name.
+                // The entry is unreachable, so it does not count as a name.
                 violations.push(subject(), format!("{}, which is not a directory", shown()));
                 continue;
             }
@@ -141,7 +141,7 @@ fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violatio
     });
 }
 
-/// Going up from every directory that has a name ends at the root.
+/// Checks that the parents of every linked directory lead to the root.
 fn check_reachable(found: &Found, violations: &mut Violations) {
     let mut good: BTreeSet<u64> = BTreeSet::from([InodeNo::ROOT.get()]);
     for (ino, inode) in &found.inodes {
@@ -201,12 +201,12 @@ fn check_xattrs(found: &Found, violations: &mut Violations) {
     }
 }
 
-/// What an inode's row says of its extended attributes.
+/// The xattr flags of an inode's row.
 pub struct Marks {
     pub has_acl: bool,
     pub has_default_acl: bool,
     pub has_capability: bool,
-    /// It has none but ACLs.
+    /// The inode has no xattrs other than ACLs.
     pub bare: bool,
 }
 

@@ -14,21 +14,21 @@ use dfs_proto::limits::{ENDED_SESSION_KEPT_S, ENDED_SESSIONS_MAX};
 use dfs_proto::v1::{self, Timestamp};
 use std::io;
 
-/// So many ended sessions are forgotten when another one ends.
+/// The maximum number of ended sessions that are dropped when another one ends.
 const FORGOTTEN_AT_ONCE: usize = 8;
 
-/// What the earlier sessions of a client know of a change.
+/// The outcome of a mutation in a client's earlier sessions.
 pub enum Known {
     Answered(Box<v1::Answer>),
-    /// None of them has carried it out, and none ever will.
+    /// None of them has applied it, and none ever will.
     Never,
     /// One of them has not ended yet.
     NotYet,
-    /// One of them is not remembered, or was never this client's.
+    /// One of them is no longer recorded, or never belonged to this client.
     Forgotten,
 }
 
-/// What became of a change.
+/// Looks up the outcome of a mutation.
 pub fn known(state: &ApplyContext<'_>, earlier: &[v1::EarlierSession], seq: u64) -> io::Result<Known> {
     let mut known = Known::Never;
     for before in earlier {
@@ -50,13 +50,13 @@ pub fn known(state: &ApplyContext<'_>, earlier: &[v1::EarlierSession], seq: u64)
     Ok(known)
 }
 
-/// Whether what is kept of an ended session says what became of one of its changes.
+/// Whether the record of an ended session determines the outcome of mutation `seq`.
 #[must_use]
 pub fn tells(row: &v1::EndedRow, before: &v1::EarlierSession, seq: u64) -> bool {
     row.nonce == before.nonce && row.lowest_unanswered <= seq
 }
 
-/// A session ends, and its answers stay.
+/// Records that a session ended, and keeps its results.
 pub fn keep(state: &mut ApplyContext<'_>, session: SessionId, row: &v1::SessionRow) -> io::Result<()> {
     let ended = v1::EndedRow {
         nonce: row.nonce,
@@ -69,12 +69,12 @@ pub fn keep(state: &mut ApplyContext<'_>, session: SessionId, row: &v1::SessionR
     forget_oldest(state)
 }
 
-/// Whether the answers of an ended session are kept.
+/// Whether the results of an ended session are kept.
 pub fn is_kept(state: &ApplyContext<'_>, session: SessionId) -> io::Result<bool> {
     Ok(state.tx.get(&keys::ended(session))?.is_some())
 }
 
-/// When a session ended, as it is kept in order; 0 of one that does not say.
+/// The second in which a session ended, which is its index key; 0 if the row has no time.
 #[must_use]
 pub fn second_of(row: &v1::EndedRow) -> u64 {
     row.ended.map_or(0, seconds)
@@ -84,7 +84,7 @@ fn seconds(time: Timestamp) -> u64 {
     u64::try_from(time.seconds).unwrap_or(0)
 }
 
-/// Forgets those that ended too long ago, and the oldest ones of too many, few at a time: each may have thousands of answers.
+/// Drops expired sessions and the oldest ones above the limit, a few at a time: each may have thousands of results.
 fn forget_oldest(state: &mut ApplyContext<'_>) -> io::Result<()> {
     let oldest =
         seconds(Timestamp { seconds: state.now.seconds.saturating_sub(ENDED_SESSION_KEPT_S), nanos: 0 });

@@ -19,10 +19,10 @@ use dfs_proto::{FsError, SessionId};
 use ended_sessions::Known;
 use std::io;
 
-/// So many answers are forgotten without a look at which of them there are: questions have none.
+/// Up to this many results are deleted without a scan for which exist; queries have none.
 const FEW: u64 = 16;
 
-/// Runs a mutation unless its OpId has an answer already.
+/// Runs a mutation unless its OpId already has a stored result.
 pub fn once(
     state: &mut ApplyContext<'_>,
     command: &v1::Command,
@@ -51,13 +51,13 @@ pub fn once(
         Known::Never => {
             let needs = command.behind.as_ref().map_or(0, |behind| behind.needs);
             if needs != 0 && !is_done(state.tx.row(&keys::answer(session, needs))?.as_ref()) {
-                // Nothing is recorded: it is sent again.
+                // Nothing is stored: the client sends it again.
                 let text = format!("commit {needs}, which comes before it, was not made");
                 return Ok(failure(ErrorCode::ErrorHeldBack, text));
             }
             run(state)?
         }
-        // It may be carried out yet: nothing is recorded, the client asks again.
+        // The earlier session may still apply it. Nothing is stored, and the client retries.
         Known::NotYet => {
             let text = "a session in which the change was sent has not ended yet";
             return Ok(failure(ErrorCode::ErrorUnavailable, text.to_owned()));
@@ -69,7 +69,7 @@ pub fn once(
         ),
     };
     if command.goes_on {
-        // The last step has the answer.
+        // Only the last step stores its result.
         return Ok(answer);
     }
     state.tx.put_row(key, &answer);
@@ -77,12 +77,12 @@ pub fn once(
     Ok(answer)
 }
 
-/// Whether this is the answer to a change that was made.
+/// Whether this is the result of a successful mutation.
 pub fn is_done(recorded: Option<&v1::Answer>) -> bool {
     recorded.is_some_and(|answer| !matches!(answer.body, None | Some(answer::Body::Failure(_))))
 }
 
-/// Forgets the answers that the client has.
+/// Drops the results that the client has received.
 fn raise_floor(
     state: &mut ApplyContext<'_>,
     session: SessionId,

@@ -7,7 +7,7 @@ use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
 
-/// What a client kept with the bytes of a file, to be set when they are committed: mode, owner and times.
+/// Sets the mode, owner and times that the client buffered with a file's data, as part of the commit.
 pub fn set_with_bytes(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,
@@ -46,7 +46,7 @@ pub(super) fn set_mode_and_owner(
     }
 }
 
-/// Sets the permission bits, the ACL with them.
+/// Sets the permission bits and updates the ACL to match.
 fn chmod(s: &mut ApplyContext<'_>, cred: &Cred, inode: &mut Inode, mode: u32) -> OpResult<()> {
     let foreign = !permissions::is_root(cred) && !permissions::in_group(cred, inode.attr.gid);
     inode.attr.mode = mode & 0o7777 & if foreign { !SET_GID } else { !0 };
@@ -70,14 +70,14 @@ pub(super) fn set_times(s: &ApplyContext<'_>, inode: &mut Inode, op: &v1::SetAtt
     }
 }
 
-/// setuid and setgid end when somebody else's bytes or owner come in: setattr_should_drop_suidgid() of the kernel.
+/// Clears setuid, setgid and capabilities on a write or chown. See the kernel's `setattr_should_drop_suidgid()`.
 pub fn drop_privileges(s: &mut ApplyContext<'_>, writer: &Cred, inode: &mut Inode) -> OpResult<()> {
     drop_capability(s, inode)?;
     inode.attr.mode = writer.end_privileges(inode.attr.mode, inode.attr.gid);
     Ok(())
 }
 
-/// The same after a write or a truncate, which leave root's bits alone but not capabilities.
+/// The same for a write or truncate: root keeps setuid and setgid, but capabilities are always cleared.
 pub fn drop_privileges_unless_root(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,
@@ -97,7 +97,7 @@ fn drop_capability(s: &mut ApplyContext<'_>, inode: &mut Inode) -> OpResult<()> 
 fn times_set(op: &v1::SetAttr) -> bool {
     let atime = op.atime.is_some() && !op.atime_now;
     let mtime = op.mtime.is_some() && !op.mtime_now;
-    // utimensat(2): with one time left as it is, "now" is a time like any other. A truncate says "now" for mtime alone.
+    // utimensat(2): if one time is omitted, "now" counts as an explicit time. A truncate sets only mtime to "now".
     let one_now = op.atime_now != op.mtime_now && op.size.is_none();
     atime || mtime || one_now
 }
@@ -126,7 +126,7 @@ pub(super) fn check_owner(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpRes
     if op.uid == Some(u32::MAX) || op.gid == Some(u32::MAX) {
         return refused(ErrorCode::ErrorInvalid, "-1 is nobody's number");
     }
-    // A chown that names nobody, which chown(2) allows to anyone, ends privileges nevertheless.
+    // Any user may call chown(2) with neither uid nor gid, but it still clears privileges.
     let drops = op.kill_priv
         && op.size.is_none()
         && !inode.is_dir()

@@ -14,7 +14,7 @@ use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, Attr, ErrorCode, InoRange, Kind, LeaseKind, Timestamp, answer};
 use dfs_proto::{ByteLen, FeatureLevel, FsError, InodeNo, SessionId};
 
-/// The settings of a new cluster, as they were in its first command.
+/// The cluster row of a new cluster, from the settings in its first command.
 pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow, FsError> {
     let in_range = op.hash_key.len() == 16
         && (1..=REPLICAS_MAX).contains(&op.replicas)
@@ -42,7 +42,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
     })
 }
 
-/// Makes the root directory of a new cluster.
+/// Creates the root directory of a new cluster.
 pub fn init(s: &mut ApplyContext<'_>, op: &v1::Init) {
     let now = Some(s.now);
     let attr = Attr {
@@ -79,8 +79,8 @@ pub fn open(s: &mut ApplyContext<'_>, op: &v1::OpenSession) -> Body {
     Body::Session(session.get())
 }
 
-/// Ends a session. Its answers are forgotten if it said goodbye, and kept for a while if it was lost. Its chunks are listed: they are to be
-/// fenced and sealed. Repeating it lists those that still are not sealed.
+/// Ends a session. Its stored results are dropped after a goodbye, and kept for a while if the session was lost. Returns its
+/// chunks, which must be fenced and sealed. A repeat returns those that are still unsealed.
 pub fn close(s: &mut ApplyContext<'_>, op: &v1::CloseSession) -> OpResult<Body> {
     let session = SessionId(op.target);
     if let Some(row) = s.tx.find_session(session)?.filter(|_| op.keep_answers) {
@@ -97,15 +97,14 @@ pub fn close(s: &mut ApplyContext<'_>, op: &v1::CloseSession) -> OpResult<Body> 
     Ok(Body::Chunks(v1::ChunkList { chunks }))
 }
 
-/// Notes where sessions may hold leases from now on, and forgets where they hold none any more; for sessions that are gone it
-/// does nothing.
+/// Adds lease hints and removes unused ones. Ignores sessions that have ended.
 pub fn note_leases(s: &mut ApplyContext<'_>, op: &v1::NoteLeases) -> OpResult<Body> {
     for note in &op.notes {
         let session = SessionId(note.session);
         let Some(row) = s.tx.find_session(session)? else { continue };
-        // What it makes there is leased to it before the leader hears of it.
+        // Hints for reserved numbers stay: the session holds leases on inodes that it creates before the leader sees them.
         let reserved = buckets_of(&row.inos);
-        // Before the others: what is in both is wanted again.
+        // Remove first: a bucket in both lists is needed again.
         for (kind, buckets) in
             [(LeaseKind::LeaseRead, &note.read_unused), (LeaseKind::LeaseWrite, &note.write_unused)]
         {
@@ -124,7 +123,7 @@ pub fn note_leases(s: &mut ApplyContext<'_>, op: &v1::NoteLeases) -> OpResult<Bo
     Ok(Body::Empty(v1::Empty {}))
 }
 
-/// The buckets in which there are numbers left.
+/// The buckets that contain remaining reserved inode numbers.
 pub fn buckets_of(ranges: &[InoRange]) -> HintBuckets {
     let mut buckets = HintBuckets::default();
     for range in ranges {
@@ -135,7 +134,7 @@ pub fn buckets_of(ranges: &[InoRange]) -> HintBuckets {
     buckets
 }
 
-/// Reserves numbers for what a session makes under write leases, and notes that it may hold leases there.
+/// Reserves inode numbers for files that a session creates under write leases, and records lease hints for them.
 pub fn reserve_inos(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,
@@ -145,7 +144,7 @@ pub fn reserve_inos(
         return Err(ErrorCode::ErrorSessionExpired.into());
     };
     let buckets = u64::from(op.buckets.clamp(1, RESERVED_BUCKETS_MAX));
-    // Whole buckets: nobody else gets a number in them.
+    // Reserve whole buckets, so that no other session gets a number in them.
     let from = s.cluster.next_ino.next_multiple_of(NEIGHBOURS);
     let range = InoRange { from, to: from + buckets * NEIGHBOURS };
     s.cluster.next_ino = range.to;
@@ -161,7 +160,7 @@ pub fn reserve_inos(
     Ok(answer::Body::Inos(range))
 }
 
-/// The number of an inode that is about to be made: the next one, or the one that the caller has chosen of his own.
+/// Allocates the number of a new inode: the next free one, or the reserved one that the client chose.
 pub fn number_for(s: &mut ApplyContext<'_>, by: &Caller<'_>) -> OpResult<InodeNo> {
     let Some(ino) = by.behind.map(|behind| behind.ino) else {
         s.cluster.next_ino += 1;
@@ -184,7 +183,7 @@ pub fn number_for(s: &mut ApplyContext<'_>, by: &Caller<'_>) -> OpResult<InodeNo
     refused(ErrorCode::ErrorConflict, format!("the number {ino} is not this session's to give"))
 }
 
-/// Takes a number out of those that are left. Numbers are used in their order: none is ever used twice.
+/// Takes a number from the reserved ranges. Numbers are used in ascending order, so none is used twice.
 fn take(ranges: &mut Vec<InoRange>, ino: u64) -> bool {
     let Some(at) = ranges.iter().position(|range| (range.from..range.to).contains(&ino)) else {
         return false;

@@ -11,7 +11,7 @@ pub fn access_acl(tx: &Tx<'_>, inode: &Inode) -> io::Result<Option<Acl>> {
     load(tx, inode, inode.attr.has_acl, ACCESS)
 }
 
-/// What the directory gives to its new entries.
+/// The default ACL, which new entries of the directory inherit.
 pub fn default_acl(tx: &Tx<'_>, inode: &Inode) -> io::Result<Option<Acl>> {
     load(tx, inode, inode.attr.has_default_acl, DEFAULT)
 }

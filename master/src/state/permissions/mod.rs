@@ -27,7 +27,7 @@ pub fn in_group(cred: &Cred, gid: u32) -> bool {
     cred.in_group(gid)
 }
 
-/// Owner of the inode, or somebody with CAP_FOWNER.
+/// Whether the caller owns the inode or has `CAP_FOWNER`.
 pub fn owns(cred: &Cred, attr: &Attr) -> bool {
     is_root(cred) || cred.uid == attr.uid
 }
@@ -36,7 +36,7 @@ pub fn owns(cred: &Cred, attr: &Attr) -> bool {
 pub fn permits(tx: &Tx<'_>, cred: &Cred, inode: &Inode, mask: u32) -> io::Result<bool> {
     let attr = &inode.attr;
     if is_root(cred) {
-        // CAP_DAC_OVERRIDE: everything but executing what nobody may execute.
+        // CAP_DAC_OVERRIDE: everything except executing a file without any execute bit.
         return Ok(inode.is_dir() || mask & EXEC == 0 || attr.mode & ANY_EXEC != 0);
     }
     let granted = if cred.uid == attr.uid {
@@ -64,8 +64,9 @@ pub fn require(tx: &Tx<'_>, cred: &Cred, inode: &Inode, mask: u32) -> OpResult<(
     if permits(tx, cred, inode, mask)? { Ok(()) } else { Err(ErrorCode::ErrorAccess.into()) }
 }
 
-/// As [`require`], but an owner may read and write whatever the mode says: he could give himself the right. The kernel's NFS server
-/// opens a file again for whoever has made it read-only and goes on writing; programs are asked for their right by their kernel.
+/// As [`require`], but the owner may read and write regardless of the mode, which the owner could change anyway. The kernel's NFS
+/// server reopens a file for a writer that has made it read-only and keeps writing. The client's kernel checks the permissions of
+/// programs.
 pub fn require_or_own(tx: &Tx<'_>, cred: &Cred, inode: &Inode, mask: u32) -> OpResult<()> {
     match require(tx, cred, inode, mask) {
         Err(OpError::Refused(error))

@@ -13,7 +13,7 @@ use dfs_proto::{ByteOffset, ChunkId, InodeNo, NodeId, SessionId};
 use std::collections::BTreeSet;
 use std::io;
 
-/// Makes a slice one user of its extent, which holds it.
+/// Makes a slice exactly one user of its extent, and makes the extent cover it.
 pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
     let (ino, at) = (InodeNo(op.ino), ByteOffset(op.at));
     let Some(row) = slice_at(s, ino, at)? else { return Ok(None) };
@@ -39,8 +39,8 @@ pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
     Ok(Some(format!("the slice at {at} of inode {ino} is a user of its extent in chunk {}", row.chunk)))
 }
 
-/// Makes the extent of a slice hold all of it, as far as there is room between its neighbours and in what is committed. Answers
-/// whether it was changed; None: there is no room.
+/// Extends a slice's extent to cover the slice, if that fits between the neighbouring extents and within the committed length.
+/// Returns whether the extent changed; None if it does not fit.
 fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpResult<Option<bool>> {
     let (id, at) = (ChunkId(row.chunk), ByteOffset(row.extent));
     let end = match row.chunk_offset.checked_add(row.length) {
@@ -72,7 +72,7 @@ fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpR
     Ok(Some(true))
 }
 
-/// Makes an extent count the users that it has. Without any it goes, if the check has seen no slice that names it, either.
+/// Recounts an extent's users. Deletes an extent without users, if the check also saw no slice that refers to it.
 pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> {
     let (id, at) = (ChunkId(op.chunk), ByteOffset(op.at));
     let users = s.tx.collect(&keys::users(id, at), REAP_ROWS_MAX + 1, |key, _| Ok(key.to_vec()))?;
@@ -115,7 +115,7 @@ pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> 
     Ok(Some(format!("the extent at {at} of chunk {id} counts {count} users")))
 }
 
-/// Bytes of a chunk are live no more.
+/// Subtracts `length` from the live bytes of a chunk.
 fn uncount(s: &mut ApplyContext<'_>, id: ChunkId, length: u64) -> OpResult<()> {
     let Some(mut chunk) = s.tx.find_chunk(id)? else { return Ok(()) };
     chunk.live = chunk.live.saturating_sub(length);
@@ -127,21 +127,21 @@ fn uncount(s: &mut ApplyContext<'_>, id: ChunkId, length: u64) -> OpResult<()> {
     Ok(())
 }
 
-/// The live bytes of a chunk, counted.
+/// Computes the live bytes of a chunk from its extents.
 pub fn live(s: &ApplyContext<'_>, id: ChunkId) -> OpResult<u64> {
     let all = keys::extents(id, ByteOffset(0), ByteOffset(u64::MAX));
     let lengths = s.tx.collect(&all, usize::MAX, |key, value| Ok(decode::<ExtentRow>(key, value)?.length))?;
     Ok(lengths.into_iter().sum())
 }
 
-/// Counts a chunk's live bytes, and makes the rows that follow from its own.
+/// Recounts a chunk's live bytes, and restores its derived rows.
 pub fn chunk(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<Line> {
     let Some(mut chunk) = s.tx.find_chunk(id)? else { return Ok(None) };
     let old = chunk.clone();
     let mut different = BTreeSet::new();
     chunk.nodes.retain(|node| different.insert(*node));
     chunk.chunk = id.get();
-    // The cluster's counter is about extents, not about what chunks count.
+    // The cluster's counter stays: it sums the extents, not the chunks' counts.
     chunk.live = live(s, id)?;
     replication_factor::set_right(s, &mut chunk);
     let mut rows: Vec<Vec<u8>> = chunk.nodes.iter().map(|node| keys::replica(NodeId(*node), id)).collect();

@@ -24,10 +24,10 @@ use std::io;
 
 pub use namespace::touched;
 
-/// What was mended, in words; None: nothing was wrong any more, or it cannot be mended.
+/// A description of a repair; None if the fault is gone or cannot be repaired.
 type Line = Option<String>;
 
-/// Carries out the command; see `Mend` in meta.proto.
+/// Applies the command; see `Mend` in meta.proto.
 pub fn mend(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
     if op.faults.len() > MEND_FAULTS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many faults in one command");
@@ -55,7 +55,7 @@ pub fn mend(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
     Ok(Body::Mended(v1::Mended { lines }))
 }
 
-/// Deletes a row that follows from others, which say that it should not be there, or that belongs to nothing.
+/// Deletes a derived row that its source rows contradict, or a dangling row.
 fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     if s.tx.get(key)?.is_none() {
         return list_prepared(s, key);
@@ -144,7 +144,7 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     Ok(Some(what))
 }
 
-/// Lists a prepared commit again that an inode has.
+/// Restores the index row of an inode's prepared commit.
 fn list_prepared(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     if key.first() != Some(&tag::PREPARED) {
         return Ok(None);
@@ -157,7 +157,7 @@ fn list_prepared(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     Ok(Some(format!("inode {ino} is said to have a prepared commit of chunk {chunk} again")))
 }
 
-/// Whether there are slices or entries of an inode, be it there or not: it can be made again.
+/// Whether slices or entries of an inode exist, from which it can be recreated if it is missing.
 fn is_evident(s: &ApplyContext<'_>, ino: InodeNo) -> io::Result<bool> {
     let any = |range: &KeyRange| Ok::<_, io::Error>(!s.tx.collect(range, 1, |_, _| Ok(()))?.is_empty());
     Ok(any(&keys::slices(ino, ByteOffset(0), ByteOffset(u64::MAX)))? || any(&keys::dentries_after(ino, 0))?)
@@ -172,8 +172,7 @@ fn counters(s: &mut ApplyContext<'_>, op: v1::CountersOff) -> Line {
     Some(format!("the cluster counts {files} files, {chunks} chunks and {live_bytes} live bytes"))
 }
 
-/// Numbers that were given and are not there any more cannot be told from those that never were, so far more is skipped than
-/// is taken.
+/// Numbers that were assigned and freed look like unassigned ones, so this skips far past the highest number in use.
 fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
     let now = u64::try_from(s.now.seconds).unwrap_or(0);
     let greatest = |table| -> io::Result<u64> {
@@ -182,7 +181,7 @@ fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
     };
     let chunk = greatest(tag::CHUNK)?.max(greatest(tag::RESERVED)?);
     let ino = greatest(tag::INODE)?;
-    // The answers of an ended session are those of its number, too.
+    // Stored results of an ended session also occupy its number.
     let session = greatest(tag::SESSION)?.max(greatest(tag::ENDED)?).max(greatest(tag::ANSWER)?);
     let cluster = &mut s.cluster;
     let mut lifted = false;
@@ -200,7 +199,7 @@ fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
     }))
 }
 
-/// Notes a file that wants more replicas than a chunk of it is to have: the leader tells the chunk.
+/// Records a pending replication change for a file whose factor exceeds that of one of its chunks. The leader completes it.
 fn wish(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<Line> {
     let Some(inode) = s.tx.find_inode(ino)?.filter(Inode::is_file) else { return Ok(None) };
     if replication_factor::is_noted(s, ino)? || !replication_factor::lacks(s, &inode)? {
@@ -210,7 +209,7 @@ fn wish(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<Line> {
     Ok(Some(format!("inode {ino} is noted: chunks of it are to have as many replicas as it wants")))
 }
 
-/// Reads the slice of an inode at a place.
+/// Reads the slice of an inode at a file offset.
 fn slice_at(s: &ApplyContext<'_>, ino: InodeNo, at: ByteOffset) -> io::Result<Option<v1::SliceRow>> {
     let key = keys::slice(ino, at);
     s.tx.get(&key)?.map(|value| decode(&key, &value)).transpose()

@@ -15,10 +15,10 @@ use dfs_proto::{ByteLen, InodeNo};
 use std::collections::BTreeSet;
 use std::io;
 
-/// Where inodes that have lost their names get one, below the root; as in fsck of ext4.
+/// The directory under the root in which inodes that lost their names are linked, as in fsck of ext4.
 pub const LOST_AND_FOUND: &[u8] = b"lost+found";
 
-/// Removes an entry that names nothing, or that is in what is no directory; else sets its hash and kind right.
+/// Removes an entry whose inode is missing or whose parent is not a directory. Otherwise corrects its hash and kind.
 pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
     let parent = InodeNo(op.parent);
     let key = keys::dentry(parent, op.hash, &op.name);
@@ -47,7 +47,7 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
     }
     if right != key {
         match s.tx.row::<DentryRow>(&right)? {
-            // One name, two inodes: which of them it was nobody can tell.
+            // Two inodes have the same name, and nothing shows which is right.
             Some(other) if other.ino != row.ino => return Ok(None),
             Some(_) => lose_entry(s, dir, inode.is_dir()),
             None => changed(s, dir),
@@ -63,7 +63,7 @@ fn changed(s: &mut ApplyContext<'_>, mut dir: Inode) {
     s.tx.put_inode(&dir);
 }
 
-/// A directory has one entry less. What its row counts wrongly besides is found by the next check.
+/// Accounts for a removed entry. The next check finds any other wrong counts of the directory.
 fn lose_entry(s: &mut ApplyContext<'_>, mut dir: Inode, is_dir: bool) {
     dir.attr.size = dir.attr.size.saturating_sub(1);
     if is_dir && dir.attr.nlink > 2 {
@@ -72,7 +72,7 @@ fn lose_entry(s: &mut ApplyContext<'_>, mut dir: Inode, is_dir: bool) {
     changed(s, dir);
 }
 
-/// A row as nobody's caches know it: of root, for root alone.
+/// A new inode with a version that no client has cached, owned by root and accessible only to root.
 fn fresh(s: &ApplyContext<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Inode {
     let (now, is_dir) = (Some(s.now), kind == Kind::Dir);
     let attr = Attr {
@@ -92,7 +92,7 @@ fn fresh(s: &ApplyContext<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Ino
     Inode { attr, target: Bytes::new(), mapped: ByteLen(0), prepared: None }
 }
 
-/// Makes an inode again that only slices or entries are left of.
+/// Recreates an inode of which only slices or entries remain.
 pub fn missing(s: &mut ApplyContext<'_>, op: &v1::MissingInode) -> OpResult<Line> {
     let ino = InodeNo(op.ino);
     let is_root = ino == InodeNo::ROOT;
@@ -112,7 +112,7 @@ pub fn missing(s: &mut ApplyContext<'_>, op: &v1::MissingInode) -> OpResult<Line
     Ok(Some(format!("inode {ino} is made again; mode, owner and times are lost")))
 }
 
-/// Sets what an inode's row says of other rows.
+/// Corrects the fields of an inode that derive from other rows.
 pub fn inode(s: &mut ApplyContext<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
     let ino = InodeNo(op.ino);
     let Some(mut inode) = s.tx.find_inode(ino)? else { return Ok(None) };
@@ -142,7 +142,7 @@ pub fn inode(s: &mut ApplyContext<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
     Ok(Some(format!("inode {ino} has nlink {}, size {} and {mapped} mapped bytes", attr.nlink, attr.size)))
 }
 
-/// Gives an inode that has lost its name one in `/lost+found`, which is made if there is none.
+/// Links an inode that has lost its name into `/lost+found`, which is created if necessary.
 pub fn nameless(s: &mut ApplyContext<'_>, op: &v1::NamelessInode) -> OpResult<Line> {
     let ino = InodeNo(op.ino);
     let Some(mut inode) = s.tx.find_inode(ino)? else { return Ok(None) };
@@ -190,7 +190,7 @@ fn lost_and_found(s: &mut ApplyContext<'_>) -> OpResult<Option<Inode>> {
     Ok(Some(dir))
 }
 
-/// The inodes whose attributes or names faults are about: what clients may cache.
+/// The inodes whose attributes or entries these faults affect. Clients may have cached them.
 ///
 /// # Errors
 /// When the store cannot be read.

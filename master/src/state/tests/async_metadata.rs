@@ -41,7 +41,7 @@ fn numbers_are_given_in_their_order_by_the_session_that_has_them() {
     assert_eq!(try_one(&w, "b", first.to - 1), Ok(first.to - 1));
     assert_eq!(try_one(&w, "c", second.from), Ok(second.from));
     assert!(try_one(&w, "d", first.from + 9).is_err(), "the first ones are over");
-    // Others get numbers of their own.
+    // Other creates get numbers outside the reserved ranges.
     assert!(w.make(&root(), ROOT, "e", Kind::File, 0o644).unwrap().ino >= second.to);
     let other = w.session;
     w.session = w.open_session();
@@ -151,7 +151,7 @@ fn a_change_is_held_back_until_the_commit_that_it_needs_is_made() {
     };
     let refused = w.behind(mutation::Op::Commit(v1::Commit { ino: 999, ..v1::Commit::default() }), 0, 0);
     assert!(body(w.run(refused.clone())).is_err());
-    // Whoever needs an answer has not told the master to forget it.
+    // A client that depends on a result has not let the master drop it.
     let remembered = |command| v1::Command { lowest_unanswered: refused.seq, ..command };
     let (first, change) = (remembered(w.made("b", range.from + 1)), remembered(w.made("a", range.from + 2)));
     for needs in [refused.seq, first.seq, u64::MAX] {

@@ -4,7 +4,7 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where bytes come from: a chunk that is being filled. A byte's value in the model is its place: (chunk, offset) + 1.
+/// The chunk that is being filled. In the model, a byte's value is its location: (chunk, offset) + 1.
 struct Writer {
     chunk: ChunkAccess,
     offset: u64,
@@ -19,7 +19,7 @@ impl World {
         self.make(&root(), ROOT, name, Kind::File, 0o644).unwrap().ino
     }
 
-    /// Every byte of the file, as the layout tells where it lies; 0 is a hole.
+    /// The location of every byte of the file according to its layout; 0 is a hole.
     pub(super) fn bytes(&self, ino: u64) -> Vec<u64> {
         let size = self.attr(ino).unwrap().size;
         let mut bytes = vec![0; usize::try_from(size).unwrap()];
@@ -60,7 +60,7 @@ impl Writer {
 #[derive(Debug, Clone)]
 enum Step {
     Write(usize, u64, u64),
-    /// Its bytes are on their way; whether they will get there.
+    /// Prepares a commit whose data is in flight; the flag says whether the data will arrive.
     Prepare(usize, u64, u64, bool),
     WriteTwo(usize, u64, u64, u64, u64),
     Again(usize, u64),
@@ -72,20 +72,20 @@ enum Step {
     NewChunk,
     Seal,
     Replace(usize),
-    /// Begins to compact a sealed chunk; moves so many of the extents that it had then.
+    /// Starts to compact a sealed chunk; `Move` moves this many of the extents that it had then.
     Compact(usize),
     Move(usize),
-    /// Another master leads: what was begun is given up.
+    /// The leader changes, and the work in progress is abandoned.
     Forget,
-    /// Copies the pieces of a file of so many bytes from there on; tells the file of it.
+    /// Copies the slices in a range of a file; `Defragment` switches the file to the copy.
     Gather(usize, u64, u64),
     Defragment,
-    /// How many replicas a file wants; 0: the default.
+    /// Sets a file's replication factor; 0: the default.
     Set(usize, u32),
-    /// The leader looks what is to be told, and tells it.
+    /// The leader plans new replication factors for chunks; `Tell` applies them.
     Look,
     Tell,
-    /// It looks at every file that is noted, and has done with some.
+    /// The leader reviews every pending replication change, and completes some.
     Review,
 }
 
@@ -133,21 +133,21 @@ struct Files {
     inos: Vec<u64>,
     models: Vec<Vec<u64>>,
     last: Option<v1::CommitSlice>,
-    /// What is prepared for each file, and whether its bytes got there.
+    /// Each file's prepared commit, and whether its data arrived.
     prepared: [Option<(v1::CommitSlice, bool)>; 3],
     names: u64,
-    /// Where bytes that were moved come from, by where they are.
+    /// The original location of each moved byte, by its current location.
     moved: BTreeMap<u64, u64>,
     compaction: Option<Compaction>,
-    /// What is about to be told to a file of its pieces.
+    /// The defragmentation command that is about to be applied.
     defragment: Option<v1::Defragment>,
-    /// How many replicas each file wants.
+    /// Each file's replication factor.
     wishes: Vec<u32>,
-    /// What the leader has found and is about to tell.
+    /// The chunk replication factors that the leader has planned but not yet applied.
     pending: Vec<v1::Wish>,
 }
 
-/// A chunk that is made of the extents of another: as a leader keeps it in mind.
+/// A compaction in progress, as the leader tracks it.
 struct Compaction {
     to: u64,
     length: u64,
@@ -198,7 +198,7 @@ impl Files {
         }
     }
 
-    /// What the leader does with the files that are noted.
+    /// Reviews the pending replication changes as the leader does.
     fn review(&mut self) {
         self.pending.clear();
         let noted = reviews(&self.w.kv, InodeNo(0), 99).unwrap();
@@ -215,7 +215,7 @@ impl Files {
         bytes.into_iter().filter(|place| *place != 0).map(|place| (place - 1) / CHUNK).collect()
     }
 
-    /// What each chunk is to have and what those want that use it.
+    /// Compares each chunk's replication factor with those of the files that use it.
     fn check_wishes(&self, exactly: bool) {
         let noted: BTreeSet<u64> =
             reviews(&self.w.kv, InodeNo(0), 99).unwrap().into_iter().map(|(ino, _)| ino.get()).collect();
@@ -234,7 +234,7 @@ impl Files {
         }
     }
 
-    /// The slice is part of the file.
+    /// Applies a committed slice to the model.
     fn made(&mut self, file: usize, slice: &v1::CommitSlice) {
         let values = (0..slice.length).map(|at| place(slice.chunk, slice.chunk_offset + at));
         write_model(&mut self.models[file], slice.file_offset, values);
@@ -244,7 +244,7 @@ impl Files {
         self.commit_or_prepare(file, slices, None);
     }
 
-    /// `prepare`: whether the bytes will get there.
+    /// `prepare`: whether the data will arrive.
     fn commit_or_prepare(&mut self, file: usize, slices: Vec<v1::CommitSlice>, prepare: Option<bool>) {
         let before = self.prepared[file].take();
         let confirmed = before.filter(|(_, stored)| *stored);
@@ -269,7 +269,7 @@ impl Files {
         assert_eq!(attr.version, version + u64::from(!prepare || confirms.is_some()));
     }
 
-    /// As a client does before anything else is done to its files.
+    /// Resolves the prepared commits, as a client does before any other operation on its files.
     fn settle(&mut self) {
         for file in 0..3 {
             if self.prepared[file].is_some() {
@@ -536,7 +536,7 @@ proptest! {
         for file in 0..3 {
             files.set(file, [1, 4, 2][file]);
         }
-        // A round seals, one tells.
+        // One round seals, and another sets the factors.
         for _ in 0..3 {
             files.review();
             files.check();
@@ -551,7 +551,7 @@ proptest! {
         let cluster = cluster_row(&files.w.kv).unwrap().unwrap();
         prop_assert_eq!((cluster.live_bytes, cluster.files), (0, 1));
         prop_assert_eq!(files.w.seal(files.writer.chunk.chunk).live, 0);
-        // All chunks may go now, but for those that were given up without being sealed.
+        // All chunks can be dropped now, except those that were abandoned unsealed.
         let idle: Vec<u64> = idle_chunks(&files.w.kv, ChunkId(0), 1000).unwrap().iter().map(|(id, _)| id.get()).collect();
         let dropped = files.w.system(system::Op::DropChunks(v1::DropChunks { chunks: idle.clone() })).unwrap();
         prop_assert_eq!(dropped, system_answer::Body::Chunks(v1::ChunkList { chunks: idle }));
@@ -581,7 +581,7 @@ fn what_is_prepared_is_decided_when_its_chunk_is_sealed() {
     let chunk = ChunkId(writer.chunk.chunk);
     let ends: Vec<u64> = prepared_in(&w.kv, chunk).unwrap().iter().map(|(_, end)| end.get()).collect();
     assert_eq!(ends, [20, 30, 40]);
-    // Of a commit that is not the one that is there nothing is made.
+    // A confirmation that does not match the prepared commit applies nothing.
     let other = Some(v1::Confirmed { chunk: chunk.get(), record_end: 19 });
     let confirm = |ino, confirms| {
         let commit = v1::Commit { ino, confirms, ..v1::Commit::default() };
@@ -756,7 +756,7 @@ fn what_is_compacted_moves_with_all_its_users_and_the_old_chunk_becomes_idle() {
     files.run(&Step::Compact(0));
     let to = files.compaction.as_ref().unwrap().to;
     assert!(is_reserved(&files.w.kv, ChunkId(to)).unwrap());
-    // Since it was copied: one extent has lost a user, the other one all.
+    // After the copy, one extent loses a user and the other loses all.
     files.run(&Step::Replace(1));
     files.run(&Step::Truncate(0, 30));
     files.run(&Step::Move(5));
@@ -766,7 +766,7 @@ fn what_is_compacted_moves_with_all_its_users_and_the_old_chunk_becomes_idle() {
     assert_eq!((state(to).nodes, state(to).wanted_replicas), (vec![1, 2, 3], 3));
     assert_eq!(reserved(&files.w.kv).unwrap(), vec![]);
     assert_eq!(idle_chunks(&files.w.kv, ChunkId(0), 9).unwrap().len(), 1);
-    // Only what is sealed is moved, to where there is a place, and once.
+    // An extent moves only from a sealed chunk, only to a range where it fits, and only once.
     let relocate = |to, moved: v1::Move| {
         code(files.w.system(system::Op::Relocate(v1::Relocate { to, new: None, moves: vec![moved] })))
     };
@@ -845,7 +845,7 @@ fn who_took_the_first_step_of_a_change_may_take_all_until_it_is_answered() {
         let step = v1::Command { now: Some(w.now()), body: change, begun, goes_on, ..whole.clone() };
         body(w.run(step)).map(|answer| attr_of(answer).size)
     };
-    // The change is not answered yet, whatever others do.
+    // Other commands keep the stepped mutation unanswered.
     let beside = |cred: &Cred, op| {
         let command = w.command(cred, op);
         body(w.run(v1::Command { lowest_unanswered: whole.seq, ..command }))
@@ -870,7 +870,7 @@ fn who_took_the_first_step_of_a_change_may_take_all_until_it_is_answered() {
     w.check();
 }
 
-/// A file of twice as many pieces as a command removes: a byte, a hole, a byte, and so on.
+/// A file with twice as many slices as one command removes: a byte, a hole, a byte, and so on.
 fn in_pieces(w: &World) -> u64 {
     let (ino, mut writer, most) = (w.file("f"), w.writer(), REAP_ROWS_MAX as u64);
     for first in [0, most] {
@@ -908,7 +908,7 @@ fn entries_of_before_there_were_steps_remove_as_much_at_once_as_they_did_then() 
     let (hole, ino, most) = (w.file("hole"), in_pieces(&w), REAP_ROWS_MAX as u64);
     let live_bytes = || cluster_row(&w.kv).unwrap().unwrap().live_bytes;
     let before = |op| body(w.run_as_of(STEPS_SINCE - 1, w.command(&root(), op))).unwrap();
-    // A file as no command leaves it: there are bytes behind its end.
+    // A corrupt file, with slices beyond its size.
     let mut tx = kv::Tx::new(&w.kv);
     let mut inode = tx.inode(InodeNo(ino)).unwrap();
     inode.attr.size = most * 3;
@@ -944,7 +944,7 @@ fn small_appends_make_one_slice_longer() {
         w.commit(ino, vec![writer.slice(at * 100, 100)]).unwrap();
     }
     assert_eq!(rows(ino).len(), 1);
-    // A clone keeps what it was cloned from: what comes later is an extent of its own.
+    // A cloned extent does not grow: later appends get their own extent.
     let copy = w.file("copy");
     let op = v1::CopyRange { from: ino, to: copy, length: 5000, ..Default::default() };
     w.mutate(&root(), mutation::Op::CopyRange(op)).unwrap();

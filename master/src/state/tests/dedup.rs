@@ -65,7 +65,7 @@ fn answers_are_forgotten_when_the_client_has_them() {
     w.run(create(&w, "d"));
     assert_eq!(w.recorded(), 1);
     assert_eq!(code(body(w.run(first))), ErrorCode::ErrorConflict);
-    // A client that never says so is forgotten by distance.
+    // If a client never acknowledges results, they are dropped once they leave the window.
     let far = v1::Command { seq: 10 + 2 * DEDUP_WINDOW as u64, lowest_unanswered: 0, ..create(&w, "e") };
     w.run(far);
     assert_eq!(w.recorded(), 1);
@@ -93,7 +93,7 @@ impl World {
         v1::EarlierSession { session: self.session, nonce: 7 }
     }
 
-    /// The same change, under the session of now.
+    /// The same mutation, replayed in the current session.
     pub fn again(&self, command: &v1::Command, earlier: &[v1::EarlierSession]) -> v1::Command {
         v1::Command {
             session: self.session,
@@ -114,7 +114,7 @@ fn a_change_of_a_session_that_has_ended_has_its_answer_or_is_made_now() {
     let first = v1::EarlierSession { session: w.session, nonce: 7 };
     let old = w.session;
     w.session = w.open_session();
-    // It may still do everything.
+    // The old session is still open and may yet apply it.
     assert_eq!(code(body(w.run(w.again(&lost, &[first])))), ErrorCode::ErrorUnavailable);
     assert_eq!(code(w.lookup(&root(), ROOT, "lost")), ErrorCode::ErrorNotFound);
     let now = std::mem::replace(&mut w.session, old);
@@ -123,7 +123,7 @@ fn a_change_of_a_session_that_has_ended_has_its_answer_or_is_made_now() {
     w.lose_session();
     w.session = now;
     assert_eq!(code(body(w.run(lost.clone()))), ErrorCode::ErrorSessionExpired);
-    // Somebody else, in between: what was done then is not done again.
+    // Another operation intervenes; the replay does not apply the mutation again.
     w.unlink_keeping(done.seq, "done");
     assert_eq!(w.run(w.again(&done, &[first])), made);
     assert_eq!(w.run(w.again(&refused, &[first])), exists);
@@ -131,7 +131,7 @@ fn a_change_of_a_session_that_has_ended_has_its_answer_or_is_made_now() {
     let made = w.run(w.again(&lost, &[first]));
     assert!(body(made.clone()).is_ok());
     assert_eq!(w.run(w.again(&lost, &[first])), made);
-    // And lost once more: whichever of them did it answers.
+    // After a second lost session, the result comes from the session that applied it.
     let second = w.lose_session();
     w.session = w.open_session();
     assert_eq!(w.run(w.again(&lost, &[first, second])), made);
@@ -147,7 +147,7 @@ fn who_does_not_know_an_ended_session_is_not_answered_for_it() {
     w.run(done.clone());
     let before = w.lose_session();
     w.session = w.open_session();
-    // An answer that the client had is not remembered.
+    // A result that the client had received is no longer stored.
     let early = v1::Command { seq: done.seq - 1, lowest_unanswered: 0, ..w.again(&done, &[before]) };
     assert_eq!(code(body(w.run(early))), ErrorCode::ErrorIo);
     let stranger = v1::EarlierSession { nonce: 8, ..before };
@@ -186,7 +186,7 @@ fn ended_sessions_are_forgotten_after_a_while_and_when_they_are_too_many() {
     w.check();
 }
 
-/// A state that remembers twenty sessions for longer than it has to.
+/// A state with twenty ended sessions that are past their retention.
 fn with_lost_sessions() -> World {
     let mut w = World::new();
     for _ in 0..20 {

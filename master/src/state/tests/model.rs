@@ -11,7 +11,7 @@ enum Node {
     Dir(BTreeMap<String, usize>),
 }
 
-/// Inodes by number in order of their making; number 0 is the root.
+/// Inodes, numbered in creation order; number 0 is the root.
 #[derive(Debug, Clone)]
 struct Model {
     nodes: Vec<Node>,

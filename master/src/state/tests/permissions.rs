@@ -195,7 +195,7 @@ fn what_is_set_with_bytes_is_checked_like_any_change_and_happens_with_them_or_no
     let done = commit(&user(5), vec![slice(&chunk)], chmod).unwrap();
     assert_eq!((done.mode, done.size, done.mtime), (0o640, 10, old));
     assert_eq!(done.version, before.version + 1);
-    // Without bytes the time of the last write stays.
+    // A commit without data keeps the mtime.
     let chown = v1::SetAttr { uid: Some(6), ..set(0) };
     assert_eq!(code(commit(&user(5), vec![], chown)), ErrorCode::ErrorNotPermitted);
     let done = commit(&root(), vec![], chown).unwrap();
@@ -249,7 +249,7 @@ fn a_read_that_is_told_late_leaves_alone_what_was_set_since() {
     let before = Some(w.now());
     w.set_attr(&user(5), v1::SetAttr { atime: old, ..set(file.ino) }).unwrap();
     assert_eq!(read(before, file.atime), old);
-    // Whoever saw what was set has read it later, whatever else was changed before the word of it came.
+    // A read that saw the new atime happened after it was set, even if other changes arrive before the touch.
     let after = Some(w.now());
     w.chmod(&user(5), file.ino, 0o600).unwrap();
     assert_eq!(read(after, old), after);
@@ -310,7 +310,7 @@ fn an_access_acl_lets_a_named_user_in_and_chmod_moves_its_mask() {
     assert!(!write(&user(9)), "the mask says so");
     let masked = acl_bytes(&[(1, 6, ANY), (2, 6, 9), (4, 4, ANY), (0x10, 4, ANY), (0x20, 0, ANY)]);
     assert_eq!(w.get_xattr(&user(5), file.ino, ACCESS).unwrap(), masked);
-    // A list that says no more than the mode is the mode.
+    // An ACL that is equivalent to the mode is stored only as the mode.
     let minimal = acl_bytes(&[(1, 7, ANY), (4, 5, ANY), (0x20, 5, ANY)]);
     assert_eq!(w.set_xattr(&user(5), file.ino, ACCESS, &minimal).unwrap().mode, 0o755);
     assert_eq!(code(w.get_xattr(&user(5), file.ino, ACCESS)), ErrorCode::ErrorNoData);

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What is in the world that is damaged.
+/// The sample state that the tests corrupt.
 struct Sample {
     w: World,
     dir: u64,
@@ -124,7 +124,7 @@ impl World {
         })
     }
 
-    /// Mends as the leader does, until nothing is left that can be; what was mended.
+    /// Repairs as the leader does, until no repairable fault remains. Returns the repair lines.
     fn repair(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for _ in 0..5 {
@@ -141,7 +141,7 @@ impl World {
         panic!("still not mended: {:?}", self.findings());
     }
 
-    /// The damage is found, mended with one line for each thing, and leaves nothing behind.
+    /// Asserts that the check finds the damage, and that repair reports one line for each fault and leaves none.
     fn heals(&self, found: &str, mended: &[&str]) {
         let problems = self.findings().problems;
         assert!(problems.iter().any(|problem| problem.contains(found)), "{found:?} is not in {problems:#?}");
@@ -159,7 +159,7 @@ fn what_is_well_is_left_alone() {
     let s = sample();
     let findings = s.w.findings();
     assert_eq!((findings.problems, findings.faults), (vec![], vec![]));
-    // Not even if somebody names all of it.
+    // Nothing changes even if a command lists every row as a fault.
     let mut before = rows(&s.w.kv);
     let mut faults = vec![What::Numbers(v1::Empty {})];
     faults.extend(before.keys().map(|key| What::Row(key.clone().into())));
@@ -201,7 +201,7 @@ fn counters_of_the_cluster_and_of_chunks() {
     s.w.heals("counts 0 live bytes of 150", &["counts 150 live bytes"]);
     s.w.change::<ChunkState>(keys::chunk(ChunkId(s.sealed)), |row| row.nodes = vec![1, 3, 1]);
     s.w.heals("has the replicas [1, 3, 1]", &["rows that follow"]);
-    // Files come and go while the check is evaluated: what it says about counters is a difference.
+    // Files are created and removed during the check, so a counter fault is a difference.
     s.w.change::<v1::ClusterRow>(keys::cluster(), |row| row.files += 5);
     let findings = s.w.findings();
     s.w.make(&root(), s.dir, "new", Kind::File, 0o600).unwrap();
@@ -274,7 +274,7 @@ fn link_counts_sizes_and_marks_of_inodes() {
     assert!(!attr.bare && !attr.has_acl && attr.version > version);
     s.w.change::<InodeRow>(keys::inode(InodeNo(s.copy)), |row| row.mapped_bytes = 1 << 40);
     s.w.heals("mapped bytes", &["mapped bytes"]);
-    // Removed, and forgotten to be freed; in use, and said to be freed.
+    // A removed inode without an orphan row; then a linked inode with one.
     let removed = orphans(&s.w.kv, InodeNo(0), 9).unwrap()[0];
     s.w.put_raw(keys::orphan(removed), None);
     s.w.heals("is it an orphan?", &["nlink 0"]);
@@ -317,7 +317,7 @@ fn entries_without_inodes_and_inodes_without_entries() {
     assert_eq!(s.w.lookup(&root(), s.dir, "copy").unwrap().ino, s.copy);
     s.w.put_raw(key(s.file, "x"), Some(entry(s.copy, Kind::File)));
     s.w.heals("is not a directory", &["no directory, is removed"]);
-    // No name is left: of a file, then of a directory with all that is in it.
+    // An inode loses its last name: first a file, then a directory with its contents.
     let bytes = s.w.bytes(s.copy);
     s.w.put_raw(key(s.dir, "copy"), None);
     s.w.heals("has nlink 1 and should have 0", &["nlink 3, size 3", "/lost+found/#"]);
@@ -333,7 +333,7 @@ fn entries_without_inodes_and_inodes_without_entries() {
     let dir = s.w.lookup(&root(), lost.ino, &format!("#{}", s.dir)).unwrap();
     assert_eq!(s.w.lookup(&root(), dir.ino, "second").unwrap().ino, s.file);
     assert_eq!(s.w.lookup(&root(), dir.ino, "..").unwrap().ino, lost.ino);
-    // The same if it says besides that it was removed.
+    // The same if the directory is also marked as removed.
     s.w.put_raw(key(lost.ino, &format!("#{}", s.dir)), None);
     s.w.change_attr(s.dir, |attr| attr.nlink = 0);
     s.w.put_raw(keys::orphan(InodeNo(s.dir)), Some(vec![0]));
@@ -384,7 +384,7 @@ fn extents_and_their_users() {
     s.w.heals("is not used by inode 4711", &["counts 3 users"]);
     s.w.put_raw(keys::user(sealed, ByteOffset(777), InodeNo(4711), ByteOffset(0)), Some(vec![]));
     s.w.heals("has users but does not exist", &["are forgotten"]);
-    // The row is gone: what its slices name comes back, and counts.
+    // The extent's row is missing: repair recreates and counts it from its slices.
     s.w.put_raw(extent.clone(), None);
     s.w.repair();
     s.w.check();
@@ -504,8 +504,7 @@ fn inflict(w: &World, damage: &Damage) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    /// However much is damaged of all that is written twice: a state that is right comes of it, without any byte being
-    /// taken from a file or any inode being removed.
+    /// Any corruption of redundant data is repaired to a consistent state, without removing file data or inodes.
     #[test]
     fn damage_of_all_kinds_at_once_is_mended(damages in prop::collection::vec(damage(), 1..12)) {
         let s = sample();

@@ -8,19 +8,19 @@ use proptest::prelude::*;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-/// What a look at files came to.
+/// The outcome of a review of some files.
 pub struct Seen {
     pub looked: Looked,
     pub seals: Vec<ChunkId>,
 }
 
 impl World {
-    /// What is to be told first.
+    /// The first step of the review.
     pub fn plan(&self, files: &[Noted]) -> Todo {
         block_on(ReplicationReview::of(files).next(&self.kv)).unwrap().unwrap_or_default()
     }
 
-    /// Looks at files as the leader does, and tells their chunks.
+    /// Reviews files as the leader does, and sets the factors of their chunks.
     pub fn look(&self, files: &[Noted]) -> Seen {
         let (mut review, mut seals) = (ReplicationReview::of(files), Vec::new());
         while let Some(todo) = block_on(review.next(&self.kv)).unwrap() {
@@ -36,7 +36,7 @@ impl World {
         self.system(system::Op::Reviewed(v1::Reviewed { files })).unwrap();
     }
 
-    /// Tells chunks; answers those that were left as they are.
+    /// Sets the factors of chunks; returns those left unchanged.
     fn tell(&self, wishes: Vec<v1::Wish>) -> FsResult<Vec<u64>> {
         match self.system(system::Op::SetWishes(v1::SetWishes { wishes }))? {
             system_answer::Body::Chunks(left) => Ok(left.chunks),
@@ -48,7 +48,7 @@ impl World {
         reviews(&self.kv, InodeNo(0), 99).unwrap()
     }
 
-    /// The leader looks at all that is noted, once, and has done with what it can.
+    /// Reviews all pending changes once, as the leader does, and completes those that it can.
     fn review(&self) -> Vec<ChunkId> {
         let first = self.look(&self.noted());
         let second = self.look(&first.looked.told);
@@ -107,10 +107,10 @@ fn a_wish_for_more_is_noted_told_and_done() {
     let version = w.set(a, 5).version;
     assert_eq!((w.noted(), w.wanted(chunk)), (vec![(InodeNo(a), version)], 3));
     w.check();
-    // It needs no seal: whoever looks after chunks seals one that is to have more.
+    // The review needs no seal: the chunk jobs seal a chunk that needs more replicas.
     assert_eq!(w.review(), vec![]);
     assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 5));
-    // What is written from now on gets it at once.
+    // New data gets the new factor at once.
     let next = w.alloc(1)[0].chunk;
     w.write(a, 100, next, (0, 10));
     assert_eq!((w.noted(), w.wanted(next)), (vec![], 5));
@@ -150,7 +150,7 @@ fn who_wants_more_raises_what_he_begins_to_use() {
     assert_eq!(w.wanted(chunk), 4);
     w.write(more, 50, chunk, (200, 10));
     w.check();
-    // The greatest one leaves: what is too high is found with the next wish of a file that is left.
+    // The file with the highest factor is removed. The surplus is found when a remaining file's factor is next set.
     w.unlink(&root(), ROOT, "more", false).unwrap();
     w.reap_all();
     w.seal(chunk);
@@ -184,7 +184,7 @@ fn a_wish_that_changes_under_way_stays_noted() {
     assert_eq!(w.noted().len(), 1, "it was set again");
     w.review();
     assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 6));
-    // The extended attribute is another way to say it.
+    // The xattr also sets the factor.
     w.seal(chunk);
     w.set_xattr(&root(), a, "user.dfs.replication", b"2").unwrap();
     w.review();
@@ -231,7 +231,7 @@ fn what_is_compacted_is_to_have_what_its_sources_are() {
         w.system(system::Op::Relocate(v1::Relocate { to, new, moves })).unwrap();
         w.check();
     };
-    // Ordered when three were wanted.
+    // The rewrite began when the factor was three.
     relocate(0, Some(v1::NewChunk { length: 200, nodes: vec![1, 2], replicas: 3 }));
     assert_eq!(w.wanted(to), 2);
     let joined = w.state(to).joined;
@@ -253,7 +253,7 @@ fn wishes_out_of_range_and_for_nothing_are_refused() {
     assert_eq!(w.wanted(chunk), 3);
 }
 
-/// A log that was written before: whoever applies it now comes to what it came to then.
+/// Replaying a log of an older version gives its original result.
 #[test]
 fn entries_of_the_first_version_do_what_they_did() {
     let (w, a, _, chunk) = shared();
@@ -268,7 +268,7 @@ fn entries_of_the_first_version_do_what_they_did() {
     let state = chunk_state(&old, ChunkId(chunk)).unwrap().unwrap();
     assert_eq!((state.wanted_replicas, state.joined), (3, 0));
     assert_eq!(check_invariants(&old), Vec::<String>::new(), "nothing was promised then");
-    // From now on it is kept.
+    // From now on the invariant is maintained.
     let mut now = World::over(old, 2_000_000);
     now.session = now.open_session();
     now.set(a, 4);
@@ -299,7 +299,7 @@ fn damage_of_wishes_is_found_and_mended() {
         w.system(system::Op::Mend(op)).unwrap();
         w.check();
     };
-    // Only the one that is not noted is a fault.
+    // Only the file without a pending change is a fault.
     edit(2);
     mend(0);
     assert_eq!(w.noted().len(), 2);
@@ -312,14 +312,14 @@ fn damage_of_wishes_is_found_and_mended() {
     w.kv.apply(&write_set([(keys::review(InodeNo(ROOT)), Some(vec![0; 8]))])).unwrap();
     mend(2);
     assert_eq!(w.noted(), vec![]);
-    // Naming what is well changes nothing.
+    // Listing intact files as faults changes nothing.
     let op = v1::Mend {
         mended: 3,
         faults: [a, b, ROOT, 99].map(|ino| v1::Fault { what: Some(v1::fault::What::Wish(ino)) }).to_vec(),
     };
     let answer = w.system(system::Op::Mend(op)).unwrap();
     assert_eq!(answer, system_answer::Body::Mended(v1::Mended { lines: vec![] }));
-    // A file that is made again wants what is the default.
+    // A recreated file has the default factor.
     w.set(a, 1);
     w.set(b, 1);
     w.seal(chunk);
@@ -331,10 +331,10 @@ fn damage_of_wishes_is_found_and_mended() {
     assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 3));
 }
 
-/// The store of a leader that reads while others change it: before every so-manieth read a command is applied.
+/// A store that changes while the leader reads it: each queued command is applied after a given number of reads.
 struct Racing {
     kv: Arc<MemKv>,
-    /// How many reads come first.
+    /// Each command, with the number of reads that precede it.
     coming: Mutex<VecDeque<(usize, v1::Command)>>,
 }
 
@@ -431,8 +431,8 @@ fn race() -> impl Strategy<Value = Race> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
-    /// Whatever is set, copied, cut and compacted between any two reads of the leader: no chunk is to have less than a file
-    /// wants that is not noted, after every command; and once all is quiet, every chunk is to have what is wanted most.
+    /// Any set, copy, cut or compaction may run between two reads of the leader. After every command, no chunk's factor is below
+    /// that of a file without a pending change. Once all is quiet, each chunk's factor is the highest among its files.
     #[test]
     fn a_review_may_be_overtaken_by_anything(
         before in prop::collection::vec(race(), 0..12),

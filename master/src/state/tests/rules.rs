@@ -181,7 +181,7 @@ fn rename_replaces_as_posix_says() {
     mv((ROOT, "b"), (c.ino, "b")).unwrap();
     assert_eq!((w.attr(ROOT).unwrap().nlink, w.attr(c.ino).unwrap().nlink), (3, 3));
     assert_eq!(w.lookup(&root(), a.ino, "..").unwrap().ino, c.ino);
-    // Two names of one inode stay both.
+    // A rename between two names of one inode keeps both.
     w.link(&root(), f.ino, ROOT, "g").unwrap();
     let same = mv((a.ino, "f"), (ROOT, "g")).unwrap();
     assert_eq!((same.moved.unwrap().nlink, same.replaced), (2, None));
@@ -228,7 +228,7 @@ fn rename_leaves_a_whiteout_in_the_same_step() {
     w.rename(&root(), (ROOT, "d"), (ROOT, "e"), "whiteout noreplace").unwrap();
     let top = w.attr(ROOT).unwrap();
     assert_eq!((w.lookup(&root(), ROOT, "d").unwrap().kind(), top.size, top.nlink), (Char, 3, 3));
-    // Two names of one inode stay both, and nothing is made.
+    // A rename between two names of one inode keeps both, and creates no whiteout.
     w.link(&root(), f.ino, ROOT, "h").unwrap();
     w.rename(&root(), (ROOT, "h"), (d.ino, "g"), "whiteout").unwrap();
     assert_eq!((w.lookup(&root(), ROOT, "h").unwrap().ino, files()), (f.ino, 5));
@@ -281,7 +281,7 @@ fn many_names_are_listed_once_in_stable_pages() {
             cookie = entry.cookie;
             assert!(seen.insert(entry.name.clone()));
         }
-        // What goes meanwhile does not move the others.
+        // Removing an entry meanwhile does not move the others.
         if pages == 3 {
             let gone = page.entries[0].name.clone();
             w.unlink(&root(), ROOT, std::str::from_utf8(&gone).unwrap(), false).unwrap();

@@ -9,7 +9,7 @@ fn hundred_bytes(chunk: u64) -> Vec<v1::CommitSlice> {
     vec![v1::CommitSlice { file_offset: 0, chunk, chunk_offset: 0, length: 100, epoch: 1, record_end: 100 }]
 }
 
-/// A file with a sealed chunk of its own; the chunk.
+/// Creates a file with its own sealed chunk, and returns the chunk.
 fn stored(w: &World, name: &str) -> u64 {
     let (file, chunk) = (w.make(&root(), 1, name, Kind::File, 0o644).unwrap(), w.alloc(1)[0].chunk);
     w.commit(file.ino, hundred_bytes(chunk)).unwrap();
@@ -32,7 +32,7 @@ fn begin() -> system::Op {
     system::Op::BeginHold(v1::BeginHold::default())
 }
 
-/// Tries to drop the chunks; those that stay.
+/// Tries to drop the chunks, and returns those that remain.
 fn kept(w: &World, chunks: &[u64]) -> Vec<u64> {
     w.system(system::Op::DropChunks(v1::DropChunks { chunks: chunks.to_vec() })).unwrap();
     w.check();

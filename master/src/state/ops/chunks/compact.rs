@@ -21,7 +21,7 @@ use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, ExtentRow, SliceRow};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo, NodeId};
 
-/// Sets a number aside for a chunk that is about to be made.
+/// Reserves a number for a chunk that daemons are about to build.
 pub fn reserve(s: &mut ApplyContext<'_>) -> Body {
     let id = ChunkId(s.cluster.next_chunk);
     s.cluster.next_chunk += 1;
@@ -29,7 +29,7 @@ pub fn reserve(s: &mut ApplyContext<'_>) -> Body {
     Body::Chunks(v1::ChunkList { chunks: vec![id.get()] })
 }
 
-/// These numbers never become chunks. Answers those that might have.
+/// Ends reservations, so that these numbers never become chunks. Returns those that were still reserved.
 pub fn release(s: &mut ApplyContext<'_>, op: &v1::ReleaseChunks) -> OpResult<Body> {
     if op.chunks.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
@@ -45,7 +45,7 @@ pub fn release(s: &mut ApplyContext<'_>, op: &v1::ReleaseChunks) -> OpResult<Bod
     Ok(Body::Chunks(v1::ChunkList { chunks: released }))
 }
 
-/// Moves extents, at most [`REAP_ROWS_MAX`] users of them together: what did not fit is named again by the leader.
+/// Moves extents, up to [`REAP_ROWS_MAX`] users in total. The leader proposes the rest again.
 pub fn relocate(s: &mut ApplyContext<'_>, op: &v1::Relocate) -> OpResult<Body> {
     if op.moves.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many extents in one command");
@@ -61,7 +61,7 @@ pub fn relocate(s: &mut ApplyContext<'_>, op: &v1::Relocate) -> OpResult<Body> {
     Ok(put_target(s, target, op.new.is_some()))
 }
 
-/// The chunk that slices move into; `new`: its number is reserved, and it becomes one now.
+/// Returns the chunk that slices move into. With `new`, creates it from its reserved number.
 pub fn open_target(s: &mut ApplyContext<'_>, to: u64, new: Option<&v1::NewChunk>) -> OpResult<ChunkState> {
     let target = match new {
         Some(new) => make(s, ChunkId(to), new)?,
@@ -84,7 +84,7 @@ pub fn put_target(s: &mut ApplyContext<'_>, target: ChunkState, is_new: bool) ->
     Body::Fenced(target)
 }
 
-/// A reserved number becomes a sealed chunk that nothing uses yet.
+/// Turns a reserved number into a sealed chunk without users.
 fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<ChunkState> {
     let reserved = keys::reserved(id);
     if s.tx.get(&reserved)?.is_none() {
@@ -108,13 +108,13 @@ fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<C
         nodes: new.nodes.clone(),
         live: 0,
         capacity: new.length,
-        // What its sources are to have may have changed since it was ordered: it follows from them, extent by extent.
+        // The sources' replication factors may have changed since the rewrite began, so each moved extent raises this one.
         wanted_replicas: if s.keeps_wishes { 1 } else { new.replicas },
         joined: 0,
     })
 }
 
-/// Makes an extent of bytes of a chunk that slices move into, unless it is one already.
+/// Creates an extent for a range of the target chunk, unless it exists.
 pub fn place_in(
     s: &mut ApplyContext<'_>,
     target: &mut ChunkState,
@@ -129,7 +129,7 @@ pub fn place_in(
     Ok(())
 }
 
-/// Moves up to `budget` users of an extent; answers how many, or one for an extent without any.
+/// Moves up to `budget` users of an extent. Returns how many, or 1 if the extent is gone.
 fn move_extent(
     s: &mut ApplyContext<'_>,
     target: &mut ChunkState,
@@ -158,7 +158,7 @@ fn move_extent(
         let slice_key = keys::slice(*ino, *at);
         let old: SliceRow =
             s.tx.row(&slice_key)?.ok_or_else(|| corrupt(&slice_key, "an extent's user, but not there"))?;
-        // A user that is none any more, which `dfs fsck --repair` mends; its bytes must not become others.
+        // A stale user, which `dfs fsck --repair` removes. Moving its slice would change the file's data.
         if (old.chunk, old.extent) != (from.get(), extent.get()) {
             let text = format!("inode {ino} at {at} does not use the extent at {extent} of chunk {from}");
             return refused(ErrorCode::ErrorConflict, text);

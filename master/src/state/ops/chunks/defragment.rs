@@ -19,7 +19,7 @@ use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, SliceRow};
 use dfs_proto::{ByteLen, ByteOffset, InodeNo};
 
-/// Moves runs of files, each of which becomes one slice.
+/// Replaces each run of slices with one slice in the target chunk.
 pub fn defragment(s: &mut ApplyContext<'_>, op: &v1::Defragment) -> OpResult<Body> {
     if op.runs.iter().map(|run| run.slices.len()).sum::<usize>() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many slices in one command");
@@ -51,7 +51,7 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
     replication_factor::join(s, target, &inode);
     slices::cut(s, &mut inode, from, from + length)?;
     let (chunk, at) = (target.chunk, place.get());
-    // The inode is not written: as many of its bytes are mapped as before.
+    // The inode is not written: its mapped byte count is unchanged.
     slices::insert(
         s,
         &mut inode,
@@ -60,7 +60,7 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
     )
 }
 
-/// Whether slices of a file are these, one after the other from there on.
+/// Whether `found` is exactly `slices`, contiguous from `from`.
 fn consists_of(found: &[Placed], from: ByteOffset, slices: &[SliceRow]) -> bool {
     let mut at = from;
     found.len() == slices.len()

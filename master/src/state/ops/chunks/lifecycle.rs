@@ -17,7 +17,7 @@ use dfs_proto::v1::{self, ChunkState, ErrorCode, answer, system_answer};
 use dfs_proto::{ByteLen, ChunkId, Epoch, NodeId, SessionId};
 use std::collections::BTreeSet;
 
-/// Chunks for the session to append to, one for each placement.
+/// Allocates chunks for the session to append to, one for each placement.
 pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) -> OpResult<answer::Body> {
     let capacity = if op.chunk_size == 0 { s.cluster.chunk_size } else { op.chunk_size };
     let replicas = if op.replicas == 0 { s.cluster.replicas } else { op.replicas };
@@ -56,7 +56,7 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
     Ok(answer::Body::Chunks(v1::Chunks { chunks }))
 }
 
-/// Replicas are on different nodes that all exist, at least one.
+/// Checks that the nodes are distinct and registered, and that there is at least one.
 pub fn check_nodes(s: &ApplyContext<'_>, nodes: &[u64]) -> OpResult<()> {
     let different: BTreeSet<u64> = nodes.iter().copied().collect();
     if nodes.is_empty() || different.len() != nodes.len() || nodes.len() > REPLICAS_MAX as usize {
@@ -80,7 +80,7 @@ pub fn existing(s: &ApplyContext<'_>, chunk: u64) -> OpResult<ChunkState> {
     }
 }
 
-/// Withdraws the right to append and to commit. Repeating it changes nothing: a new leader goes on from where it stands.
+/// Revokes the right to append and commit. Idempotent, so a new leader can resume the seal.
 pub fn fence(s: &mut ApplyContext<'_>, op: &v1::FenceChunk) -> OpResult<system_answer::Body> {
     let mut state = existing(s, op.chunk)?;
     if state.phase() == Phase::Open {
@@ -91,7 +91,7 @@ pub fn fence(s: &mut ApplyContext<'_>, op: &v1::FenceChunk) -> OpResult<system_a
     Ok(system_answer::Body::Fenced(state))
 }
 
-/// Every named node has the chunk at its final length, which holds all that is committed.
+/// Records the seal: every listed node has the chunk at its final length, which covers all committed data.
 pub fn sealed(s: &mut ApplyContext<'_>, op: &v1::SealedChunk) -> OpResult<system_answer::Body> {
     let mut state = existing(s, op.chunk)?;
     match state.phase() {
@@ -111,7 +111,7 @@ pub fn sealed(s: &mut ApplyContext<'_>, op: &v1::SealedChunk) -> OpResult<system
     check_nodes(s, &op.nodes)?;
     let id = ChunkId(state.chunk);
     prepared::decide(s, id, ByteLen(op.length))?;
-    // More of it may be live now.
+    // Prepared commits may have added live bytes.
     state = existing(s, op.chunk)?;
     for node in std::mem::take(&mut state.nodes) {
         s.tx.delete(keys::replica(NodeId(node), id));
@@ -128,7 +128,7 @@ pub fn sealed(s: &mut ApplyContext<'_>, op: &v1::SealedChunk) -> OpResult<system
     Ok(system_answer::Body::Fenced(state))
 }
 
-/// One more node holds the sealed chunk.
+/// Adds a replica to a sealed chunk.
 pub fn add_replica(s: &mut ApplyContext<'_>, op: &v1::AddReplica) -> OpResult<system_answer::Body> {
     let mut state = existing(s, op.chunk)?;
     if state.phase() != Phase::Sealed {
@@ -143,7 +143,7 @@ pub fn add_replica(s: &mut ApplyContext<'_>, op: &v1::AddReplica) -> OpResult<sy
     Ok(system_answer::Body::Fenced(state))
 }
 
-/// One replica less. Whoever decided that relied on others: they must still be there.
+/// Drops a replica. The replicas that the leader relied on for this decision must still be listed.
 pub fn drop_replica(s: &mut ApplyContext<'_>, op: &v1::DropReplica) -> OpResult<system_answer::Body> {
     let mut state = existing(s, op.chunk)?;
     if state.phase() != Phase::Sealed {
@@ -162,7 +162,7 @@ pub fn drop_replica(s: &mut ApplyContext<'_>, op: &v1::DropReplica) -> OpResult<
     Ok(system_answer::Body::Fenced(state))
 }
 
-/// Forgets sealed chunks that no file uses and no backup holds; answers which it forgot.
+/// Drops sealed chunks that no file uses and no backup holds. Returns those that it dropped.
 pub fn drop_chunks(s: &mut ApplyContext<'_>, op: &v1::DropChunks) -> OpResult<system_answer::Body> {
     if op.chunks.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");

@@ -7,7 +7,7 @@ use dfs_proto::NodeId;
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, ErrorCode, NodeRow};
 
-/// A daemon is new, or has another address or label than before.
+/// Registers a new daemon, or updates a daemon's address, host and rack.
 pub fn register(s: &mut ApplyContext<'_>, op: &v1::RegisterNode) -> OpResult<Body> {
     if op.node == 0 || op.address.is_empty() {
         return refused(ErrorCode::ErrorInvalid, "a chunk daemon without number or address");
@@ -31,7 +31,7 @@ fn existing(s: &ApplyContext<'_>, node: NodeId) -> OpResult<NodeRow> {
     }
 }
 
-/// A daemon gets no new replicas from here on, or gets some again.
+/// Starts or stops draining a daemon. A draining daemon gets no new replicas.
 pub fn drain(s: &mut ApplyContext<'_>, op: &v1::DrainNode) -> OpResult<Body> {
     let mut row = existing(s, NodeId(op.node))?;
     row.draining = op.drain;
@@ -39,7 +39,7 @@ pub fn drain(s: &mut ApplyContext<'_>, op: &v1::DrainNode) -> OpResult<Body> {
     Ok(Body::Empty(v1::Empty {}))
 }
 
-/// Forgets a daemon that no chunk lists.
+/// Removes a daemon that no chunk lists.
 pub fn remove(s: &mut ApplyContext<'_>, op: &v1::RemoveNode) -> OpResult<Body> {
     let node = NodeId(op.node);
     existing(s, node)?;

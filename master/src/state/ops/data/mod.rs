@@ -28,7 +28,7 @@ fn file(s: &ApplyContext<'_>, ino: u64) -> OpResult<Inode> {
     }
 }
 
-/// The end of a range of a file; beyond what a file can hold it is EFBIG.
+/// The end of a file range; EFBIG if it exceeds the maximum file size.
 fn range_end(offset: u64, length: u64) -> OpResult<u64> {
     match offset.checked_add(length) {
         Some(end) if end <= FILE_SIZE_MAX => Ok(end),
@@ -36,7 +36,7 @@ fn range_end(offset: u64, length: u64) -> OpResult<u64> {
     }
 }
 
-/// Makes written bytes part of the file, or notes that they are to be. Authorised by the open; all of it happens or nothing.
+/// Commits written bytes to the file, or prepares that commit. Atomic, and authorised by the open.
 pub fn commit(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpResult<Body> {
     let mut inode = file(s, op.ino)?;
     let before = inode.prepared.take();
@@ -103,14 +103,14 @@ fn check_quorum(s: &ApplyContext<'_>, inode: &Inode, slice: &CommitSlice) -> OpR
     if copies < required { Err(write_quorum::commit_refusal(copies, required).into()) } else { Ok(()) }
 }
 
-/// Makes a commit that was prepared; [`done`] is to follow.
+/// Applies a prepared commit; [`done`] must follow.
 pub fn make_prepared(s: &mut ApplyContext<'_>, inode: &mut Inode, commit: &v1::Commit) -> OpResult<()> {
     make(s, inode, &commit.slices)?;
     inode.attr.mtime = Some(past_or_now(s, commit.mtime));
     Ok(())
 }
 
-/// Puts slices that were checked into the file.
+/// Inserts validated slices into the file.
 fn make(s: &mut ApplyContext<'_>, inode: &mut Inode, slices: &[CommitSlice]) -> OpResult<()> {
     for slice in slices {
         let end = range_end(slice.file_offset, slice.length)?;
@@ -137,12 +137,12 @@ fn commit_now(s: &mut ApplyContext<'_>, by: &Caller<'_>, inode: &mut Inode, op: 
     Ok(())
 }
 
-/// A time by a client's idea of the master's clock.
+/// A client's estimate of master time, or the command's time if the estimate is absent, invalid or ahead.
 fn past_or_now(s: &ApplyContext<'_>, time: Option<Timestamp>) -> Timestamp {
     past(time, s.now).unwrap_or(s.now)
 }
 
-/// The inode was changed at a time: programs have seen it changed when they wrote, not when it was committed.
+/// Marks the inode as changed at `at`: programs saw the change when they wrote, not when the client committed.
 pub fn done(s: &ApplyContext<'_>, inode: &mut Inode, at: Option<Timestamp>) {
     let (done, before) = (past_or_now(s, at), inode.attr.ctime.unwrap_or_default());
     inode.changed(if done.key() > before.key() { done } else { before });
@@ -151,7 +151,7 @@ pub fn done(s: &ApplyContext<'_>, inode: &mut Inode, at: Option<Timestamp>) {
 /// Puts one slice of a commit into the file, over whatever is there.
 fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: ByteOffset) -> OpResult<()> {
     let from = ByteOffset(slice.file_offset);
-    // Cutting comes first: it may free an extent, and changes the chunk's row then.
+    // Cut first: it may free an extent, which changes the chunk's row.
     slices::cut(s, inode, from, end)?;
     let mut chunk = chunk_of(s, slice)?;
     let bytes = (ByteOffset(slice.chunk_offset), ByteLen(slice.length));
@@ -199,15 +199,15 @@ pub fn resize(s: &mut ApplyContext<'_>, inode: &mut Inode, size: u64) -> OpResul
     if size > FILE_SIZE_MAX {
         return Err(ErrorCode::ErrorFileTooBig.into());
     }
-    // Beyond its end there is nothing but what earlier steps have removed, which takes long to be passed by.
-    // (Unless something is wrong with the file: entries of before removed that, too.)
+    // Stop at the size: beyond it are only rows that earlier steps deleted, and scanning past those is slow. A corrupt file may
+    // have slices there, which entries of older versions removed too.
     let end = if s.takes_steps { inode.attr.size } else { u64::MAX };
     slices::cut(s, inode, ByteOffset(size), ByteOffset(end))?;
     inode.attr.size = size;
     Ok(())
 }
 
-/// fallocate(2). Space is not set aside: chunks are allocated when bytes come.
+/// fallocate(2). It reserves no space: chunks are allocated when data is written.
 pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) -> OpResult<Body> {
     if op.length == 0 {
         return refused(ErrorCode::ErrorInvalid, "an empty range");
@@ -265,7 +265,7 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
     if s.takes_steps
         && let Some(next) = slices::next_after(&s.tx, target.ino(), target_from, target_to, limit)?
     {
-        // Nor does one command replace more slices than that.
+        // The same limit applies to the slices that one command replaces in the target.
         to = from + (next - target_from);
         found.retain(|(at, _)| *at < to);
     }
@@ -284,7 +284,7 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
     Ok(Body::Copied(v1::Copied { length: copied.get(), attr: Some(target.attr) }))
 }
 
-/// The target begins to use the chunks that these slices are of.
+/// Records that the target now uses the chunks of these slices.
 fn join_all(s: &mut ApplyContext<'_>, target: &Inode, found: &[Placed]) -> OpResult<()> {
     let chunks: BTreeSet<u64> = found.iter().map(|(_, slice)| slice.chunk).collect();
     for id in chunks.into_iter().map(ChunkId) {

@@ -4,9 +4,9 @@
 //! commit together with the bytes, and the inode's row keeps it invisibly.
 //!
 //! ```text
-//!   Commit{prepare} ──▶ prepared ──Commit{confirms}──▶ made         every disk has the bytes, the client has heard
+//!   Commit{prepare} ──▶ prepared ──Commit{confirms}──▶ applied      every replica has acknowledged the bytes to the client
 //!                          │ └─────Commit───────────▶ dropped      a daemon failed: the client sends the bytes again
-//!                          └───────SealedChunk──────▶ either       the client is gone: made if the chunk has the bytes
+//!                          └───────SealedChunk──────▶ either       the client is gone: applied if the chunk has the bytes
 //! ```
 //!
 //! A client reports the bytes as durable only after both: the row is in a majority of logs, and every replica has the bytes. So
@@ -21,19 +21,19 @@ use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, CommitSlice, ErrorCode};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
 
-/// The chunk whose bytes a prepared commit names, and where the last of their records ends there.
+/// The chunk of a prepared commit, and the end of its last record in that chunk.
 pub fn place_of(commit: &v1::Commit) -> (ChunkId, ByteLen) {
     let v1::Confirmed { chunk, record_end } = v1::Confirmed::of(&commit.slices);
     (ChunkId(chunk), ByteLen(record_end))
 }
 
-/// Whether a commit of a chunk's bytes is prepared for an inode.
+/// Whether the inode has a prepared commit for this chunk.
 pub fn is_there(inode: Option<&Inode>, chunk: ChunkId) -> bool {
     let commit = inode.and_then(|inode| inode.prepared.as_ref());
     commit.is_some_and(|commit| place_of(commit).0 == chunk)
 }
 
-/// Only the session that has prepared a commit says what becomes of it, and only before its chunk is sealed.
+/// Only the session that prepared a commit may confirm or drop it, and only before its chunk is sealed.
 pub fn check_owner(s: &ApplyContext<'_>, by: &Caller<'_>, commit: &v1::Commit) -> OpResult<()> {
     let id = place_of(commit).0;
     match s.tx.find_chunk(id)? {
@@ -45,7 +45,7 @@ pub fn check_owner(s: &ApplyContext<'_>, by: &Caller<'_>, commit: &v1::Commit) -
     }
 }
 
-/// What can be prepared of a commit: slices of one chunk, and when they were written.
+/// The part of a commit that can be prepared: slices of one chunk, and the times of the write.
 pub fn of(op: &v1::Commit) -> OpResult<v1::Commit> {
     let (chunk, _) = place_of(op);
     let elsewhere = |slice: &CommitSlice| slice.chunk != chunk.get();
@@ -61,7 +61,7 @@ pub fn of(op: &v1::Commit) -> OpResult<v1::Commit> {
     })
 }
 
-/// Keeps the table in step with the row of an inode, in which this was prepared before.
+/// Updates the index of prepared commits to match the inode. `before` is the inode's previous prepared commit.
 pub fn list(s: &mut ApplyContext<'_>, inode: &Inode, before: Option<&v1::Commit>) {
     let chunk_of = |commit: &v1::Commit| place_of(commit).0;
     let (before, now) = (before.map(chunk_of), inode.prepared.as_ref().map(chunk_of));
@@ -76,7 +76,7 @@ pub fn list(s: &mut ApplyContext<'_>, inode: &Inode, before: Option<&v1::Commit>
     }
 }
 
-/// A chunk is about to be sealed at this length: what was prepared of its bytes is made if they are all there, else dropped.
+/// Resolves the prepared commits of a chunk that is being sealed: applies those that fit within `length`, and drops the others.
 pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpResult<()> {
     for ino in s.tx.collect(&keys::prepared_in(chunk), usize::MAX, |key, _| Ok(InodeNo(number(key, 1)?)))? {
         let key = keys::inode(ino);
@@ -94,8 +94,8 @@ pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpRe
     Ok(())
 }
 
-/// Whether no other commit has named any of the bytes meanwhile. Only a client that is out of its mind does that, and sealing is not to
-/// fail for it.
+/// Whether no other commit has used any of the bytes meanwhile. Only a misbehaving client does that, and it must not make sealing
+/// fail.
 fn are_new(s: &ApplyContext<'_>, commit: &v1::Commit) -> OpResult<bool> {
     for slice in &commit.slices {
         let (at, len) = (ByteOffset(slice.chunk_offset), ByteLen(slice.length));

@@ -20,14 +20,14 @@ use dfs_proto::v1::{self, Attr, ChunkState, ClusterRow, ErrorCode};
 use dfs_proto::{ByteOffset, ChunkId, InodeNo};
 use std::io;
 
-/// How many replicas a file is to have.
+/// A file's effective replication factor.
 #[must_use]
 pub fn of(cluster: &ClusterRow, attr: &Attr) -> u32 {
     let replicas = if attr.replicas == 0 { cluster.replicas } else { attr.replicas };
     replicas.clamp(1, REPLICAS_MAX)
 }
 
-/// A file begins to use a chunk, which the caller writes.
+/// Records that a file starts to use a chunk, and raises the chunk's factor to the file's. The caller writes the chunk.
 pub fn join(s: &ApplyContext<'_>, chunk: &mut ChunkState, inode: &Inode) {
     if s.keeps_wishes {
         chunk.wanted_replicas = chunk.wanted_replicas.max(of(&s.cluster, &inode.attr));
@@ -35,14 +35,14 @@ pub fn join(s: &ApplyContext<'_>, chunk: &mut ChunkState, inode: &Inode) {
     }
 }
 
-/// A slice begins to use a chunk, which the caller writes.
+/// Counts a slice that starts to use a chunk. The caller writes the chunk.
 pub fn count(s: &ApplyContext<'_>, chunk: &mut ChunkState) {
     if s.keeps_wishes {
         chunk.joined += 1;
     }
 }
 
-/// A user of a chunk has another key from now on: who looks at the users page by page may have missed it.
+/// Records that a user of a chunk has a new key, so a paged scan of the users may have missed it.
 pub fn moved(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<()> {
     if s.keeps_wishes {
         let mut chunk =
@@ -54,19 +54,19 @@ pub fn moved(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<()> {
     Ok(())
 }
 
-/// How many replicas a file wants was set, or may not be what its chunks are to have: they are to be looked at.
+/// Records a pending replication change: the file's factor was set, or may differ from that of its chunks.
 pub fn note(s: &mut ApplyContext<'_>, inode: &Inode) {
     if s.keeps_wishes && inode.is_file() {
         s.tx.put(keys::review(inode.ino()), inode.attr.version.to_be_bytes().to_vec());
     }
 }
 
-/// Whether a file is noted.
+/// Whether a file has a pending replication change.
 pub fn is_noted(s: &ApplyContext<'_>, ino: InodeNo) -> io::Result<bool> {
     Ok(s.tx.get(&keys::review(ino))?.is_some())
 }
 
-/// Whether a file wants more replicas than a chunk that it uses is to have.
+/// Whether a file's replication factor exceeds that of a chunk that it uses.
 pub fn lacks(s: &ApplyContext<'_>, inode: &Inode) -> io::Result<bool> {
     let wish = of(&s.cluster, &inode.attr);
     let all = keys::slices(inode.ino(), ByteOffset(0), ByteOffset(u64::MAX));
@@ -82,14 +82,14 @@ pub fn lacks(s: &ApplyContext<'_>, inode: &Inode) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Of damage: what no chunk can be to have.
+/// For fsck: clamps a corrupt replication factor to the valid range.
 pub fn set_right(s: &ApplyContext<'_>, chunk: &mut ChunkState) {
     if s.keeps_wishes {
         chunk.wanted_replicas = chunk.wanted_replicas.clamp(1, REPLICAS_MAX);
     }
 }
 
-/// A file is gone.
+/// Drops the pending replication change of a deleted file.
 pub fn forget(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<()> {
     let key = keys::review(ino);
     if s.keeps_wishes && s.tx.get(&key)?.is_some() {
@@ -98,7 +98,7 @@ pub fn forget(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<()> {
     Ok(())
 }
 
-/// Sets what chunks are to have. Answers those that were left as they are: their users may be others than the leader saw.
+/// Sets the replication factors of chunks. Returns those left unchanged, whose users may differ from what the leader saw.
 pub fn set(s: &mut ApplyContext<'_>, op: &v1::SetWishes) -> OpResult<Body> {
     if op.wishes.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
@@ -120,7 +120,7 @@ pub fn set(s: &mut ApplyContext<'_>, op: &v1::SetWishes) -> OpResult<Body> {
     Ok(Body::Chunks(v1::ChunkList { chunks: left }))
 }
 
-/// The chunks of these files have got what the files want, unless that was set again since.
+/// Completes the pending replication changes of these files, unless a file's factor was set again since.
 pub fn reviewed(s: &mut ApplyContext<'_>, op: &v1::Reviewed) -> OpResult<Body> {
     if op.files.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many files in one command");

@@ -20,7 +20,7 @@ use dfs_proto::v1::{ChunkState, ErrorCode, ExtentRow, SliceRow};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
 use std::io;
 
-/// A slice with the place in the file where it begins.
+/// A slice with its file offset.
 pub type Placed = (ByteOffset, SliceRow);
 
 pub fn read_row(key: &[u8], value: &[u8]) -> io::Result<Placed> {
@@ -55,7 +55,7 @@ pub fn overlapping(
     Ok(found)
 }
 
-/// Where the slice begins that follows the first `count` of those that begin in `[from, to)`, if it begins there, too.
+/// The offset of the next slice after the first `count` that begin in `[from, to)`, if it also begins in that range.
 pub fn next_after(
     tx: &Tx<'_>,
     ino: InodeNo,
@@ -67,9 +67,9 @@ pub fn next_after(
     Ok(begins.get(count).copied().map(ByteOffset))
 }
 
-/// Makes `[from, to)` of the file a hole. Changes the row's byte count, not its size or times.
+/// Makes `[from, to)` of the file a hole. Updates the inode's mapped bytes, but not its size or times.
 pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: ByteOffset) -> OpResult<()> {
-    // Slices lie below the size, so an append has nothing to look for.
+    // All slices lie below the size, so an append needs no lookup.
     if from.get() >= inode.attr.size {
         return Ok(());
     }
@@ -106,7 +106,7 @@ pub fn part(slice: &Placed, from: ByteOffset, to: ByteOffset) -> SliceRow {
     }
 }
 
-/// Puts a slice where the file has a hole, of an extent that exists.
+/// Inserts a slice into a hole of the file. Its extent must exist.
 pub fn insert(s: &mut ApplyContext<'_>, inode: &mut Inode, at: ByteOffset, row: &SliceRow) -> OpResult<()> {
     add_user(s, row, inode.ino(), at)?;
     s.tx.put_row(keys::slice(inode.ino(), at), row);
@@ -114,8 +114,8 @@ pub fn insert(s: &mut ApplyContext<'_>, inode: &mut Inode, at: ByteOffset, row: 
     Ok(())
 }
 
-/// The extent that holds these bytes of a chunk: one that has them already, or a new one that is as yet without users.
-/// Bytes that lie across the border of an extent belong to no commit.
+/// Returns the extent that contains this range of a chunk, or creates one without users. A range that crosses an extent boundary
+/// belongs to no commit, and is refused.
 pub fn extent_for(
     s: &mut ApplyContext<'_>,
     chunk: &mut ChunkState,
@@ -139,7 +139,7 @@ pub fn extent_for(
     Ok(at)
 }
 
-/// Where the last extent that begins before `to` begins and ends.
+/// The start and end of the last extent that begins before `to`.
 pub fn extent_before(
     tx: &Tx<'_>,
     chunk: ChunkId,
@@ -151,9 +151,9 @@ pub fn extent_before(
     Ok(Some((start, start + ByteLen(extent.length))))
 }
 
-/// Bytes appended to file and chunk right behind a slice make that slice and its extent longer, when nothing else uses
-/// the extent: a log of a million small appends is not a million rows. An extent lives as a whole, so it grows only up to
-/// a record's length. Answers whether it did; the place in the file must be a hole, the bytes of the chunk new.
+/// Extends a slice and its extent with bytes that directly follow it in both file and chunk, if no other slice uses the extent. A
+/// million small appends thus do not need a million rows. An extent is live as a whole, so it grows only up to the maximum record
+/// length. Returns whether it extended the slice. The file range must be a hole, and the chunk bytes must be new.
 pub fn extend(
     s: &mut ApplyContext<'_>,
     inode: &mut Inode,
@@ -202,7 +202,7 @@ fn extent_of(s: &ApplyContext<'_>, slice: &SliceRow) -> io::Result<(Vec<u8>, Ext
     }
 }
 
-/// The slice at this place uses its extent from now on.
+/// Adds the slice at this file offset to the users of its extent.
 pub fn add_user(s: &mut ApplyContext<'_>, slice: &SliceRow, ino: InodeNo, at: ByteOffset) -> io::Result<()> {
     let (key, mut extent) = extent_of(s, slice)?;
     if extent.has_first {
@@ -215,7 +215,7 @@ pub fn add_user(s: &mut ApplyContext<'_>, slice: &SliceRow, ino: InodeNo, at: By
     Ok(())
 }
 
-/// The slice at this place uses its extent no more.
+/// Removes the slice at this file offset from the users of its extent.
 pub fn remove_user(
     s: &mut ApplyContext<'_>,
     slice: &SliceRow,
@@ -246,7 +246,7 @@ pub fn remove_user(
     Ok(())
 }
 
-/// A sealed chunk without live bytes never gets any again: from now on it may be dropped.
+/// Marks a sealed chunk without live bytes as idle. It never gains any again, so it may be dropped.
 pub fn note_idle(s: &mut ApplyContext<'_>, chunk: &ChunkState) {
     if chunk.phase() == Phase::Sealed && chunk.live == 0 {
         let now = s.now;

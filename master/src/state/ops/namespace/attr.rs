@@ -26,7 +26,7 @@ pub fn set_attr(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetAttr) -> 
     check_times(&s.tx, by.cred, &inode, op)?;
     check_policy(by.cred, &inode, op)?;
     if let Some(size) = op.size {
-        // A file that somebody else has cut shorter since then gets no longer by a step.
+        // An intermediate step must not extend a file that another operation has truncated further.
         let size = if by.goes_on { size.min(inode.attr.size) } else { size };
         data::resize(s, &mut inode, size)?;
         inode.attr.mtime = Some(s.now);
@@ -62,7 +62,7 @@ fn check_size(tx: &Tx<'_>, by: &Caller<'_>, inode: &Inode, op: &v1::SetAttr) -> 
     if op.by_handle || by.begun { Ok(()) } else { permissions::require(tx, by.cred, inode, WRITE) }
 }
 
-/// Flags of chattr(1), and how a file's chunks are to be made.
+/// Checks a change of the chattr(1) flags or the storage policy.
 fn check_policy(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpResult<()> {
     if (op.flags.is_some() || op.sets_policy()) && !permissions::owns(cred, &inode.attr) {
         return refused(ErrorCode::ErrorNotPermitted, "only the owner may change this");

@@ -19,7 +19,7 @@ pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpR
     if !op.anonymous {
         check_new_name(&op.name)?;
         if let Some(dentry) = s.find(parent.ino(), &op.name)? {
-            // Somebody was told that he made it.
+            // An asynchronous create has already told its program that it created the file.
             by.expects(Some(&dentry), |_| 0)?;
             return existing(s, op, &dentry);
         }
@@ -43,7 +43,7 @@ fn check_new_name(name: &[u8]) -> OpResult<()> {
     if is_dots(name) { Err(ErrorCode::ErrorExists.into()) } else { Ok(()) }
 }
 
-/// The name is taken: O_CREAT without O_EXCL takes a file as it is, everything else fails.
+/// Handles an existing name: `O_CREAT` without `O_EXCL` returns the regular file, and everything else fails.
 fn existing(s: &ApplyContext<'_>, op: &v1::Create, dentry: &v1::DentryRow) -> OpResult<Body> {
     if op.exclusive || op.kind() != Kind::File {
         return Err(ErrorCode::ErrorExists.into());
@@ -68,7 +68,7 @@ fn check_kind(by: &Caller<'_>, op: &v1::Create) -> OpResult<()> {
         Kind::Symlink if op.target.contains(&0) => {
             return refused(ErrorCode::ErrorInvalid, "a symlink with a zero byte");
         }
-        // A character device 0:0 is overlayfs' whiteout: anybody may make it, it opens nothing.
+        // A character device 0:0 is an overlayfs whiteout. It gives access to no device, so any user may create it.
         Kind::Char if op.rdev != 0 && !permissions::is_root(by.cred) => {
             return Err(ErrorCode::ErrorNotPermitted.into());
         }
@@ -81,12 +81,12 @@ fn check_kind(by: &Caller<'_>, op: &v1::Create) -> OpResult<()> {
     Ok(())
 }
 
-/// What overlayfs takes for a removed name: a character device 0:0. The caller gives it the name.
+/// Creates an overlayfs whiteout, a character device 0:0. The caller adds the directory entry.
 pub fn whiteout(s: &mut ApplyContext<'_>, by: &Caller<'_>, parent: &Inode) -> OpResult<Inode> {
     make(s, by, parent, &v1::Create { kind: Kind::Char.into(), ..v1::Create::default() })
 }
 
-/// Makes an inode with its ACLs. It has no name yet.
+/// Creates an inode with its ACLs. It has no name yet.
 fn make(s: &mut ApplyContext<'_>, by: &Caller<'_>, parent: &Inode, op: &v1::Create) -> OpResult<Inode> {
     let (inode, acls) = new_inode(s, by, parent, op)?;
     for (name, list) in &acls {
@@ -100,7 +100,7 @@ fn make(s: &mut ApplyContext<'_>, by: &Caller<'_>, parent: &Inode, op: &v1::Crea
 /// ACLs with the names of their xattrs.
 type Acls = Vec<(&'static [u8], Acl)>;
 
-/// The new inode and its ACLs; takes a number for it.
+/// Builds the new inode and its ACLs, and allocates its number.
 fn new_inode(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,
@@ -140,7 +140,7 @@ pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResul
         return Err(ErrorCode::ErrorNotPermitted.into());
     }
     if inode.attr.nlink == 0 {
-        // Only what O_TMPFILE made may get a name; what was unlinked stays so.
+        // Only an O_TMPFILE inode may get a name; an unlinked one may not.
         if orphan::find(s, inode.ino())? != Some(Orphan::Anonymous) {
             return Err(ErrorCode::ErrorNotFound.into());
         }

@@ -10,7 +10,7 @@ use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ByteLen, ByteOffset, InodeNo};
 use std::io;
 
-/// How an inode came to have no name.
+/// Why an inode has no name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Orphan {
     /// Its last name was removed; it never gets another.
@@ -49,8 +49,8 @@ pub fn delete(s: &mut ApplyContext<'_>, ino: InodeNo) {
     s.tx.delete(keys::orphan(ino));
 }
 
-/// Frees orphans, at most as many slices and xattrs of them together as the command says. What did not fit stays an
-/// orphan: the leader names it again.
+/// Frees orphans, up to the command's limit on slices and xattrs in total. The rest stay orphans, and the leader proposes them
+/// again.
 pub fn reap(s: &mut ApplyContext<'_>, op: &v1::Reap) -> OpResult<Body> {
     if op.inos.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many orphans in one command");
@@ -70,11 +70,11 @@ pub fn reap(s: &mut ApplyContext<'_>, op: &v1::Reap) -> OpResult<Body> {
     Ok(Body::Empty(v1::Empty {}))
 }
 
-/// Answers how many rows it freed, at least one.
+/// Returns the number of rows freed, at least one.
 fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<usize> {
     let mut inode = s.tx.inode(ino)?;
     let mapped = if inode.mapped == ByteLen(0) {
-        // A directory, most often: that need not be asked of the disk.
+        // Usually a directory. It has no slices, so skip the disk read.
         Vec::new()
     } else {
         let all = keys::slices(ino, ByteOffset(0), ByteOffset(u64::MAX));
@@ -108,8 +108,7 @@ fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<u
     Ok(freed)
 }
 
-/// Lazy atime: merged by `Attr::was_read`, never above the time of the command, and no change in the sense of
-/// `version`.
+/// Lazy atime: merged by `Attr::was_read` and capped at the time of the command. It does not advance `version`.
 pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::Body> {
     if op.items.len() > REAP_ROWS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many inodes in one command");

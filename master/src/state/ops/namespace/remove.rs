@@ -39,7 +39,7 @@ pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpR
     Ok(Body::Unlinked(v1::Unlinked { attr: Some(victim.attr) }))
 }
 
-/// One name of the inode is gone. The caller writes the inode.
+/// Drops one link of the inode. The caller writes the inode.
 pub fn lose_name(s: &mut ApplyContext<'_>, inode: &mut Inode) {
     inode.attr.loses_name(s.now);
     if inode.attr.nlink == 0 {

@@ -11,7 +11,7 @@ use dfs_proto::InodeNo;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode};
 
-/// The deepest directory tree a rename walks up. Far above what PATH_MAX lets anybody reach; a bound on the walk.
+/// Bounds a rename's walk up the directory tree. Far above the depth that `PATH_MAX` allows.
 const DEPTH_MAX: usize = 1 << 20;
 
 /// Both ends of a rename, looked up.
@@ -19,7 +19,7 @@ struct Ends {
     from: InodeNo,
     to: InodeNo,
     moved: Inode,
-    /// What stands under the new name.
+    /// The inode that the new name refers to.
     target: Option<Inode>,
 }
 
@@ -58,7 +58,7 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     let ends = Ends { from: from.ino(), to: to.ino(), moved, target };
     check_loops(&s.tx, &ends, op.exchange)?;
     if ends.target.as_ref().is_some_and(|target| target.ino() == ends.moved.ino()) {
-        // Two names of one inode: POSIX wants nothing to happen.
+        // Both names refer to one inode: POSIX requires a no-op.
         return Ok(Body::Renamed(v1::Renamed { moved: Some(ends.moved.attr), replaced: None }));
     }
     check_permissions(s, by, &from, &to, &ends, op.exchange)?;
@@ -98,7 +98,7 @@ fn is_at_or_above(tx: &Tx<'_>, dir: InodeNo, below: InodeNo) -> OpResult<bool> {
         if at == InodeNo::ROOT {
             return Ok(false);
         }
-        // Nothing is above a removed directory, whatever its ".." once was.
+        // A removed directory has no ancestors; its ".." is stale.
         match tx.find_inode(at)? {
             Some(inode) if inode.attr.nlink > 0 => at = InodeNo(inode.attr.parent),
             _ => return Ok(false),
@@ -161,7 +161,7 @@ fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<B
             dir.modified(now);
         })?;
     }
-    // Either may be the other's parent's sibling, never its parent: that was refused as a loop. So the rows are apart.
+    // Neither inode is the other's parent, which was refused as a loop. So these rows differ from the parents' rows.
     for (inode, parent) in [(&mut moved, to), (&mut target, from)] {
         if inode.is_dir() {
             inode.attr.parent = parent.get();
@@ -172,7 +172,7 @@ fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<B
     Ok(Body::Renamed(v1::Renamed { moved: Some(moved.attr), replaced: Some(target.attr) }))
 }
 
-/// `whiteout`: what takes the old name.
+/// `whiteout`: the inode that takes the old name.
 fn replace(
     s: &mut ApplyContext<'_>,
     op: &v1::Rename,

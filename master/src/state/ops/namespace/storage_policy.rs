@@ -12,7 +12,7 @@ use dfs_proto::units::parse_bytes;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Attr, ErrorCode, SetAttr};
 
-/// One of these attributes.
+/// A storage policy xattr.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
     Replication,
@@ -20,7 +20,7 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// What a name stands for; None: an attribute like any other.
+    /// The policy that an xattr name refers to; None for an ordinary xattr.
     pub fn named(name: &[u8]) -> OpResult<Option<Self>> {
         match name.strip_prefix(POLICY_PREFIX) {
             None => Ok(None),
@@ -32,7 +32,7 @@ impl Policy {
         }
     }
 
-    /// Its value; None: the cluster's default holds.
+    /// The xattr's value; None if the cluster's default applies.
     pub fn value(self, attr: &Attr) -> Option<Vec<u8>> {
         let number = match self {
             Self::Replication => u64::from(attr.replicas),
@@ -41,7 +41,7 @@ impl Policy {
         (number != 0).then(|| number.to_string().into_bytes())
     }
 
-    /// The change that sets it; 0 is the cluster's default.
+    /// The setattr that sets this policy; 0 is the cluster's default.
     fn change(self, ino: InodeNo, number: u64) -> OpResult<SetAttr> {
         let change = SetAttr { ino: ino.get(), ..SetAttr::default() };
         match self {
@@ -53,7 +53,7 @@ impl Policy {
         }
     }
 
-    /// Sets it from text: a number, or for the chunk size one with a unit.
+    /// Sets the policy from text: a number, which for the chunk size may have a unit.
     pub fn set(self, s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpResult<Body> {
         let exists = self.value(&s.tx.inode(InodeNo(op.ino))?.attr).is_some();
         if op.create && exists {
@@ -73,7 +73,7 @@ impl Policy {
         }
     }
 
-    /// Back to the cluster's default.
+    /// Resets the policy to the cluster's default.
     pub fn remove(self, s: &mut ApplyContext<'_>, by: &Caller<'_>, ino: InodeNo) -> OpResult<Body> {
         if self.value(&s.tx.inode(ino)?.attr).is_none() {
             return Err(ErrorCode::ErrorNoData.into());

@@ -123,7 +123,7 @@ fn set_plain(s: &mut ApplyContext<'_>, inode: &mut Inode, op: &v1::SetXattr) -> 
     Ok(())
 }
 
-/// An access ACL sets the mode; one that says no more than the mode is not kept. (posix_acl_update_mode() of the kernel.)
+/// An access ACL sets the mode, and is not stored if it is equivalent to the mode. See the kernel's `posix_acl_update_mode()`.
 fn set_access_acl(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,
@@ -164,7 +164,7 @@ pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
     by.expects_unchanged(&inode)?;
     if op.name.as_ref() == CAPABILITY && !inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND) {
-        // Whoever may write ends it by writing.
+        // Write permission suffices, since a write would clear the capability too.
         permissions::require(&s.tx, by.cred, &inode, WRITE)?;
     } else {
         may_write(&s.tx, by.cred, &inode, space)?;
@@ -174,7 +174,7 @@ pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -
     }
     let found = s.tx.delete_xattr(inode.ino(), &op.name)?;
     match space {
-        // No error on Linux, the mode is one, too; and nothing has changed.
+        // Linux returns no error, since the mode counts as an ACL. Nothing changes.
         Space::AccessAcl | Space::DefaultAcl if !found => return Ok(entry(&inode, false)),
         Space::AccessAcl => inode.attr.has_acl = false,
         Space::DefaultAcl => inode.attr.has_default_acl = false,
