@@ -41,7 +41,7 @@ struct Packed {
 }
 
 impl Packed {
-    /// What stands before each command: the number of its field, and that a length follows.
+    /// The protobuf tag before each command: its field number and the length-delimited wire type.
     const COMMAND: u8 = 0x12;
 
     fn new(level: FeatureLevel) -> Self {
@@ -50,7 +50,7 @@ impl Packed {
         Self { bytes, commands: 0 }
     }
 
-    /// Adds a command. False: it is too much for one entry.
+    /// Adds a command. False: it does not fit into this entry.
     fn add(&mut self, command: &v1::Command) -> bool {
         if self.commands == limits::BATCH_COMMANDS_MAX {
             return false;
@@ -175,11 +175,12 @@ pub fn full_disk_refusal(kv: &dyn Kv, command: &Command, everything: bool) -> Op
     let answered = mutates && is_answered(kv, sessions, command.seq).unwrap_or(true);
     let allowed = command.execution().full_disk == FullDisk::Allowed;
     let ends = mutates && (command.begun || allowed);
-    // Whoever repeats what was done is told what came of it, and what was done in part is not left so.
+    // A retry of a completed command gets its stored outcome, and a partly applied command must be able to finish.
     if !everything && (answered || ends || allowed) {
         return None;
     }
-    // It was done, or an earlier session of the client may do it yet, or nobody knows: then it is not told that it was refused.
+    // Do not report a definite refusal if the command was applied, an earlier session of the client may still apply it, or its
+    // outcome is unknown.
     let undecided = answered || ends || is_undecided(kv, command).unwrap_or(true);
     let code = if undecided { ErrorCode::ErrorUnavailable } else { ErrorCode::ErrorNoSpace };
     let failure: v1::Failure = FsError::new(code, "the masters have no room for changes").into();

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Everything that a master must know.
+/// The configuration of a master.
 #[derive(Clone)]
 pub struct Config {
     /// This master's number in the Raft group.
@@ -22,21 +22,21 @@ pub struct Config {
     pub listen: String,
     /// `host:port` that others reach this master by. Empty: what it listens on.
     pub advertise: String,
-    /// Where the Raft log, the state and the snapshots are kept.
+    /// Where the Raft log, the state and the checkpoints are kept.
     pub data: PathBuf,
     /// The secret shared with the other masters and the chunk daemons.
     pub key: ClusterKey,
-    /// Everything that is said is encrypted.
+    /// Whether all connections use TLS.
     pub tls: bool,
     /// The masters of a new cluster, this one included. Empty: this one alone.
     pub peers: BTreeMap<u64, String>,
-    /// There is a cluster, to which this master is added with `dfs master add`: it never forms one.
+    /// This master is added to an existing cluster with `dfs master add`, and never forms one.
     pub join: bool,
-    /// Replicas of a chunk, unless its file says otherwise. Decided at the first start of a cluster.
+    /// The default replication factor, which a file may override. Decided at the first start of a cluster.
     pub replicas: u32,
-    /// Bytes of a chunk, unless its file says otherwise. Decided at the first start of a cluster.
+    /// The default chunk size in bytes, which a file may override. Decided at the first start of a cluster.
     pub chunk_size: u64,
-    /// User and group whose the root directory is. Decided at the first start of a cluster.
+    /// The user and group that own the root directory. Decided at the first start of a cluster.
     pub root_owner: (u32, u32),
     /// The highest feature level that a new cluster starts at. Decided at the first start of a cluster.
     pub initial_level: FeatureLevel,
@@ -44,31 +44,31 @@ pub struct Config {
     pub reserve_bytes: u64,
     /// Memory for the state store's cache.
     pub state_cache_bytes: u64,
-    /// Log entries between two snapshots.
+    /// Log entries between two checkpoints.
     pub snapshot_every_entries: u64,
     /// How long a session outlives its last sign of life.
     pub session_ttl_ms: u64,
-    /// Networks of clients whose root is nobody.
+    /// Client networks whose root user is mapped to `nobody`.
     pub root_squash: Vec<IpNet>,
-    /// Bytes a second that each chunk daemon copies at most to make replicas; 0: no limit.
+    /// Each chunk daemon's limit for re-replication, in bytes a second; 0: no limit.
     pub repair_bandwidth: u64,
-    /// After how long a silence a chunk daemon is dead, and what it has is copied from others.
+    /// How long a chunk daemon may be silent before it counts as dead and its chunks are re-replicated.
     pub dead_after: Duration,
-    /// How long bytes that no file has any more are kept on the chunk daemons at least, for a restore from a backup.
+    /// How long the chunk daemons keep deleted data at least, for a restore from a backup.
     pub keep_deleted: Duration,
     /// Copies that must be durable before a write is acknowledged; 0: half the replication factor, rounded up.
     pub min_replicas: u32,
-    /// The same for the compaction of half-dead chunks, and for how long nothing of one may have been removed before.
+    /// The bandwidth limit for compacting sparse chunks, and how long a chunk must go without deletions before it is compacted.
     pub compaction_bandwidth: u64,
     pub compact_after_ms: u64,
-    /// How often a leader shows itself, and after how long a silence at least others want to lead (at most twice that).
+    /// The heartbeat interval, and the minimum election timeout (the maximum is twice that).
     pub raft_heartbeat_ms: u64,
     pub raft_election_ms: u64,
     /// Real disks, or the simulator's.
     pub storage: Storage,
 }
 
-/// A configuration that cannot be used: one line for people.
+/// An invalid configuration, as a one-line message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
@@ -208,7 +208,7 @@ impl Config {
         }
     }
 
-    /// How others reach this master, as the settings say.
+    /// The configured address by which others reach this master.
     #[must_use]
     pub fn advertised(&self) -> &str {
         if self.advertise.is_empty() { &self.listen } else { &self.advertise }
@@ -400,7 +400,7 @@ fn within(name: &str, value: u64, least: u64, most: u64) -> Result<(), ConfigErr
     )))
 }
 
-/// A network of IPv4 addresses written as IPv6 ones (`::ffff:10.0.0.0/104`), as what it is: peers are compared so.
+/// Converts an IPv4-mapped network (`::ffff:10.0.0.0/104`) to IPv4, the form in which peer addresses are compared.
 fn canonical(network: IpNet) -> IpNet {
     match (network.addr().to_canonical(), network.prefix_len().checked_sub(96)) {
         (IpAddr::V4(address), Some(prefix)) if matches!(network, IpNet::V6(_)) => {
@@ -421,7 +421,7 @@ pub fn check_address(name: &str, address: &str) -> Result<(), ConfigError> {
     }
 }
 
-/// Whether an address means every interface, which nobody can connect to.
+/// Whether an address is a wildcard for all interfaces, which peers cannot connect to.
 fn unspecified(address: &str) -> bool {
     address.rsplit_once(':').is_some_and(|(host, _)| matches!(host, "0.0.0.0" | "[::]" | "*"))
 }

@@ -3,7 +3,7 @@
 /// Why a master could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Wrong settings, or a directory of somebody else: exit status 2.
+    /// Invalid settings, or a data directory of another cluster or master: exit status 2.
     #[error("{0}")]
     Usage(String),
     /// Exit status 1.

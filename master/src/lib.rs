@@ -155,19 +155,18 @@ impl Master {
         &self.address
     }
 
-    /// Its part in the Raft group.
+    /// This master's Raft node.
     #[must_use]
     pub fn node(&self) -> &Arc<raft::Node> {
         &self.master.node
     }
 
-    /// Returns why, when this master cannot go on: its disk has failed, say.
+    /// Waits for a fatal error, such as a failed disk, and returns its cause.
     pub async fn failed(&self) -> String {
         self.master.node.failed().await
     }
 
-    /// Hands over to another master if this one leads, stops serving, then stops the log. Bounded: what does not end in
-    /// time is left.
+    /// Transfers leadership if this master leads, stops serving, then stops the log. Abandons tasks that do not end in time.
     pub async fn shutdown(mut self) {
         if let Err(reason) = self.master.node.hand_over(true).await {
             tracing::info!(%reason, "stopping without a leadership transfer");

@@ -99,11 +99,11 @@ fn main() -> ExitCode {
             return fail(USAGE, &format!("{} (see --help)", line.trim_start_matches("error: ")));
         }
     };
-    // Raft's own log is for those who ask for it: while a master is away it has some 40 lines a second, at "error", too.
-    // What matters of it this program says itself, once.
+    // openraft's log is opt-in: while a master is down it writes about 40 lines a second, even at "error". This program logs the
+    // important events itself, once.
     let log = match (arguments.log.as_str(), &arguments.command) {
         ("info", None) => "info,openraft=off",
-        // An order says one line itself.
+        // A subcommand prints its own one-line result.
         ("info", Some(_)) => "warn,openraft=error",
         (log, _) => log,
     };
@@ -219,14 +219,14 @@ impl Signals {
     }
 }
 
-/// Tells systemd, if it listens, how we are.
+/// Reports the service's state to systemd, if it listens.
 fn tell(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
         tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
-/// The one line that says why.
+/// Prints a one-line error and returns the exit code.
 fn fail(code: u8, message: &str) -> ExitCode {
     eprintln!("dfs-master: {}", message.replace('\n', " "));
     ExitCode::from(code)

@@ -55,11 +55,11 @@ impl Term for Subsystems {
         if let Err(error) = compact::release_all(master).await? {
             return Ok(Err(error.during("abandoning the compactions of the previous leader")));
         }
-        // What this master proposed before, and waits for no more, may still be on its way into the log. No note of leases may go from
-        // there once the notes were read here.
+        // Commands that this master proposed earlier and abandoned may still be in flight. Flush them with an empty command, so
+        // that none removes a lease hint after the hints are read below.
         let settle = system::Op::NoteLeases(v1::NoteLeases::default());
         if let Err(error) = master.system(settle).await? {
-            // Without room for this there was none for those either.
+            // If there is no disk space for this command, there was none for those either.
             tracing::debug!(%error, "the first command of a term was refused");
         }
         let rows = || {

@@ -25,9 +25,9 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-/// How long a master may take to say who leads, or to carry out an order.
+/// How long a master may take to name the leader, or to execute a command.
 const ANSWER: Duration = Duration::from_secs(10);
-/// How often an order is proved anew, and how long after the one before.
+/// How often a command is signed and sent, and the pause between two attempts.
 const PROOFS: usize = 5;
 const AGAIN: Duration = Duration::from_millis(100);
 
@@ -35,8 +35,8 @@ fn failed(text: impl std::fmt::Display) -> StartError {
     StartError::Failed(text.to_string().replace('\n', " "))
 }
 
-/// Writes a backup of the running cluster's state to a file that does not exist yet; answers a line for people. The file is
-/// complete, checked and durable, or not there. The cluster keeps the chunks that it refers to for the default time.
+/// Writes a backup of the running cluster's state to a new file, and returns a summary line. The file is either complete,
+/// verified and durable, or absent. The cluster keeps the backup's chunks for the default time.
 ///
 /// # Errors
 /// `Usage` when the file exists; `Failed` when no leader gives a whole backup or the file cannot be written.
@@ -94,7 +94,7 @@ pub async fn backup_and_keep(
     Err(failed(format!("{address}: the backup ended before its last part")))
 }
 
-/// For how long a backup can be restored whole.
+/// Describes how long the backup's file data is kept.
 fn retention(hold: Option<BackupHold>, keep_s: Option<u64>) -> String {
     match hold {
         Some(BackupHold { id, until, .. }) => {
@@ -119,19 +119,19 @@ async fn next_part(
     }
 }
 
-/// A backup that is being written: gone when it is dropped before it is finished.
+/// A backup that is being written. Dropping it unfinished removes the file.
 struct Draft {
     file: fs::File,
     path: PathBuf,
 }
 
 impl Draft {
-    /// A file of its own beside `out`: others may be writing a backup of that name, too.
+    /// Creates a uniquely named file beside `out`, since another process may be writing a backup of the same name.
     fn new(env: &Env, out: &Path) -> Result<Self, StartError> {
         let mut path = out.as_os_str().to_owned();
         path.push(format!(".{:016x}.part", env.random()));
         let path = PathBuf::from(path);
-        // Whoever may read it reads every name in the file system.
+        // The file reveals every name in the file system.
         let mut options = fs::OpenOptions::new();
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let file = options.read(true).write(true).create_new(true).open(&path);
@@ -145,7 +145,7 @@ impl Draft {
         env.blocking(move || file.write_all(&data)).await.map_err(wrong)
     }
 
-    /// Checks what was written as it stands on the disk, and gives it its name. Answers the log entry that it is as of.
+    /// Syncs and verifies the file, and gives it its final name. Returns the index of the last log entry that it covers.
     async fn finish(self, env: &Env, out: &Path, cluster: String) -> Result<u64, StartError> {
         let wrong = |error: io::Error| failed(format!("{}: {error}", self.path.display()));
         let (file, path) = (self.file.try_clone().map_err(wrong)?, self.path.clone());
@@ -156,7 +156,7 @@ impl Draft {
             if found != cluster {
                 return Err(io::Error::other(format!("it belongs to cluster {found}, not to {cluster}")));
             }
-            // Not over a file that somebody has made meanwhile.
+            // A hard link does not overwrite a file that was created meanwhile.
             let named = fs::hard_link(&path, &out);
             named.map_err(|error| {
                 io::Error::other(format!("cannot be renamed to {}: {error}", out.display()))
@@ -187,7 +187,7 @@ fn directory(path: &Path) -> PathBuf {
     }
 }
 
-/// Makes this master's empty data directory from a backup; answers a line for people.
+/// Restores a backup into this master's empty data directory. Returns a summary line.
 ///
 /// # Errors
 /// See `Restore::run`.
@@ -224,7 +224,7 @@ fn restore_of(env: &Env, config: &Config, file: &Path, discard_newer: bool) -> R
     }
 }
 
-/// Makes this master, which is stopped, a group of one with what it has itself: the others are lost. Answers a line for people.
+/// Turns this stopped master into a group of one with its own data, after the others are lost. Returns a summary line.
 ///
 /// # Errors
 /// `Usage` without the confirmation; see `quorum_recovery.rs`.
@@ -245,7 +245,7 @@ pub async fn recover(env: &Env, config: &Config, confirmed: bool) -> Result<Stri
     ))
 }
 
-/// Has the cluster delete what was made after the backup that it was restored from; answers a line for people.
+/// Tells the cluster to delete the chunks created after the backup that it was restored from. Returns a summary line.
 ///
 /// # Errors
 /// `Failed` when no leader does it.
@@ -257,7 +257,7 @@ pub async fn forget_newer(env: &Env, config: &Config) -> Result<String, StartErr
     Ok("chunks made after the backup are being deleted".to_owned())
 }
 
-/// Has the leader begin something, which `call` asks it for at a time and with a proof for that. Answers the leader, too.
+/// Sends a signed command to the leader; `call` gets the time and the signature. Returns the leader's address and the response.
 async fn order<T>(
     env: &Env,
     config: &Config,
@@ -272,7 +272,7 @@ async fn order<T>(
         tries += 1;
         match timeout(ANSWER, call(client, now_ms, proof)).await {
             Ok(Ok(answer)) => return Ok((address, answer)),
-            // Another leader, or somebody else with the same order in this very millisecond: another proof is needed.
+            // The leader changed, or another caller sent the same command in the same millisecond: sign it again.
             Ok(Err(status))
                 if matches!(status.code(), Code::Unauthenticated | Code::Aborted) && tries < PROOFS =>
             {
@@ -284,18 +284,18 @@ async fn order<T>(
     }
 }
 
-/// The master that leads, and what proofs are made for as long as it does.
+/// The leader, and the challenge that signatures must cover while it leads.
 struct Leader {
     address: String,
     challenge: u64,
     client: AdminClient<Channel>,
 }
 
-/// The leading master, as the masters that the settings name say.
+/// Finds the leader by asking the configured masters.
 async fn leader(env: &Env, config: &Config) -> Result<Leader, StartError> {
     let mut todo = vec![config.advertised().to_owned()];
     todo.extend(config.peers.values().filter(|peer| *peer != config.advertised()).cloned());
-    // Each may name another one, which is asked next, once.
+    // A master may name another one, which is asked next. Each is asked once.
     todo.reverse();
     let (mut asked, mut causes) = (Vec::new(), Vec::new());
     while let Some(address) = todo.pop() {
@@ -315,7 +315,7 @@ async fn leader(env: &Env, config: &Config) -> Result<Leader, StartError> {
     Err(failed(format!("no master leads ({})", causes.join("; "))))
 }
 
-/// What a master says of itself: only one that leads names its cluster.
+/// Fetches a master's status. Only the leader reports its cluster id.
 async fn ask(env: &Env, address: &str) -> Result<(StatusReply, AdminClient<Channel>), String> {
     let channel = connect(env, address, Tuning::default()).await.map_err(|error| error.to_string())?;
     let mut client = AdminClient::new(channel).max_decoding_message_size(MESSAGE_MAX);

@@ -27,7 +27,7 @@ impl Backup {
         Ok(Self { export, writer: Some(writer) })
     }
 
-    /// The next bytes, perhaps none; None after the last. Blocks.
+    /// Returns the next bytes, possibly empty, or None after the last. Blocks.
     ///
     /// # Errors
     /// When the state store cannot be read, or another leader's state took its place.
@@ -49,7 +49,7 @@ impl Backup {
     }
 }
 
-/// Reads a backup file from end to end: of which cluster it is, and as of which log entry.
+/// Verifies a whole backup file. Returns its cluster id and the index of the last log entry that it covers.
 ///
 /// # Errors
 /// When it cannot be read, or is damaged, cut off or of another format: one line, without the file's name.

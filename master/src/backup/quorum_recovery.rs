@@ -24,7 +24,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Makes a stopped master's data directory that of a group of one; `restore` says whose, its file is not used.
+/// Turns a stopped master's data directory into that of a group of one. `restore` identifies the master; its file is unused.
 ///
 /// # Errors
 /// `Usage` when the directory is no master's of this cluster, or its master had not caught up with the others; `Failed` when
@@ -35,7 +35,7 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
         StartError::Failed(format!("data directory {}: {error}", dir.display()).replace('\n', " "))
     };
     let before = dir.join(BEFORE);
-    // Once it is not there any more everything needed is in RECOVERY.
+    // Once IDENTITY has been moved, RECOVERY holds everything that is needed.
     if dir.join("IDENTITY").exists() {
         if before.exists() && !dir.join(RECOVERY).exists() {
             let text = format!(
@@ -68,7 +68,7 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
     Ok(restored)
 }
 
-/// Applies what the log has, and writes the state to RECOVERY.
+/// Applies the whole log, and writes the state to RECOVERY.
 async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Result<(), StartError> {
     let (dir, cluster, id) = (restore.dir.clone(), restore.cluster.clone(), restore.id);
     let failed = |error: &dyn std::fmt::Display| {
@@ -123,7 +123,7 @@ fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
     sync_dir(path.parent().unwrap_or(path))
 }
 
-/// Moves what the lost group had out of the way. It is kept: nobody else has it.
+/// Moves the lost group's files aside. They are kept because no other copy exists.
 fn move_away(dir: &Path, before: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();

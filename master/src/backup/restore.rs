@@ -41,10 +41,10 @@ pub struct Restore {
     pub id: u64,
     /// Where the master will be reached.
     pub address: String,
-    /// The cluster that the key is of.
+    /// The id of the cluster that the key belongs to.
     pub cluster: String,
     pub file: PathBuf,
-    /// Replicas of chunks that were made after the backup are deleted as soon as their daemons come.
+    /// Deletes replicas of chunks created after the backup as soon as their daemons connect.
     pub discard_newer: bool,
     /// Milliseconds since 1970.
     pub now_ms: u64,
@@ -53,14 +53,14 @@ pub struct Restore {
 /// What was restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
-    /// The log entry that the backup was as of, in the group of then.
+    /// The index of the last log entry that the backup covers, in the original group.
     pub index: u64,
     pub files: u64,
     pub chunks: u64,
 }
 
 impl Restore {
-    /// Does it.
+    /// Runs the restore.
     ///
     /// # Errors
     /// `Usage` when the file is no whole backup of this cluster or the directory is not empty, `Failed` when the directory
@@ -87,7 +87,7 @@ impl Restore {
         result
     }
 
-    /// Checks everything before anything is touched, and takes the directory.
+    /// Validates everything before any change, and locks the directory.
     fn begin(&self) -> Result<(fs::File, u64), StartError> {
         let shown = self.file.display();
         let (cluster, index) =
@@ -170,8 +170,7 @@ impl Restore {
         cluster.ok_or_else(|| files::invalid("the backup is of an uninitialised cluster"))
     }
 
-    /// Terms and numbers are counted by the clock: one that is behind would begin a history that daemons and masters take for
-    /// an old one.
+    /// Terms and ids derive from the clock. If it is behind, daemons and masters would mistake the new history for an old one.
     fn check_clock(&self, backup_seconds: i64, backup_term: u64) -> io::Result<()> {
         let now_seconds = i64::try_from(self.now_ms / 1000).unwrap_or(i64::MAX);
         if now_seconds < backup_seconds || self.now_ms <= backup_term {
@@ -182,7 +181,7 @@ impl Restore {
         Ok(())
     }
 
-    /// As of the first entry of a group whose only member this master is.
+    /// The checkpoint header: the first entry of a group whose only member is this master.
     fn header(&self, of: &AppliedRow) -> AppliedRow {
         let index = of.last().map_or(0, |last| last.index);
         let last = LogId::new(CommittedLeaderId::new(self.now_ms, self.id), index + 1);
@@ -193,7 +192,7 @@ impl Restore {
     }
 }
 
-/// Takes away what a restore that did not come to its end has left.
+/// Removes the files of an unfinished restore.
 fn clear(dir: &Path) -> io::Result<()> {
     if dir.join("IDENTITY").exists() {
         return Err(io::Error::other("a master has started to use it"));

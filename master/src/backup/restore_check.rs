@@ -51,7 +51,7 @@ pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
 }
 
 impl Check<'_> {
-    /// Asks one daemon for those of the chunks that are not found yet. None: it did not answer for all of them.
+    /// Asks one daemon for the chunks that are not found yet. None: it did not respond for all of them.
     async fn ask(&self, address: &str, chunks: impl Iterator<Item = &Needed>) -> Option<()> {
         let mut chunks = chunks.filter(|needed| !self.found.borrow().contains(&needed.chunk)).peekable();
         if chunks.peek().is_none() {

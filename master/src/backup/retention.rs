@@ -75,7 +75,7 @@ async fn tend(backups: &Backups) -> Result<(), NotLeading> {
         store_failed("reading the holds of backups", &error);
         Vec::new()
     });
-    // Checked after the holds were read: the backups of those have ended then.
+    // Checked after the holds were read: a free permit then shows that their backups have ended.
     if backups.permit.available_permits() == 0 {
         return Ok(());
     }

@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// What the proof of a part is made of.
+/// The MAC context of a part's signature.
 pub const PART: &str = "backup part";
 
-/// The bytes whose MAC proves that a part is of this backup, in its place.
+/// The signed bytes of a part. They bind it to this backup and to its offset.
 #[must_use]
 pub fn part_bytes(call_ms: u64, offset: u64, last: bool, data: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(17 + data.len());
@@ -35,7 +35,7 @@ pub fn start(
     let alone = Arc::clone(&backups.permit).try_acquire_owned();
     let alone = alone.map_err(|_| Status::resource_exhausted("another backup is being taken"))?;
     let (parts, outgoing) = mpsc::channel(1);
-    // In a task of its own: a caller that goes away must not leave a hold behind.
+    // In a separate task, so that a caller that disconnects does not leak a hold.
     tokio::spawn(async move {
         match retention::begin(&backups, keep_s).await {
             Ok(hold) => run(&backups, call_ms, hold, &parts).await,
@@ -46,7 +46,7 @@ pub fn start(
     Ok(ReceiverStream::new(outgoing))
 }
 
-/// Sends a backup, until it is complete, nobody listens or takes anything, or this master leads no more.
+/// Sends a backup until it is complete, the caller disconnects or stops reading, or this master loses leadership.
 async fn run(
     backups: &Arc<Backups>,
     call_ms: u64,

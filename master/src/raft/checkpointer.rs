@@ -14,12 +14,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How often it is looked whether there is room for a snapshot by now.
+/// How often free space is rechecked while a checkpoint waits for it.
 const ROOM_AGAIN: Duration = Duration::from_secs(10);
 
-/// A log that lost its end while the state kept it would begin after the newest snapshot, as does one whose newest snapshot was
-/// damaged, if a leader had sent that: followers could not be brought up to date. So the state is made a snapshot before
-/// anything else.
+/// Writes a checkpoint at startup if the log would begin after the newest one, since followers could not catch up then. That
+/// happens if the log lost entries that the state store kept, or if the newest checkpoint came from a leader and is damaged.
 pub(super) async fn snapshot_what_the_log_lacks(
     log: &LogStore,
     shared: &Arc<ReplicaState>,
@@ -43,7 +42,7 @@ pub(super) async fn snapshot_what_the_log_lacks(
     Ok(())
 }
 
-/// Has a snapshot made whenever one is due and there is room for it.
+/// Triggers a checkpoint whenever one is due and the disk has space for it.
 pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
     let (mut due, mut room) = (shared.snapshots_due(), shared.room.changes());
     let mut metrics = raft.metrics();
@@ -64,8 +63,8 @@ pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
             tracing::debug!(%error, "the checkpoint failed");
             return;
         }
-        // Raft passes over a trigger while it writes a snapshot, so the next one may be too old. One that fails is not tried again until
-        // another is due.
+        // Raft ignores a trigger while it writes a checkpoint, so the next one may be too old. A failed checkpoint is not retried
+        // until another is due.
         tokio::select! {
             biased;
             _ = due.changed() => {}
@@ -74,7 +73,7 @@ pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
     }
 }
 
-/// Purges the log up to where two snapshots make it superfluous.
+/// Purges the log entries that both retained checkpoints cover.
 pub(super) async fn purge(raft: Raft, mut upto: watch::Receiver<Option<u64>>) {
     while upto.changed().await.is_ok() {
         let index = *upto.borrow_and_update();
@@ -87,18 +86,18 @@ pub(super) async fn purge(raft: Raft, mut upto: watch::Receiver<Option<u64>>) {
     }
 }
 
-/// No entry is applied while a piece of a snapshot is read. So while entries come, it pauses after each piece for so many times as long as
-/// that took, but no longer than [`LONGEST_PAUSE`].
+/// Reading a piece of a checkpoint blocks the state machine. So while entries arrive, the builder pauses after each piece for
+/// this multiple of the time that the piece took, at most [`LONGEST_PAUSE`].
 const PAUSE_FACTOR: u32 = 3;
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
-/// What follows a piece of a snapshot.
+/// What follows a piece of a checkpoint.
 pub(crate) enum Next {
     GoOn,
     /// The next piece, after a pause in which entries are applied.
     GiveWay,
     Finish,
-    /// A leader's snapshot has replaced the state.
+    /// A leader's checkpoint has replaced the state.
     GiveUp,
 }
 
@@ -116,7 +115,7 @@ impl Drop for CheckpointBuilder {
 }
 
 impl CheckpointBuilder {
-    /// Writes the snapshot and puts it in place. None: a leader's snapshot replaced the state meanwhile.
+    /// Writes the checkpoint and puts it in place. None: a leader's checkpoint replaced the state meanwhile.
     ///
     /// # Errors
     /// When the store cannot be read or the snapshot cannot be written.
@@ -149,7 +148,7 @@ impl CheckpointBuilder {
         shared.exports.end(number);
         let keeper = Arc::clone(&shared);
         let keep = move || {
-            // A store older than the newest snapshot would be built again at the next start.
+            // The next start would rebuild a store that is older than the newest checkpoint.
             keeper.store.flush()?;
             keeper.snapshots.keep(writer.finish()?, &keeper.cluster)
         };
@@ -171,7 +170,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
         let built = match self.build().await {
             Ok(Some(kept)) => Ok(Some(kept)),
             Ok(None) => self.shared.newest(),
-            // Somebody else has filled the disk meanwhile. The log is whole: a snapshot may be made later.
+            // Another process has filled the disk meanwhile. The log is intact, so a later checkpoint can succeed.
             Err(error) if is_full(&error) => {
                 tracing::error!(%error, "skipping the checkpoint because the disk is full: free space on it");
                 self.shared.newest()
@@ -179,7 +178,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
             Err(error) => Err(error),
         };
         built
-            // One of nothing is older than whatever Raft knows.
+            // An empty checkpoint is older than any that Raft knows.
             .map(|kept| kept.unwrap_or_else(|| (SnapshotMeta::default(), CheckpointData::empty())))
             .map(raft_snapshot)
             .map_err(|error| StorageIOError::write_snapshot(None, AnyError::new(&error)).into())

@@ -34,7 +34,7 @@ pub struct EntryRow {
     pub data: Bytes,
 }
 
-/// What travels in `RaftMessage.body`; the proof there is the MAC of these bytes under the cluster key.
+/// The contents of `RaftMessage.body`. The message's `proof` is the MAC of these bytes under the cluster key.
 #[derive(Clone, PartialEq, Message)]
 pub struct Envelope {
     #[prost(uint64, tag = "1")]
@@ -72,12 +72,12 @@ pub enum Body {
     Probed(ProbedRow),
     #[prost(string, tag = "12")]
     Failed(String),
-    /// The leader hands over: want to lead, now.
+    /// Leadership transfer: the receiver should start an election now.
     #[prost(message, tag = "13")]
     TakeOver(TakeOverRow),
     #[prost(message, tag = "14")]
     TakingOver(TakingOverRow),
-    /// The leader hands over: from now on it may not be relied on, and this candidate may be voted for.
+    /// Leadership transfer: the receiver should stop following the leader, and may vote for this candidate.
     #[prost(message, tag = "15")]
     Expect(ExpectRow),
     #[prost(message, tag = "16")]
@@ -94,7 +94,7 @@ pub struct AppendRow {
     pub commit: Option<LogIdRow>,
     #[prost(message, repeated, tag = "4")]
     pub entries: Vec<EntryRow>,
-    /// The sender's mark of the receiver.
+    /// The sender's high-water mark of the receiver.
     #[prost(message, optional, tag = "5")]
     pub mark: Option<MarkRow>,
 }
@@ -134,7 +134,7 @@ pub struct VoteRequestRow {
     pub vote: Option<VoteRow>,
     #[prost(message, optional, tag = "2")]
     pub last: Option<LogIdRow>,
-    /// The sender's mark of the receiver.
+    /// The sender's high-water mark of the receiver.
     #[prost(message, optional, tag = "3")]
     pub mark: Option<MarkRow>,
 }
@@ -147,7 +147,7 @@ pub struct VotedRow {
     pub granted: bool,
     #[prost(message, optional, tag = "3")]
     pub last: Option<LogIdRow>,
-    /// Whoever asked is none of the masters any more.
+    /// The candidate was removed from the group.
     #[prost(bool, tag = "4")]
     pub removed: bool,
     /// In the answer to a query (`transport/log_position.rs`): the sender is joining, and its mark of the receiver.
@@ -173,7 +173,7 @@ pub struct InstalledRow {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ProbeRow {
-    /// A master whose address by the other's settings is asked for; 0: none.
+    /// Asks for this master's address in the receiver's configuration; 0: none.
     #[prost(uint64, tag = "1")]
     pub about: u64,
 }
@@ -182,16 +182,16 @@ pub struct ProbeRow {
 pub struct ProbedRow {
     #[prost(bool, tag = "1")]
     pub initialized: bool,
-    /// Who answers; 0 from masters that do not say.
+    /// The responder's id; 0 from masters that do not report it.
     #[prost(uint64, tag = "2")]
     pub id: u64,
     /// It has not caught up and does not vote yet.
     #[prost(bool, tag = "3")]
     pub joining: bool,
-    /// Where it looks for the master that was asked about, by its own settings; empty: where the group says.
+    /// The address of master `about` in the responder's configuration; empty: it uses the address in the membership.
     #[prost(string, tag = "4")]
     pub looks_at: String,
-    /// It has no room for changes.
+    /// Its disk has too little free space for mutations.
     #[prost(bool, tag = "5")]
     pub short: bool,
 }
@@ -216,7 +216,7 @@ pub struct ExpectRow {
 #[derive(Clone, PartialEq, Message)]
 pub struct ExpectingRow {}
 
-/// Kinds of entries, as they stand in log and messages.
+/// Entry kinds, as encoded in the log and in messages.
 const BLANK: u32 = 0;
 const BATCH: u32 = 1;
 const MEMBERSHIP: u32 = 2;
@@ -238,7 +238,7 @@ impl From<&VoteRow> for Vote {
     }
 }
 
-/// A vote that must be there.
+/// Decodes a required vote.
 ///
 /// # Errors
 /// When it is not.

@@ -10,7 +10,7 @@ use prost::Message;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A message between masters, made into what openraft takes.
+/// Decodes a message between masters into openraft's types.
 pub fn envelope(bytes: &[u8]) {
     let Ok(envelope) = Envelope::decode(bytes) else { return };
     match envelope.body {
@@ -30,12 +30,12 @@ pub fn envelope(bytes: &[u8]) {
     }
 }
 
-/// A snapshot file.
+/// A checkpoint file.
 pub fn snapshot(bytes: &[u8]) {
     let _ = CheckpointData::memory(bytes.to_vec().into()).verify();
 }
 
-/// A directory whose only log file has these bytes. What is opened can be read.
+/// Opens a directory whose only log file has these bytes. A log that opens must be readable.
 ///
 /// # Panics
 /// When the directory cannot be used, or an opened log cannot be read.

@@ -14,14 +14,14 @@ use tokio::time::{sleep, timeout};
 
 /// Between two attempts to confirm a new leader or to reach the other masters of a new cluster.
 const RETRY: Duration = Duration::from_millis(50);
-/// A leader that no majority has answered for so long stops saying that it leads: the others have long elected another.
+/// A leader stops reporting leadership when no majority has responded for this long. The others have elected another by then.
 const MAJORITY_LOST: Duration = Duration::from_secs(3);
 
 /// The leadership that the rest of the master sees.
 #[derive(Default)]
 pub(crate) struct PublishedLeadership {
     pub leads: watch::Sender<Leadership>,
-    /// This master is handing over: it does not say any more that it leads.
+    /// This master is transferring leadership, and no longer reports itself as the leader.
     leaving: AtomicBool,
 }
 
@@ -37,14 +37,14 @@ impl PublishedLeadership {
         });
     }
 
-    /// From now on this master does not say that it leads.
+    /// Stops reporting this master as the leader.
     pub(crate) fn leave(&self) {
         self.leaving.store(true, Ordering::Release);
         let term = self.leads.borrow().term;
         self.publish(Leadership { leading: false, term, leader: None });
     }
 
-    /// If it leads, it says so again.
+    /// Allows this master to be reported as the leader again.
     pub(crate) fn stay(&self) {
         self.leaving.store(false, Ordering::Release);
     }
@@ -66,7 +66,7 @@ impl LeadershipWatcher {
         loop {
             let seen = metrics.borrow_and_update().clone();
             let membership = seen.membership_config.membership();
-            // A learner may be a voter before this is heard of: whoever has one is not alone.
+            // A learner may become a voter before this task notices, so a master with a learner is not alone.
             let mut nodes = membership.nodes().map(|(id, _)| *id);
             self.alone.store(nodes.next() == Some(self.id) && nodes.next().is_none(), Ordering::Release);
             let leader = seen
@@ -79,7 +79,7 @@ impl LeadershipWatcher {
             let leader = leader.filter(|_| !(is_leader && leaving));
             let known = self.lead.leads.borrow().clone();
             if leads && known.leading && known.term == term {
-                // The membership has changed, or it is time to look after the majority.
+                // The membership has changed, or the periodic majority check is due.
                 if self.majority_lost() {
                     tracing::warn!(term, "no majority of masters answers: this master no longer leads");
                     self.lead.publish(Leadership { leading: false, term, leader: None });
@@ -121,14 +121,14 @@ impl LeadershipWatcher {
         self.fails.send_replace(Some(reason));
     }
 
-    /// Answers when a majority has confirmed this leader, and everything that it or leaders before it may have acknowledged is applied:
-    /// all of its log, as none of it can be lost any more. Confirmation alone does not say so of a leader that was started again and
-    /// still leads in its old term: how much of that term is committed it knows only when the others have answered.
+    /// Waits until a majority has confirmed this leader and its whole log is applied. None of that log can be lost any more, and
+    /// it includes everything that this or an earlier leader may have acknowledged. Confirmation alone is not enough for a leader
+    /// that restarted in its old term: it learns that term's commit index only from the followers' responses.
     async fn take_office(&self) -> Result<(), RaftError<u64, CheckIsLeaderError<u64, BasicNode>>> {
         let last = self.raft.metrics().borrow().last_log_index;
         self.raft.ensure_linearizable().await?;
         if self.raft.wait(None).applied_index_at_least(last, "all of the log").await.is_err() {
-            // Raft has stopped: it says why.
+            // Raft has stopped; this call returns the cause.
             self.raft.ensure_linearizable().await?;
         }
         Ok(())

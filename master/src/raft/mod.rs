@@ -40,31 +40,31 @@ pub use crate::storage::Storage;
 pub use membership::reconfigure::ChangeError;
 pub use node::Node;
 
-/// What a master needs to know to take part.
+/// The Raft configuration of one master.
 #[derive(Clone)]
 pub struct RaftConfig {
-    /// This master's number, among those of `peers`.
+    /// This master's id, one of those in `peers`.
     pub id: u64,
     /// `host:port` under which the other masters and clients reach this one.
     pub address: String,
     /// The masters that the cluster begins with, this one included.
     pub peers: BTreeMap<u64, String>,
-    /// There is a cluster, to which this master is or will be added: it forms none.
+    /// This master joins an existing cluster, and never forms one.
     pub join: bool,
     /// The data directory; not used with simulated storage.
     pub dir: PathBuf,
-    /// The name that the cluster key gives the cluster.
+    /// The cluster id, derived from the cluster key.
     pub cluster_id: String,
     pub key: ClusterKey,
     /// Bytes that are kept free on the disk of the data directory (`storage/disk_reserve.rs`); 0: none.
     pub reserve_bytes: u64,
     /// Memory for the state store's cache.
     pub state_cache_bytes: u64,
-    /// A snapshot is made each time that so many entries were applied; a large state is written less often.
+    /// The number of applied entries between two checkpoints. A large state is written less often.
     pub snapshot_every_entries: u64,
-    /// A leader shows that it lives so often.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// Followers wait for a new leader between these bounds before they want to lead.
+    /// The bounds of the election timeout.
     pub election: (Duration, Duration),
     pub storage: Storage,
 }
@@ -79,9 +79,9 @@ impl RaftConfig {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", if *.unknown { "the outcome is unknown: the leader has changed or lost its majority" } else { "this master does not lead" })]
 pub struct NotLeader {
-    /// Who leads, where that is known: `host:port`.
+    /// The leader's `host:port`, if known.
     pub leader: Option<String>,
-    /// The command may or may not be carried out: the client must repeat it with the same operation id.
+    /// The command may or may not be applied: the client must retry it with the same operation id.
     pub unknown: bool,
 }
 
@@ -106,7 +106,7 @@ pub struct Member {
     pub matched: u64,
 }
 
-/// Figures about Raft. Indexes of entries; 0 where there is none.
+/// Raft statistics. Entry indexes are 0 where there is no entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
     pub id: u64,

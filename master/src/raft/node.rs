@@ -42,16 +42,16 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// Commands that may wait to be packed; who proposes more waits.
+/// How many commands may wait to be packed. Further proposals block.
 const PROPOSALS_MAX: usize = 16 * limits::BATCH_COMMANDS_MAX;
 /// How long stopping may take: Raft itself, then its files.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(5);
 const CLOSE_TIME: Duration = Duration::from_secs(20);
 
-/// A change that has its place in the log, and is not applied yet.
+/// A command that is queued for the log and not applied yet.
 pub struct LinedUp(oneshot::Receiver<Result<Outcome, NotLeader>>);
 
-/// A running master, as far as consensus goes.
+/// The consensus part of a running master.
 pub struct Node {
     pub(crate) id: u64,
     pub(crate) address: String,
@@ -66,11 +66,11 @@ pub struct Node {
     readers: mpsc::Sender<Reader>,
     leadership: watch::Receiver<Leadership>,
     pub(crate) lead: Arc<PublishedLeadership>,
-    /// One change of the group, or hand-over, at a time.
+    /// Serialises membership changes and leadership transfers.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// It hands over because its disk is full, or rests after it could not.
+    /// This master is transferring leadership because its disk is full, or backing off after a failed attempt.
     pub(crate) giving_way: AtomicBool,
-    /// This master is the only voter: nobody else can lead, and what it acknowledged it has applied.
+    /// This master is the only voter: no other can lead, and it has applied everything that it acknowledged.
     alone: Arc<AtomicBool>,
     failure: watch::Receiver<Option<String>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -78,8 +78,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a master: opens its storage, forms the cluster if there is none yet, and takes part. Answers before there
-    /// is a leader; serve [`Node::service`] at once, the other masters need it.
+    /// Starts a master: opens its storage, forms the cluster if there is none yet, and joins consensus. Returns before there is a
+    /// leader. Serve [`Node::service`] at once, because the other masters need it.
     ///
     /// # Errors
     /// When settings or directory are wrong (`Usage`), or the storage cannot be opened (`Failed`).
@@ -93,7 +93,7 @@ impl Node {
         let level = KnownLevel::open(lock.is_some().then_some(&config.dir));
         let level = Arc::new(level.map_err(|error| failed(&error))?);
         let group = Arc::new(Group::new(group, config.dir.clone(), empty).with_level(Arc::clone(&level)));
-        // An address of its own is all that a master without peers knows, and that one it need not look up.
+        // A master without peers knows only its own address, which it never looks up.
         let addresses = if config.peers.len() > 1 { config.peers.clone() } else { BTreeMap::new() };
         let auth = Auth {
             id: config.id,
@@ -214,8 +214,7 @@ impl Node {
         }
     }
 
-    /// Carries out a command: it is durable on a majority and applied here when this answers. The command's time is
-    /// stamped on the way.
+    /// Stamps a command with the leader's time and replicates it. On return it is durable on a majority and applied locally.
     ///
     /// # Errors
     /// When this master does not lead, or when leadership was lost with the outcome unknown.
@@ -223,7 +222,7 @@ impl Node {
         self.applied(self.line_up(Box::new(command)).await?).await
     }
 
-    /// The first half of [`Node::propose`]: when it returns, the change has its place in the log behind those lined up before.
+    /// The first half of [`Node::propose`]: queues the command for the log, after all commands queued earlier.
     ///
     /// # Errors
     /// When this master does not lead.
@@ -265,15 +264,15 @@ impl Node {
         confirmed.await.unwrap_or_else(|_| Err(self.not_leader(false)))
     }
 
-    /// Waits for entries of which somebody was told that nobody knows what becomes of them: he holds up nobody any more, and others might
-    /// believe what was there before.
+    /// Waits for entries whose callers got "outcome unknown". Those callers no longer block other requests, which might otherwise
+    /// cache the state from before these entries.
     async fn catch_up(&self) -> Result<(), NotLeader> {
         let owed = self.shared.owed.load(Ordering::Acquire);
-        // Nearly always nothing is owed.
+        // Usually there are no such entries.
         if owed == 0 || self.shared.applied().0.map_or(0, |id| id.index) >= owed {
             return Ok(());
         }
-        // Entries of another term may have gone from the log.
+        // Entries of another term may have been truncated.
         let last = self.raft.metrics().borrow().last_log_index;
         let wait = self.raft.wait(None);
         let caught_up = wait.applied_index_at_least(last.min(Some(owed)), "what is owed").await;
@@ -297,7 +296,7 @@ impl Node {
         Arc::clone(&self.shared.store) as Arc<dyn Kv>
     }
 
-    /// Who leads, and every change of that.
+    /// Watches who leads.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
@@ -312,17 +311,17 @@ impl Node {
             .max_encoding_message_size(limits::MESSAGE_MAX)
     }
 
-    /// Waits until this master has stopped by itself because it could not go on (an fsync failed, say), and answers why.
+    /// Waits until a fatal error, such as a failed fsync, has stopped this master. Returns the cause.
     pub async fn failed(&self) -> String {
         let mut failure = self.failure.clone();
         match failure.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
             Ok(reason) => reason.unwrap_or_default(),
-            // Stopped on purpose: there is no failure to come.
+            // A deliberate stop: no failure will follow.
             Err(_) => std::future::pending().await,
         }
     }
 
-    /// Makes a snapshot now, whatever the log's length.
+    /// Makes a checkpoint now, whatever the log's length.
     ///
     /// # Errors
     /// When Raft has stopped.
@@ -330,7 +329,7 @@ impl Node {
         self.raft.trigger().snapshot().await.map_err(|_| self.not_leader(false))
     }
 
-    /// Figures for the status.
+    /// Statistics for the status report.
     #[must_use]
     pub fn status(&self) -> RaftStatus {
         let metrics = self.raft.metrics().borrow().clone();
@@ -356,19 +355,19 @@ impl Node {
         }
     }
 
-    /// Whether another master has answered nothing for a while; only a leader knows.
+    /// Whether another master has not responded for a while. Only the leader knows.
     #[must_use]
     pub fn is_silent(&self, id: u64) -> bool {
         id != self.id && self.network.is_silent(id)
     }
 
-    /// How often the cache of this master's state store answers.
+    /// The hit counts of this master's metadata cache.
     #[must_use]
     pub fn cache_hits(&self) -> CacheHits {
         self.shared.store.cache_hits()
     }
 
-    /// Stops this master: no more answers, everything on disk, the directory free. Bounded.
+    /// Stops serving, syncs everything and releases the data directory, in bounded time.
     pub async fn shutdown(&self) {
         self.network.close();
         let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
@@ -381,7 +380,7 @@ impl Node {
             Err(_) => tracing::warn!("Raft did not end within {STOP_TIME:?}"),
         }
         for task in tasks {
-            // Aborted above: an error here only says so.
+            // Aborted above, so an error only reports the cancellation.
             drop(task.await);
         }
         let (log, store) = (self.log.clone(), Arc::clone(&self.shared.store));
@@ -406,8 +405,8 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
     }
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (least, most) = (millis(config.election.0), millis(config.election.1));
-    // openraft would draw the time-out from a generator of its own. We draw it here, each master from its own part of
-    // the range, so that two masters seldom want to lead at the same moment and a simulation repeats.
+    // openraft would draw the timeout from its own generator. Here each master draws it from its own part of the range, so that
+    // two masters rarely start an election at once and a simulation is reproducible.
     let part = most.saturating_sub(least) / config.peers.len() as u64;
     let rank = config.peers.keys().take_while(|id| **id < config.id).count() as u64;
     let election = least + rank * part + env.random() % part.max(1);
@@ -416,16 +415,16 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
         heartbeat_interval: millis(config.heartbeat),
         election_timeout_min: election,
         election_timeout_max: election + 1,
-        // Snapshots are due when the state machine says so: how often depends on their size.
+        // The state machine decides when a checkpoint is due, because the interval depends on its size.
         snapshot_policy: SnapshotPolicy::Never,
-        // The log is purged by `purge` below, never by openraft's own rule.
+        // Only the `purge` task purges the log, never openraft's own rule.
         max_in_snapshot_log_to_keep: u64::MAX,
         ..Config::default()
     };
     settings.validate().map_err(|error| StartError::Usage(format!("invalid Raft timeouts: {error}")))
 }
 
-/// Begins a task without which a leader answers nobody, while the others believe that it leads: if it panics, this master stops.
+/// Spawns a task whose panic stops this master. Without the task a leader would serve no requests, yet keep its followers.
 fn spawn_vital(
     fails: watch::Sender<Option<String>>,
     work: impl Future<Output = ()> + Send + 'static,
@@ -437,7 +436,7 @@ fn spawn_vital(
     })
 }
 
-/// Looks how much room there is on the disk; without any this master does not want to lead.
+/// Polls the disk's free space, and bars this master from elections while there is none.
 async fn watch_room(shared: Arc<ReplicaState>) {
     loop {
         let looking = Arc::clone(&shared);

@@ -23,14 +23,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Entries under way at a time.
+/// Entries in flight at a time.
 const PIPELINE: usize = 2;
-/// How long an entry may take to be committed and applied before its callers are told that nobody knows. Nearly as long as the cluster's own
-/// changes are waited for (`SYSTEM_WAIT` in `leader/context.rs`): a task of the leader that is told so ends, and the term with it, and with that
-/// what it knows of all sessions. A leader that has lost its majority hears of that sooner, and so do they.
+/// How long an entry may take to commit and apply before its callers get "outcome unknown". It is nearly as long as the wait for
+/// system commands (`SYSTEM_WAIT` in `leader/context.rs`), because that result ends a leader job, and with it the term and all
+/// its session state. A leader that has lost its majority notices sooner, and so do its callers.
 const COMMIT_TIME: Duration = Duration::from_secs(25);
 
-/// A command and who waits for its answer.
+/// A command and the channel for its outcome.
 pub struct Proposal {
     pub command: Box<Command>,
     pub answer: oneshot::Sender<Result<Outcome, NotLeader>>,
@@ -50,17 +50,17 @@ pub struct Proposer {
     pub alone: Arc<AtomicBool>,
 }
 
-/// What is not taken because there is no room on the disks.
+/// Which commands are refused for lack of disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Refuses {
     Nothing,
-    /// Those of clients.
+    /// Client mutations.
     Changes,
     Everything,
 }
 
 impl Proposer {
-    /// Runs until nobody can propose any more.
+    /// Runs until all proposal senders are dropped.
     pub async fn run(mut self) {
         let mut waiting: VecDeque<Proposal> = VecDeque::new();
         let mut arrived = Vec::new();
@@ -93,7 +93,7 @@ impl Proposer {
             while under_way.len() < PIPELINE && !waiting.is_empty() {
                 let refuses = self.refuses();
                 if refuses == Refuses::Nothing {
-                    // What came since belongs into the same entry.
+                    // Commands that arrived meanwhile go into the same entry.
                     while waiting.len() < limits::BATCH_COMMANDS_MAX {
                         let Ok(proposal) = self.proposals.try_recv() else { break };
                         waiting.push_back(proposal);
@@ -101,7 +101,7 @@ impl Proposer {
                 } else if under_way.is_empty() {
                     self.refuse_for_want_of_room(refuses, &mut waiting);
                 } else {
-                    // What is under way may be what a command that is repeated did.
+                    // A waiting command may be a retry of one in flight, so it cannot be refused yet.
                     break;
                 }
                 if waiting.is_empty() {
@@ -130,19 +130,19 @@ impl Proposer {
         }
     }
 
-    /// What there is no room for on the disks.
+    /// Which commands the disks have no space for.
     fn refuses(&self) -> Refuses {
         let crowded = self.shared.crowded.load(Ordering::Acquire);
         match self.shared.room.look() {
             SpaceLevel::None => Refuses::Everything,
-            // Of several masters another one may have room, and lead soon.
+            // In a group of several, another master may have free space and take over soon.
             SpaceLevel::Short if crowded || self.alone.load(Ordering::Acquire) => Refuses::Changes,
             SpaceLevel::Short | SpaceLevel::Plenty if crowded => Refuses::Changes,
             SpaceLevel::Short | SpaceLevel::Plenty => Refuses::Nothing,
         }
     }
 
-    /// Answers what there is no room for. Nothing is under way.
+    /// Refuses the commands that the disks have no space for. No entry may be in flight.
     fn refuse_for_want_of_room(&self, refuses: Refuses, waiting: &mut VecDeque<Proposal>) {
         let everything = refuses == Refuses::Everything;
         let metrics = self.raft.metrics();
@@ -151,7 +151,7 @@ impl Proposer {
             now.last_applied.map(|id| id.index) >= now.last_log_index
         };
         if !settled {
-            // An entry whose callers wait no more may still be applied: what it did must not be refused.
+            // An entry whose callers gave up may still be applied, so a retry of its commands must not get a definite refusal.
             let refusal = self.not_leader(true);
             return refuse(waiting.drain(..).map(|proposal| proposal.answer), &refusal);
         }
@@ -167,7 +167,7 @@ impl Proposer {
         NotLeader { leader: self.leadership.borrow().leader.clone(), unknown }
     }
 
-    /// Packs as many waiting commands as an entry holds; None when all that were looked at were refused.
+    /// Packs as many waiting commands as fit into an entry. None: all examined commands were refused.
     fn pack(
         &self,
         waiting: &mut VecDeque<Proposal>,
@@ -206,7 +206,7 @@ fn refuse(
     }
 }
 
-/// Waits until an entry is applied and hands out its answers; `given_up` is called before they are told that nobody knows.
+/// Waits until an entry is applied and delivers its outcomes. Calls `given_up` before it reports "outcome unknown".
 async fn deliver(
     result: oneshot::Receiver<ClientWriteResult<TypeConfig>>,
     waiters: Waiters,
@@ -227,8 +227,8 @@ async fn deliver(
                 drop(waiter.send(Ok(answer)));
             }
         }
-        // Refused before it was proposed, or its entry was taken out of the log: either way it is not applied, but
-        // callers repeat by operation id anyway, so there is no need to tell the cases apart.
+        // The entry was refused before it was proposed, or truncated from the log. Either way it is not applied. Callers retry by
+        // operation id, so the cases need not be distinguished.
         Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => {
             let leader = forward.leader_node.map(|node| node.addr);
             refuse(waiters, &NotLeader { leader, unknown: true });

@@ -8,18 +8,18 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// Readers that may wait for one round.
 pub const READERS_MAX: usize = 65_536;
-/// How long a leader tries to reach a majority before it lets its readers look elsewhere.
+/// How long a leader tries to reach a majority before it fails the waiting reads.
 const CONFIRM_TIME: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(20);
 
 pub type Reader = oneshot::Sender<Result<(), NotLeader>>;
 
-/// Answers readers until there can be none any more.
+/// Serves readers until all senders are dropped.
 pub async fn run(raft: Raft, leadership: watch::Receiver<Leadership>, readers: mpsc::Receiver<Reader>) {
     in_rounds(readers, move || confirm(raft.clone(), leadership.clone())).await;
 }
 
-/// Those who come during a round wait for the next: a round counts only for reads that were there when it began.
+/// A read that arrives during a round waits for the next one: a round confirms only reads that arrived before it began.
 async fn in_rounds<R>(mut readers: mpsc::Receiver<Reader>, mut round: impl FnMut() -> R)
 where
     R: Future<Output = Result<(), NotLeader>>,
@@ -36,7 +36,7 @@ where
 async fn confirm(raft: Raft, leadership: watch::Receiver<Leadership>) -> Result<(), NotLeader> {
     let deadline = Instant::now() + CONFIRM_TIME;
     loop {
-        // A heartbeat that came too late on a busy machine is no reason to send readers away.
+        // A late heartbeat on a busy machine is no reason to fail the reads.
         if let Ok(Ok(_)) = timeout_at(deadline, raft.ensure_linearizable()).await {
             return Ok(());
         }

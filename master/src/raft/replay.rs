@@ -12,10 +12,10 @@ use openraft::storage::RaftStateMachine;
 use std::io;
 use std::sync::Arc;
 
-/// So many entries are worth a line in the log.
+/// A replay of at least this many entries is logged.
 const MANY: u64 = 10_000;
 
-/// Applies all entries up to and with `end`.
+/// Applies all entries up to and including `end`.
 ///
 /// # Errors
 /// When an entry is missing or damaged, or the state store cannot be written.

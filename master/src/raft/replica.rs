@@ -39,15 +39,15 @@ pub struct ReplicaState {
     /// What the other masters have acknowledged to this one.
     pub marks: Arc<Marks>,
     pub room: Arc<DiskReserve>,
-    /// So many masters have no room on their disks that changes are not taken; as the leader sees it.
+    /// Set by the leader: so many masters lack disk space that mutations are refused.
     pub crowded: AtomicBool,
-    /// The last entry when a caller was last told that nobody knows what becomes of his, which may yet be applied.
+    /// The last log index at the time a caller last got "outcome unknown". That caller's entry may still be applied.
     pub owed: AtomicU64,
-    /// Whether this master may want to lead.
+    /// Whether this master may stand for election.
     pub elections: Arc<Elections>,
-    /// What it has to apply as a follower.
+    /// The entries that this master has yet to apply as a follower.
     pub backlog: Backlog,
-    /// Held while Raft has an append from another master.
+    /// Held while Raft processes an append from another master.
     pub appending: tokio::sync::Mutex<()>,
     level: Arc<KnownLevel>,
     pub(crate) exports: Exports,
@@ -55,19 +55,19 @@ pub struct ReplicaState {
     pub(super) applied: Mutex<(Option<LogId>, StoredMembership)>,
     /// Up to where the log may be purged.
     pub(crate) purge: watch::Sender<Option<u64>>,
-    /// Entries between two snapshots, at least.
+    /// Entries between two checkpoints, at least.
     snapshot_every: u64,
-    /// Up to which entry the state is in a snapshot or will be, and how long the last snapshot was.
+    /// The index of the latest written or pending checkpoint, and the size of the last one in bytes.
     last_snapshot: Mutex<(u64, u64)>,
-    /// Told the last applied index whenever it is time for a snapshot.
+    /// Receives the last applied index whenever a checkpoint is due.
     due: watch::Sender<u64>,
 }
 
-/// A large state is written less often: at most about so many bytes of snapshot for each entry.
+/// Limits checkpoint writes to about this many bytes per entry, so a large state is written less often.
 const SNAPSHOT_BYTES_PER_ENTRY: u64 = 2048;
 
 impl ReplicaState {
-    /// Over a store that is ready for use.
+    /// Creates the replica over a store that is ready for use.
     ///
     /// # Errors
     /// When the store cannot say what was applied last.
@@ -122,17 +122,17 @@ impl ReplicaState {
         Ok(Self { level, ..self })
     }
 
-    /// What was applied last.
+    /// The last applied entry, and the membership as of it.
     pub fn applied(&self) -> (Option<LogId>, StoredMembership) {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Told up to where the log may be purged, whenever that changes.
+    /// Watches the index up to which the log may be purged.
     pub fn purges(&self) -> watch::Receiver<Option<u64>> {
         self.purge.subscribe()
     }
 
-    /// Told whenever it is time for a snapshot.
+    /// Notifies the receiver whenever a checkpoint is due.
     pub fn snapshots_due(&self) -> watch::Receiver<u64> {
         self.due.subscribe()
     }
@@ -153,7 +153,7 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// `batch`: its commands, if they were decoded already.
+    /// Applies one entry. `batch` holds its commands, if they are decoded already.
     pub(crate) fn apply_entry(&self, entry: Entry, batch: Option<Decoded>) -> io::Result<Answers> {
         let (_, mut members) = self.applied();
         let (mut writes, answers) = match entry.payload {
@@ -176,13 +176,13 @@ impl ReplicaState {
         Ok(Answers(answers))
     }
 
-    /// Whether there is room for another snapshot like the last one.
+    /// Whether the disk has space for another checkpoint of the last one's size.
     pub fn has_room_for_a_snapshot(&self) -> bool {
         let length = self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner).1;
         self.room.has(length + length / 4 + (1 << 20))
     }
 
-    /// Begins a snapshot of the state as it is now.
+    /// Begins a checkpoint of the state as it is now.
     pub fn begin_snapshot(self: &Arc<Self>) -> CheckpointBuilder {
         let (last_log_id, last_membership) = self.applied();
         let number = self.export_number.fetch_add(1, Ordering::Relaxed);
@@ -195,7 +195,7 @@ impl ReplicaState {
         }
     }
 
-    /// Adds the next piece of an export to its snapshot. Blocks.
+    /// Adds the next piece of an export to its checkpoint. Blocks.
     pub(crate) fn write_piece(&self, number: u64, writer: &mut CheckpointWriter) -> io::Result<Next> {
         let mut rows = match self.exports.next(&*self.store, number, checkpoint::BLOCK_BYTES)? {
             Piece::Rows(rows) => rows,
@@ -206,7 +206,7 @@ impl ReplicaState {
             rows.retain(|(key, _)| key.first() != Some(&keys::tag::ANSWER));
         }
         writer.block(&rows)?;
-        // The log grows until the snapshot is in place.
+        // The log grows until the checkpoint is in place.
         let gives_way = self.exports.should_give_way(number) && self.has_room_for_a_snapshot();
         Ok(if gives_way { Next::GiveWay } else { Next::GoOn })
     }
@@ -218,7 +218,7 @@ impl ReplicaState {
         StateExport { shared: Arc::clone(self), number }
     }
 
-    /// The same, and the header of a snapshot of it.
+    /// Like `export`, and also returns the checkpoint header for that state.
     ///
     /// # Errors
     /// When the store cannot be read.
@@ -274,7 +274,7 @@ impl Drop for StateExport {
 }
 
 impl StateExport {
-    /// Some more rows. Blocks.
+    /// Reads the next rows. Blocks.
     ///
     /// # Errors
     /// When the store cannot be read.

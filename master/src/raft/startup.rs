@@ -44,12 +44,12 @@ pub(super) async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, Start
 }
 
 const LOG: &str = "log";
-/// The log that is to take the place of one that is put aside, and where that is kept.
+/// The directory of a replacement log, and the one to which the replaced log is moved.
 const NEXT_LOG: &str = "log.next";
 const OLD_LOG: &str = "log.old";
 
-/// What an operator does about a data directory that is damaged beyond repair. An older copy of the directory is no remedy: the
-/// master would vote with what it knew then.
+/// Advice for the operator when a data directory is damaged beyond repair. An older copy of the directory is no remedy: the
+/// master would vote with outdated state.
 pub const REMEDY: &str = "if a majority of the masters is intact, move the data directory away and start this master on an empty \
     one (with `peers` or `join = true` in its settings); otherwise run `dfs-master recover` on an intact master, or `dfs-master \
     restore` with a backup; never put back an older copy of the directory";
@@ -75,8 +75,7 @@ fn failed(dir: &Path) -> impl Fn(io::Error) -> StartError {
     }
 }
 
-/// Opens a data directory; `others`: the cluster has more masters than this one. Blocks, also
-/// until there is room on the disk.
+/// Opens a data directory. `others`: the cluster has more masters than this one. Blocks, and waits for free disk space.
 ///
 /// # Errors
 /// When it is somebody else's, in use, or damaged beyond what log and snapshots can repair.
@@ -98,13 +97,13 @@ pub fn open_disk(
     let mut log = open_log(dir, &room).map_err(&failed)?;
     let snapshots = Checkpoints::open(dir.join("snapshots")).map_err(&failed)?;
     let (store, usable) = SledKv::open(dir, cache_bytes).map_err(&failed)?;
-    // Before there is a table in front of it, which would take nothing more after such an error.
+    // Read before the memtable is added, which would refuse all writes after such an error.
     let usable = usable.and_then(|()| applied_in(&store).map(drop).map_err(|error| error.to_string()));
     let store = Arc::new(StateStore::Disk(Memtable::new(store, Arc::clone(&room)).map_err(&failed)?));
     let damaged = snapshots.put_unreadable_aside().map_err(&failed)?;
     let hole = bring_in_line(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
     if let Some(hole) = hole.map_err(&failed)? {
-        // One that never voted is like none: all masters together might form a new cluster.
+        // A master that never voted would look empty, and all masters together might form a new cluster.
         let vote = log.vote().map_err(&failed)?.filter(|vote| others && *vote != Vote::default());
         let Some(vote) = vote else { return Err(failed(refusal(&hole))) };
         tracing::error!("{hole}: it is moved to {OLD_LOG}, and this master gets everything from the others");
@@ -153,15 +152,15 @@ fn refusal(hole: &str) -> io::Error {
 fn open_log(dir: &Path, room: &Arc<DiskReserve>) -> io::Result<DiskLog> {
     let (log, next) = (dir.join(LOG), dir.join(NEXT_LOG));
     if next.exists() && !log.exists() {
-        // A stop in `begin_anew`.
+        // The master stopped in the middle of `begin_anew`.
         fs::rename(next, &log)?;
         sync_dir(dir)?;
     }
     DiskLog::open(&log, room)
 }
 
-/// Puts log and snapshots aside. Of them the master keeps only for whom it voted; it neither votes nor leads until it has
-/// caught up with the others. A stop anywhere leaves a directory with which the next start does the same, or goes on.
+/// Moves the log and the checkpoints aside, and keeps only the vote. The master neither votes nor leads until it has caught up.
+/// After a crash at any point, the next start repeats or resumes this.
 fn begin_anew(
     dir: &Path,
     log: &DiskLog,
@@ -181,7 +180,7 @@ fn begin_anew(
         }
     }
     let fresh = DiskLog::open(&next, room)?;
-    // Not as a leader, if it was one: it has nothing to lead with.
+    // Save the vote as uncommitted: a former leader must not resume leading with an empty log.
     let vote = Vote::new(vote.leader_id().term, vote.leader_id().node_id);
     let saved = futures::executor::block_on(fresh.save_vote(vote));
     fresh.close();
@@ -193,8 +192,8 @@ fn begin_anew(
     DiskLog::open(&place, room)
 }
 
-/// Brings the state store in line with log and snapshots; or answers why that cannot be done: nothing that can be read
-/// reaches the log's beginning. `damaged`: a snapshot was put aside already.
+/// Reconciles the state store with the log and the checkpoints. Returns a reason if nothing readable reaches the start of the
+/// log. `damaged`: a checkpoint was already moved aside.
 fn bring_in_line(
     log: &LogStore,
     snapshots: &Checkpoints,
@@ -230,7 +229,7 @@ fn bring_in_line(
         return Ok(Some(format!("{hole}, which begins at entry {}", purged.index + 1)));
     }
     if damaged && last.is_none() {
-        // As a restore has left it: what was in the snapshot is nowhere else.
+        // The state after a restore: the checkpoint was the only copy of the data.
         return Err(refusal(&hole));
     }
     if last.is_some() {

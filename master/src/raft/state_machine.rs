@@ -10,10 +10,10 @@ use openraft::storage::RaftStateMachine;
 use openraft::{AnyError, EntryPayload, OptionalSend, Snapshot};
 use std::sync::Arc;
 
-/// Entries up to this long, some 150 changes of names, are applied on the thread that is there: another one would cost files a second.
+/// Entries up to this size, about 150 namespace mutations, are applied inline. A switch of threads would lower throughput.
 const AT_ONCE_BYTES: usize = 16 << 10;
 
-/// The commands of an entry, and whether it may take more than a few milliseconds to apply. Those of a long one are not decoded.
+/// Decodes an entry's commands, unless it is large, and estimates whether it may take more than a few milliseconds to apply.
 fn look_at(entry: &Entry) -> (Option<Decoded>, bool) {
     let EntryPayload::Normal(Payload(bytes)) = &entry.payload else { return (None, false) };
     if bytes.len() > AT_ONCE_BYTES {
@@ -43,7 +43,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut answers = Vec::new();
         for entry in entries {
             let log_id = entry.log_id;
-            // Questions should not have to wait for what takes long.
+            // Queries should not have to wait for an expensive entry.
             let (batch, is_long) = look_at(&entry);
             let applied = if is_long || self.0.store.is_crowded() {
                 let shared = Arc::clone(&self.0);
@@ -58,7 +58,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     return Err(StorageIOError::apply(log_id, AnyError::new(&error)).into());
                 }
             }
-            // Questions that came meanwhile have their turn.
+            // Let the queries that arrived meanwhile run.
             tokio::task::yield_now().await;
         }
         Ok(answers)
@@ -125,7 +125,7 @@ mod tests {
         Entry { log_id: LogId::new(CommittedLeaderId::new(1, 1), index), payload }
     }
 
-    /// It is later by a step each time it is read.
+    /// A clock that advances by one step on each read.
     struct Stepping {
         step: Duration,
         steps: AtomicU32,
@@ -140,7 +140,7 @@ mod tests {
         }
     }
 
-    /// Milliseconds for which a snapshot of one piece pauses, if that takes so many.
+    /// How many milliseconds a checkpoint of one piece pauses if the piece takes `piece_ms`.
     async fn pause_ms(piece_ms: u64, with_a_change: bool) -> u128 {
         let mut env = Env::real();
         env.clock = Arc::new(Stepping { step: Duration::from_millis(piece_ms), steps: AtomicU32::new(0) });
@@ -172,7 +172,7 @@ mod tests {
         let batch = v1::Batch { version: state::BATCH_VERSION, commands: vec![command] };
         let entry = entry(0, EntryPayload::Normal(Payload(batch.encode_to_vec().into())));
 
-        // Nothing can be applied until this thread is told to go on.
+        // Nothing can be applied until this thread is released.
         let (holds, is_held) = mpsc::channel();
         let (go_on, told) = mpsc::channel::<()>();
         let holder = Arc::clone(&shared);
@@ -184,7 +184,7 @@ mod tests {
         is_held.recv().unwrap();
         let applying = tokio::spawn(async move { StateMachine(shared).apply([entry]).await });
         tokio::task::yield_now().await;
-        // If the runtime stood still until now, nobody hears it any more.
+        // If the runtime was blocked until now, the receiver is gone.
         let _ = go_on.send(());
         assert!(holder.join().unwrap(), "the runtime stood still");
         assert_eq!(applying.await.unwrap().unwrap().len(), 1);

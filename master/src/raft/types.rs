@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft::BasicNode;
 
 openraft::declare_raft_types!(
-    /// This crate's Raft: entries are encoded batches, answers are what the batch's commands answered.
+    /// This crate's Raft: an entry is an encoded batch, and its response is the outcomes of the batch's commands.
     pub TypeConfig:
         D = Payload,
         R = Answers,
@@ -29,7 +29,7 @@ impl std::fmt::Debug for Payload {
     }
 }
 
-/// What the commands of one entry answered, in their order; empty for entries without commands.
+/// The outcomes of one entry's commands, in order; empty for entries without commands.
 #[derive(Debug, Default)]
 pub struct Answers(pub Vec<Outcome>);
 

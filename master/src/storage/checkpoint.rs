@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::PoisonError;
 
 const MAGIC: &[u8; 8] = b"dfsSNAP1";
-/// About how long a block is, and how long one may be at most (a row is never split).
+/// The target size of a block, and its maximum size (a row is never split).
 pub const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_MAX: u32 = 64 << 20;
 const EXTENSION: &str = "snapshot";
@@ -105,7 +105,7 @@ impl CheckpointData {
         }
     }
 
-    /// Opens the snapshot from its beginning.
+    /// Opens the checkpoint from its beginning.
     ///
     /// # Errors
     /// When the header is damaged.
@@ -124,7 +124,7 @@ impl CheckpointData {
     }
 }
 
-/// Reads a snapshot block by block, checking each.
+/// Reads a checkpoint block by block, checking each.
 pub struct CheckpointReader {
     from: io::BufReader<Cursor>,
     pub header: AppliedRow,
@@ -204,7 +204,7 @@ impl CheckpointReader {
     }
 }
 
-/// The rows of a snapshot one by one.
+/// The rows of a checkpoint one by one.
 pub struct RowIter {
     reader: CheckpointReader,
     block: std::vec::IntoIter<(Vec<u8>, Vec<u8>)>,
@@ -239,14 +239,14 @@ impl Iterator for RowIter {
     }
 }
 
-/// A snapshot being written: raw bytes, in order.
+/// A checkpoint being written: raw bytes, in order.
 pub enum Draft {
     File(fs::File, PathBuf),
     Memory(Vec<u8>),
 }
 
 impl Draft {
-    /// What was written to memory since the last call; nothing of a file.
+    /// Takes the bytes written to memory since the last call. Empty for a file.
     pub fn take(&mut self) -> Vec<u8> {
         match self {
             Self::File(..) => Vec::new(),
@@ -271,14 +271,14 @@ impl Write for Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if let Self::File(_, path) = self {
-            // Renamed when it became a snapshot; what is still there under this name was given up, and is removed at
-            // the next start if it cannot be now.
+            // A finished checkpoint was renamed, so a file under this name is abandoned. If removal fails, the next start removes
+            // it.
             drop(fs::remove_file(path));
         }
     }
 }
 
-/// Writes a snapshot's header, blocks and end.
+/// Writes a checkpoint's header, blocks and end.
 pub struct CheckpointWriter {
     pub draft: Draft,
     rows: u64,
@@ -346,10 +346,10 @@ pub enum Checkpoints {
     Sim(Arc<SimStorage>),
 }
 
-/// A snapshot that is in place.
+/// A checkpoint that is in place.
 pub type Kept = (SnapshotMeta, CheckpointData);
 
-/// The name of the snapshot of one log entry.
+/// The name of the checkpoint of one log entry.
 pub fn snapshot_id(last: Option<&raft_meta::LogId>) -> String {
     last.map_or_else(
         || format!("{:020}-0-0", 0),
@@ -358,7 +358,7 @@ pub fn snapshot_id(last: Option<&raft_meta::LogId>) -> String {
 }
 
 impl Checkpoints {
-    /// Snapshots in a directory, made when missing; what was left unfinished is removed.
+    /// Opens a checkpoint directory, creating it if missing, and removes unfinished files.
     ///
     /// # Errors
     /// When the directory cannot be worked with.
@@ -388,7 +388,7 @@ impl Checkpoints {
         Ok(files)
     }
 
-    /// The snapshots whose header can be read, newest first.
+    /// The checkpoints whose header can be read, newest first.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -407,7 +407,7 @@ impl Checkpoints {
                 for path in Self::files(dir)? {
                     let data = match CheckpointData::file(&path) {
                         Ok(data) => data,
-                        // Newer ones have just taken its place.
+                        // A newer checkpoint has just replaced it.
                         Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                         Err(error) => return Err(error),
                     };
@@ -423,8 +423,8 @@ impl Checkpoints {
         }
     }
 
-    /// Takes those whose header cannot be read out of the way: they would count as the two that are kept. Answers whether there
-    /// were any.
+    /// Moves aside the checkpoints with an unreadable header, which would otherwise count among the two retained ones. Returns
+    /// whether there were any.
     ///
     /// # Errors
     /// When a file cannot be opened or renamed.
@@ -443,7 +443,7 @@ impl Checkpoints {
         Ok(any)
     }
 
-    /// Takes a damaged snapshot out of the way, for people to look at: to Raft it must not look like one.
+    /// Moves a damaged checkpoint aside, where an operator can inspect it and Raft does not find it.
     ///
     /// # Errors
     /// When it cannot be renamed.
@@ -463,7 +463,7 @@ impl Checkpoints {
         }
     }
 
-    /// A place to write a snapshot to. `name` tells drafts apart.
+    /// Creates a draft to write a checkpoint to. `name` distinguishes concurrent drafts.
     ///
     /// # Errors
     /// When the file cannot be made.
@@ -480,8 +480,8 @@ impl Checkpoints {
         }
     }
 
-    /// Makes a finished draft durable, checks it as it stands on the medium, puts it in place and forgets all but the
-    /// two newest. Answers it, and up to which index the log may be purged now.
+    /// Syncs a finished draft, verifies it on the medium, renames it into place and deletes all but the two newest checkpoints.
+    /// Returns the checkpoint, and the index up to which the log may now be purged.
     ///
     /// # Errors
     /// When it cannot be written or does not read back as it was written.
@@ -497,7 +497,7 @@ impl Checkpoints {
                 sync_dir(dir)?;
                 for old in Self::files(dir)?.iter().skip(2) {
                     match fs::remove_file(old) {
-                        // One that was made here and one that a leader sent may get their places at the same time.
+                        // A local checkpoint and one from the leader may be put in place concurrently.
                         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                         _ => {}
                     }
@@ -524,7 +524,7 @@ impl Checkpoints {
         Ok(((row.snapshot_meta(), data), older))
     }
 
-    /// Whether the data is one of these snapshots already.
+    /// Whether the data is one of these checkpoints already.
     pub fn holds(&self, data: &CheckpointData) -> bool {
         match (self, &data.0) {
             (Self::Disk(dir), Source::File(_, path)) => {

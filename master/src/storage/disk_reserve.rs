@@ -29,10 +29,10 @@ use std::{fs, io};
 use tokio::sync::watch;
 
 const FILE: &str = "BALLAST";
-/// How often it is looked at while nothing is proposed.
+/// How often free space is checked while nothing is proposed.
 pub const LOOK: Duration = Duration::from_millis(200);
 
-/// What a file gets beyond what it asks for: it need not ask each time.
+/// Extra bytes to preallocate, so that not every write needs an allocation.
 const HOLD_MORE: u64 = 1 << 20;
 
 /// How much free space the data directory has.
@@ -43,13 +43,13 @@ pub enum SpaceLevel {
     Plenty,
 }
 
-/// What is to be done about the ballast, and what there is room for.
+/// What to do with the ballast, and the resulting space level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Stay(SpaceLevel),
-    /// Give the ballast up, then look again.
+    /// Release the ballast, then check again.
     Release,
-    /// Take the ballast again: then there is plenty.
+    /// Allocate the ballast again; the level is then `Plenty`.
     Take,
 }
 
@@ -60,7 +60,7 @@ fn judge(reserve: u64, free: u64, held: bool) -> Verdict {
         true if free >= half => Verdict::Stay(SpaceLevel::Plenty),
         true if free >= half / 2 => Verdict::Stay(SpaceLevel::Short),
         true => Verdict::Release,
-        // A little more than is needed: not to and fro for a few bytes.
+        // Hysteresis: require a little more than is needed, so that the level does not flap.
         false if free >= half * 2 + half / 4 => Verdict::Take,
         false if free >= half / 8 => Verdict::Stay(SpaceLevel::Short),
         false => Verdict::Stay(SpaceLevel::None),
@@ -70,12 +70,12 @@ fn judge(reserve: u64, free: u64, held: bool) -> Verdict {
 /// The free-space reserve of one data directory.
 pub struct DiskReserve {
     place: Option<Place>,
-    /// Bytes that were free at the last look besides those that are kept back.
+    /// The free bytes beyond the reserve at the last check.
     pub spare: AtomicU64,
     level: AtomicU8,
-    /// The state store waits for room.
+    /// The state store is waiting for free space.
     owed: AtomicBool,
-    /// Told of every change.
+    /// Publishes every change of the level.
     changes: watch::Sender<SpaceLevel>,
 }
 
@@ -84,14 +84,14 @@ type Free = dyn Fn() -> io::Result<u64> + Send + Sync;
 struct Place {
     dir: PathBuf,
     reserve: u64,
-    /// How many bytes anybody may write.
+    /// Returns the bytes available to any user.
     free: Box<Free>,
-    /// Whether the ballast is held. Locked while it is looked at and acted.
+    /// Whether the ballast is held. Locked across a check and the resulting action.
     held: Mutex<bool>,
 }
 
 impl DiskReserve {
-    /// Room without an end: simulated storage, or no reserve.
+    /// No limit: for simulated storage, or when there is no reserve.
     pub fn unlimited() -> Self {
         Self {
             place: None,
@@ -102,13 +102,13 @@ impl DiskReserve {
         }
     }
 
-    /// Of a data directory that is this process's. Blocks.
+    /// Opens the reserve of a data directory that this process has locked. Blocks.
     pub fn open(env: &Env, dir: &Path, reserve: u64) -> Self {
         let (disk, place) = (Arc::clone(&env.disk), dir.to_owned());
         Self::over(dir, reserve, Box::new(move || Ok(disk.space(&place)?.free_bytes)))
     }
 
-    /// Of a directory on a disk that has so much free.
+    /// Opens the reserve of a directory; `free` reports the free bytes of its disk.
     pub fn over(dir: &Path, reserve: u64, free: Box<Free>) -> Self {
         if reserve == 0 {
             return Self::unlimited();
@@ -116,7 +116,7 @@ impl DiskReserve {
         let held = fs::metadata(dir.join(FILE)).is_ok_and(|file| file.len() == reserve / 2);
         let place = Place { dir: dir.to_owned(), reserve, free, held: Mutex::new(held) };
         if !held {
-            // One of another size, or a part of one.
+            // Remove a ballast file that is incomplete or of another size.
             drop(fs::remove_file(dir.join(FILE)));
         }
         let room = Self { place: Some(place), ..Self::unlimited() };
@@ -124,7 +124,7 @@ impl DiskReserve {
         room
     }
 
-    /// Waits until there is room to start at all. Blocks; whoever wants to end the process does so.
+    /// Blocks until there is enough free space to start. It cannot be cancelled, but the process can still exit.
     pub fn wait(&self) {
         let mut told = false;
         while self.look() == SpaceLevel::None {
@@ -136,7 +136,7 @@ impl DiskReserve {
         }
     }
 
-    /// How much room there was at the last look.
+    /// The space level at the last check.
     pub fn level(&self) -> SpaceLevel {
         match self.level.load(Ordering::Acquire) {
             0 => SpaceLevel::None,
@@ -145,12 +145,12 @@ impl DiskReserve {
         }
     }
 
-    /// Told of every change.
+    /// Watches the space level.
     pub fn changes(&self) -> watch::Receiver<SpaceLevel> {
         self.changes.subscribe()
     }
 
-    /// Looks how much room there is now. Takes a few microseconds, more when the ballast comes or goes.
+    /// Checks the free space now. Takes a few microseconds, longer when it allocates or releases the ballast.
     pub fn look(&self) -> SpaceLevel {
         let Some(place) = &self.place else { return SpaceLevel::Plenty };
         let level = match place.look() {
@@ -185,18 +185,18 @@ impl DiskReserve {
         level
     }
 
-    /// The state store waits for room, or has got it. Answers whether that is news.
+    /// Records whether the state store is waiting for free space. Returns whether that changed.
     pub fn owe(&self, waits: bool) -> bool {
         self.owed.swap(waits, Ordering::AcqRel) != waits
     }
 
-    /// Whether the state store waits for room.
+    /// Whether the state store is waiting for free space.
     pub fn is_owed(&self) -> bool {
         self.owed.load(Ordering::Acquire)
     }
 
-    /// Sees to it that a file has blocks of its own for its first so many bytes, wherever it ends now: to write there takes nothing
-    /// that somebody else could use up. Gives the ballast up if that helps; there is room of the level `remains` afterwards.
+    /// Preallocates the first `bytes` of a file, whatever its length, so that writes there need no space that another process
+    /// could take. Releases the ballast if that helps. Leaves enough free space for the level `remains`.
     ///
     /// # Errors
     /// `StorageFull` when there is no room.
@@ -213,7 +213,7 @@ impl DiskReserve {
         place.hold(file, bytes, remains)
     }
 
-    /// Whether so many bytes may be written besides what is kept back.
+    /// Whether `bytes` can be written without using the reserve.
     pub fn has(&self, bytes: u64) -> bool {
         let Some(place) = &self.place else { return true };
         self.look() == SpaceLevel::Plenty
@@ -222,7 +222,7 @@ impl DiskReserve {
 }
 
 impl Place {
-    /// How much room there is, and the bytes that are free.
+    /// Returns the space level and the free bytes.
     fn look(&self) -> io::Result<(SpaceLevel, u64)> {
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
@@ -248,7 +248,7 @@ impl Place {
         }
     }
 
-    /// [`DiskReserve::hold`] with what is free now.
+    /// [`DiskReserve::hold`] without releasing the ballast.
     fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
         let there = file.metadata()?;
         let lacks = missing(&there, bytes);
@@ -260,7 +260,7 @@ impl Place {
             SpaceLevel::Short => self.reserve / 8,
             SpaceLevel::Plenty => self.reserve / 2,
         };
-        // Some file systems would give the file what there is, and then refuse.
+        // Some file systems would allocate all remaining space to the file, and then fail.
         if (self.free)()? < lacks + kept {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -284,17 +284,17 @@ impl Place {
     }
 }
 
-/// Whether that is why.
+/// Whether the error means a full disk or an exceeded quota.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// How many of its first so many bytes a file has no blocks for.
+/// How many of the file's first `bytes` are not allocated.
 fn missing(file: &fs::Metadata, bytes: u64) -> u64 {
     bytes.saturating_sub(file.blocks() * 512)
 }
 
-/// Gives a file blocks from one byte up to another. Its length stays.
+/// Allocates blocks for a byte range of a file, without changing its length.
 fn allocate(file: &fs::File, from: u64, to: u64) -> io::Result<()> {
     let length = |bytes| libc::off_t::try_from(bytes).map_err(io::Error::other);
     let (from, length) = (length(from)?, length(to.saturating_sub(from).max(1))?);
@@ -304,7 +304,7 @@ fn allocate(file: &fs::File, from: u64, to: u64) -> io::Result<()> {
             return Ok(());
         }
         match io::Error::last_os_error() {
-            // The file system cannot promise blocks: what is free has to do.
+            // The file system cannot preallocate, so the free space check must suffice.
             error if error.kind() == io::ErrorKind::Unsupported => return Ok(()),
             error if error.kind() == io::ErrorKind::Interrupted => {}
             error => return Err(error),

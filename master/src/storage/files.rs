@@ -19,7 +19,7 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     fs::File::open(dir)?.sync_all()
 }
 
-/// Lets reading back see the medium, not what was just written to memory.
+/// Evicts a file from the page cache, so that the next read comes from the medium.
 pub fn drop_from_page_cache(file: &fs::File) {
     // SAFETY: the descriptor is open for as long as `file` lives; the call changes no memory of ours.
     let result = unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };

@@ -21,8 +21,8 @@ struct Identity {
     cluster: String,
     node: u64,
     role: String,
-    /// Which restore or recovery began this master's Raft group, in milliseconds since 1970; 0: none. Masters of different
-    /// groups have different histories and must not talk.
+    /// Which restore or recovery began this master's Raft group, in milliseconds since 1970; 0: none. Masters of different groups
+    /// have different histories and must not communicate.
     #[serde(default, skip_serializing_if = "is_formed")]
     group: u64,
 }
@@ -34,7 +34,7 @@ fn is_formed(group: &u64) -> bool {
 
 const ROLE: &str = "master";
 
-/// A data directory that is this master's.
+/// A data directory that this master has claimed.
 pub struct Claimed {
     /// Keeps other processes out while it lives.
     pub lock: fs::File,
@@ -42,14 +42,14 @@ pub struct Claimed {
     pub group: u64,
 }
 
-/// The file with what will be IDENTITY once a restore is complete.
+/// The file that becomes IDENTITY once a restore is complete.
 pub const RESTORING: &str = "RESTORING";
 
 fn failed(dir: &Path, what: &str, error: &io::Error) -> StartError {
     StartError::Failed(format!("{what} {}: {error}", dir.display()))
 }
 
-/// Keeps every other process out of a data directory, made when missing.
+/// Locks a data directory against other processes, creating it if missing.
 ///
 /// # Errors
 /// `Failed` when another process uses it or it cannot be worked with.
@@ -76,8 +76,8 @@ pub fn text(cluster: &str, node: u64, group: u64, level: FeatureLevel) -> Result
     toml::to_string(&identity).map_err(|error| StartError::Failed(error.to_string()))
 }
 
-/// Takes a data directory, made when missing, for one master of one cluster. It stays locked while the lock lives. A new
-/// one is noted as that of a joining master when there are others to join.
+/// Claims a data directory for one master of one cluster, creating it if missing. It stays locked while the lock lives. A new
+/// directory is marked as joining if there are other masters.
 ///
 /// # Errors
 /// `Usage` when it belongs to somebody else, `Failed` when another process uses it or it cannot be worked with.
@@ -97,7 +97,7 @@ pub fn claim(dir: &Path, cluster: &str, node: u64, others: bool) -> Result<Claim
                 .map_err(|error| failed(dir, "cannot write IDENTITY into the data directory", &error))?;
             0
         }
-        // What was written as text and is none any more was changed by the medium, or is somebody else's.
+        // The file was written as text, so it is corrupt or belongs to another program.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             return Err(StartError::Usage(format!(
                 "data directory {}: its IDENTITY is damaged: not text",
@@ -109,7 +109,7 @@ pub fn claim(dir: &Path, cluster: &str, node: u64, others: bool) -> Result<Claim
     Ok(Claimed { lock, group })
 }
 
-/// Notes that a directory is of a group that began with a restore or a recovery.
+/// Records that the directory belongs to a group that began with a restore or a recovery.
 ///
 /// # Errors
 /// When it cannot be written.
@@ -122,7 +122,7 @@ fn read(dir: &Path) -> io::Result<Identity> {
 }
 
 fn update(dir: &Path, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
-    // Different tasks set the group and the level. Locked alone.
+    // Different tasks set the group and the level. This is a leaf lock.
     static UPDATING: Mutex<()> = Mutex::new(());
     let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
     let mut identity = read(dir)?;
@@ -167,7 +167,7 @@ impl KnownLevel {
     }
 }
 
-/// The identity's group, if it is this master's.
+/// Checks that the identity is this master's, and returns its group.
 fn check(text: &str, cluster: &str, node: u64) -> Result<u64, String> {
     // The format first: a later one may have keys that this program does not know.
     let format = toml::from_str::<toml::Table>(text).ok().and_then(|keys| keys.get("format")?.as_integer());
@@ -188,7 +188,7 @@ fn check(text: &str, cluster: &str, node: u64) -> Result<u64, String> {
     }
 }
 
-/// Refuses a directory without an identity in which there is anything.
+/// Refuses a directory that has no identity and is not empty.
 ///
 /// # Errors
 /// `Usage` when there is, `Failed` when it cannot be read.
@@ -207,7 +207,7 @@ pub fn refuse_foreign(dir: &Path) -> Result<(), StartError> {
     Err(StartError::Usage(format!("data directory {}: {why}", dir.display())))
 }
 
-/// Something in the directory that a new data directory does not have.
+/// The name of an entry that a new data directory would not have, if any.
 pub fn foreign(dir: &Path) -> io::Result<Option<String>> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
@@ -220,7 +220,7 @@ pub fn foreign(dir: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// What is to be restored, and where what was there before is kept.
+/// The file that a recovery restores, and the directory that keeps the previous data.
 pub const RECOVERY: &str = "RECOVERY";
 pub const BEFORE: &str = "before-recovery";
 

@@ -16,7 +16,7 @@ pub(crate) fn write_note(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_dir(path.parent().unwrap_or(path))
 }
 
-/// Notes durably that the directory is a joining master's. Before anything else is written there.
+/// Durably marks the directory as a joining master's. Call it before anything else is written there.
 ///
 /// # Errors
 /// When the file cannot be made.
@@ -24,7 +24,7 @@ pub fn create(dir: &Path) -> io::Result<()> {
     write_note(&dir.join(FILE), b"")
 }
 
-/// Whether the name in a data directory is this note.
+/// Whether a name in a data directory is the join marker.
 pub fn is_marker(name: &std::ffi::OsStr) -> bool {
     name == FILE
 }

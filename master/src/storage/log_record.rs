@@ -10,7 +10,7 @@ use openraft::CommittedLeaderId;
 use raft_log::codeq::{Decode, Encode};
 use std::io::{self, Read};
 
-/// Marks a payload's beginning, so that whole records can be found behind a damaged one.
+/// Marks the start of a payload, so that complete records can be found after a damaged one.
 pub(crate) const MAGIC: u32 = 0x6466_7352;
 /// The longest payload: a batch and its protobuf framing.
 const PAYLOAD_MAX: u32 = 64 << 20;

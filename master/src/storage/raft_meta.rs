@@ -35,7 +35,7 @@ pub struct MembershipRow {
     pub nodes: BTreeMap<u64, String>,
 }
 
-/// What the state store keeps under its one Raft key, and what a snapshot's header says: the last entry applied.
+/// The last applied entry, as stored under the state store's one Raft key and in a checkpoint's header.
 #[derive(Clone, PartialEq, Message)]
 pub struct AppliedRow {
     #[prost(uint32, tag = "1")]

@@ -24,9 +24,9 @@ use tokio::sync::oneshot;
 
 /// A log file is closed at this size; entries of the open one are also kept in memory.
 const FILE_BYTES: usize = 32 << 20;
-/// So many bytes beyond what is written the last file has blocks for.
+/// How many bytes are preallocated beyond the end of the last file.
 const AHEAD_BYTES: u64 = 1 << 20;
-/// A record without its payload, and a note of what is committed, take less.
+/// An upper bound for the size of a record without its payload, and of a commit record.
 const SMALL_BYTES: u64 = 128;
 /// Memory for entries of closed files.
 const CACHE_BYTES: usize = 16 << 20;
@@ -34,7 +34,7 @@ const CACHE_BYTES: usize = 16 << 20;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogTypes;
 
-/// Who waits for a flush.
+/// The waiter for a flush.
 pub enum Flushed {
     Raft(LogFlushed<types::TypeConfig>),
     Caller(oneshot::Sender<io::Result<()>>),
@@ -69,15 +69,15 @@ impl Types for LogTypes {
 /// The log and the file that it writes.
 struct Open {
     log: RaftLog<LogTypes>,
-    /// Where what it has ends, in bytes since it began.
+    /// The end offset, in bytes since the start of the log.
     end: u64,
-    /// The last file and where that begins; None: not looked up yet.
+    /// The last file and its start offset; None: not looked up yet.
     last: Option<(fs::File, u64)>,
     room: Arc<DiskReserve>,
 }
 
 impl Open {
-    /// Has something that takes up to so many bytes written and synced, into blocks that are the log's already.
+    /// Writes and syncs records of at most `bytes` bytes, into preallocated blocks.
     fn write(
         &mut self,
         bytes: u64,
@@ -96,7 +96,7 @@ impl Open {
 
     fn try_to_hold(&mut self, bytes: u64) {
         if let Err(error) = self.hold(bytes) {
-            // The write itself may find room yet, and says so if it does not.
+            // The write may still find free space, and reports an error if it does not.
             tracing::warn!(%error, "cannot reserve disk space for the Raft log");
         }
     }
@@ -112,7 +112,8 @@ impl Open {
         };
         let upto = self.end + bytes - begin;
         if upto >= FILE_BYTES as u64 {
-            // A new file begins with these bytes, and has nothing of its own for a moment. If there is little room, the ballast is it.
+            // These bytes start a new file, which briefly has no preallocated blocks. If space is low, release the ballast for
+            // it.
             self.room.look();
         }
         let held = self.room.hold(&file, upto + AHEAD_BYTES, SpaceLevel::None);
@@ -125,7 +126,7 @@ impl Open {
 #[derive(Clone)]
 pub struct DiskLog {
     open: Arc<Mutex<Option<Open>>>,
-    /// What Raft has committed; written with the next entries. Never locked together with `log`.
+    /// Raft's commit index, written with the next entries. Never locked together with `open`.
     committed: Arc<Mutex<Option<StoredId>>>,
 }
 
@@ -134,7 +135,7 @@ fn closed() -> io::Error {
 }
 
 impl DiskLog {
-    /// Opens the log in a directory, made when it is missing, on a disk that has so much room.
+    /// Opens the log in a directory, which is created if missing. `room` is the disk's reserve.
     ///
     /// # Errors
     /// When a file cannot be read or written, or holds damage that is not a torn last write.
@@ -142,9 +143,8 @@ impl DiskLog {
         fs::create_dir_all(dir)?;
         fs::File::open(dir.parent().unwrap_or(dir))?.sync_all()?;
         let files = log_files(dir)?;
-        // A process that was killed may have left bytes in the page cache that nobody synced; from here on they count. Those of
-        // a sync that failed the kernel calls clean and may show all the same: they are forgotten, so that what is read is
-        // what the disk has.
+        // A killed process may have left unsynced bytes in the page cache. They count from now on, so sync them. After a failed
+        // sync the kernel marks pages clean but may still serve them. Evict them, so that reads return what is on the disk.
         for path in &files {
             let file = fs::File::open(path)?;
             file.sync_data()?;
@@ -205,7 +205,7 @@ impl DiskLog {
         self.with(|log| Ok(log.log_state().committed().map(Into::into)))
     }
 
-    /// Has it noted what is committed, when the next entries are written: a sync of its own is not worth it.
+    /// Records the commit index with the next append. It is not worth a sync of its own.
     pub fn save_committed(&self, committed: &LogId) {
         *self.committed.lock().unwrap_or_else(PoisonError::into_inner) = Some(committed.into());
     }
@@ -224,12 +224,12 @@ impl DiskLog {
         self.synced(|log| log.save_vote(StoredVote(vote))).await
     }
 
-    /// Keeps what is below `index`.
+    /// Removes the entries from `index` on.
     pub async fn truncate(&self, index: u64) -> io::Result<()> {
         self.synced(|log| log.truncate(index)).await
     }
 
-    /// Forgets everything up to and with `upto`.
+    /// Removes the entries up to and including `upto`.
     pub async fn purge(&self, upto: &LogId) -> io::Result<()> {
         self.synced(|log| log.purge(upto.into())).await
     }
@@ -241,7 +241,7 @@ impl DiskLog {
         self.with_open(|open| {
             open.write(bytes, done, |log| {
                 let mut end = log.append(entries)?;
-                // Behind the entries: before them, a power loss could tear it and leave whole entries after the damage.
+                // After the entries: if it came first, a power loss could tear it and leave complete entries after the damage.
                 if let Some(committed) = committed {
                     let state = log.log_state();
                     if state.committed() < Some(&committed) && Some(&committed) <= state.last() {
@@ -253,7 +253,7 @@ impl DiskLog {
         })
     }
 
-    /// Entries in `[from, to)`, no more once they have `max_bytes` together.
+    /// Reads the entries in `[from, to)`, and stops once they total `max_bytes`.
     pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<(LogId, StoredPayload)>> {
         self.with(|log| {
             let (mut found, mut bytes) = (Vec::new(), 0);
@@ -415,7 +415,7 @@ mod tests {
     async fn a_flipped_bit_is_refused_wherever_it_is() {
         let (dir, file) = filled(6, 64).await;
         let whole = fs::read(&file).unwrap();
-        // Every byte of the last three records; 52 bytes stand around a payload.
+        // Every byte of the last three records. A record has 52 bytes of framing.
         let from = whole.len() - 3 * (52 + 64);
         for at in from..whole.len() {
             let mut bytes = whole.clone();
@@ -423,7 +423,7 @@ mod tests {
             fs::write(&file, &bytes).unwrap();
             let error = match open(dir.path()) {
                 Err(error) => error.to_string(),
-                // In the last record's type, a change may make a record that wants more bytes than are there.
+                // A flip in the last record's type may yield a record that extends beyond the end of the file.
                 Ok(log) => {
                     assert!(indices(&log).len() >= 5, "byte {at}: {:?}", indices(&log));
                     log.close();
@@ -446,7 +446,7 @@ mod tests {
         log.save_committed(&(&id(1)).into());
         assert_eq!(log.committed().unwrap(), None);
         append(&log, 3..4, 64).await;
-        // One that the log does not have yet is not believed.
+        // A commit index beyond the end of the log is ignored.
         log.save_committed(&(&id(9)).into());
         append(&log, 4..5, 64).await;
         log.save_committed(&(&id(3)).into());
@@ -460,7 +460,7 @@ mod tests {
         for later in log_files(dir.path()).unwrap().into_iter().filter(|path| *path > file) {
             fs::remove_file(later).unwrap();
         }
-        // The last entry and the note behind it: type, log id, checksum.
+        // The last entry and the commit record after it: type, log id, checksum.
         for at in whole.len() - (52 + 64) - 36..whole.len() {
             let mut bytes = whole.clone();
             bytes[at] ^= 0x10;

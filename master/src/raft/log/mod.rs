@@ -18,7 +18,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 
-/// What one message to a follower holds at most: it must fit into a gRPC message.
+/// The size limit of one message to a follower, which must fit into a gRPC message.
 const READ_BYTES: usize = 2 << 20;
 
 /// The log. Clones are handles to the same log.
@@ -132,9 +132,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
     }
 
-    // Saved for `replay`, which applies everything up to there before openraft starts: openraft itself need not read it. The little
-    // that was committed later a restarted master learns from the leader, or as the leader by committing its first entry, and
-    // until then it answers nothing.
+    // Saved for `replay`, which applies the entries up to it before openraft starts, so openraft need not read it. A restarted
+    // master learns of the few later commits from the leader, or as the leader by committing its first entry. It serves no
+    // requests until then.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         if let Some(committed) = committed {
             match self {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub struct SimLog(Arc<SimStorage>);
 
 impl SimLog {
-    /// The log as it is after a restart: without what was not synced.
+    /// Opens the log as after a restart: unsynced entries are lost.
     pub fn open(storage: Arc<SimStorage>) -> Self {
         {
             let mut log = storage.log();

@@ -11,14 +11,14 @@ use raft_log::{RaftLogAction, RaftLogRecord, WALRecord};
 use std::path::Path;
 use std::{fs, io};
 
-/// Record type, log id, payload header: what stands before a payload's bytes.
+/// The bytes before a payload's magic number: record type and log id.
 const BEFORE_MAGIC: usize = 4 + 24;
 pub(super) const SECTOR: usize = 512;
-/// In so many bytes of a record is everything that its length depends on.
+/// All fields that determine a record's length lie within this many bytes of its start.
 const LENGTHS_WITHIN: usize = 256;
 
-/// Cuts a torn last record off the last log file. What raft-log repairs itself (a record that the file's end cuts off,
-/// zeroes to the end) is left to it.
+/// Truncates a torn last record of the last log file. Leaves the cases that raft-log repairs itself: a record cut off by the end
+/// of the file, and zeroes up to the end.
 pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
     let bytes = fs::read(path)?;
     let mut at = 0;
@@ -64,8 +64,8 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Whether the tail is a whole record but for a bit in what says how long it is. Such a record may seem to be cut off by the
-/// file's end, as if it had never been written whole.
+/// Whether the tail is a complete record except for one flipped bit in the fields that determine its length. Such a record may
+/// look cut off by the end of the file, like an unfinished write.
 fn is_one_bit_from_whole(tail: &[u8]) -> bool {
     let mut bytes = tail.to_vec();
     // Type, log id, payload header; small records have nothing else.
@@ -78,7 +78,7 @@ fn is_one_bit_from_whole(tail: &[u8]) -> bool {
     })
 }
 
-/// Whether nothing is left but whole notes of what is committed, which stand behind entries.
+/// Whether only complete commit records remain. They are written after entries.
 fn has_no_entry(mut rest: &[u8]) -> bool {
     while !rest.is_empty() {
         let record = RaftLogRecord::<LogTypes>::decode(&mut rest);
@@ -104,7 +104,7 @@ fn find_record(bytes: &[u8]) -> Option<usize> {
     })
 }
 
-/// Whether some disk sector that belongs to the bytes was never written. They stand at `at` in their file.
+/// Whether a disk sector of `bytes` was never written. `at` is their offset in the file.
 fn has_unwritten_sector(at: usize, bytes: &[u8]) -> bool {
     let first = (SECTOR - at % SECTOR).min(bytes.len());
     let (head, rest) = bytes.split_at(first);

@@ -11,8 +11,8 @@
 //! Both are checked only after an election's time has passed since the start, when no candidate counts a forgotten vote any more.
 //!
 //! Until then it stores what the leader sends, because only the log names the other masters. It acknowledges what cannot advance
-//! the commit index: snapshots, committed entries and entries of earlier leaders. With (1) alone it acknowledges the other entries
-//! too, without which a group of two would commit nothing. It refuses empty appends, which may be read barriers.
+//! the commit index: checkpoints, committed entries and entries of earlier leaders. With (1) alone it acknowledges the other
+//! entries too, without which a group of two would commit nothing. It refuses empty appends, which may be read barriers.
 //! `docs/adr/0003-admission-after-disk-loss.md` has the argument.
 
 use crate::raft::replica::ReplicaState;
@@ -34,7 +34,7 @@ const SURVEY_TIME: Duration = Duration::from_secs(2);
 /// How often a master that is not admitted logs what it waits for.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// What Raft made of an append from a leader that it accepts.
+/// The result of an append from a leader that Raft accepts.
 #[derive(Debug, Clone, Copy)]
 pub struct Accepted {
     pub leader: Vote,
@@ -129,7 +129,7 @@ impl Admission {
 
     async fn seek(&self) -> Result<(), Fatal<u64>> {
         let joining = &self.shared.joining;
-        // Fixed for each leader, so that it does not recede while the leader takes changes.
+        // Fixed for each leader, so that the goal does not advance while the leader appends entries.
         let mut goal: Option<LogId> = None;
         let mut warn_at = Instant::now() + WARN_EVERY;
         while !joining.is_admitted() {

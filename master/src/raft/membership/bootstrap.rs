@@ -14,7 +14,7 @@ use tokio::time::sleep;
 const PROBE_EVERY: Duration = Duration::from_millis(200);
 const PROBE_TIME: Duration = Duration::from_secs(2);
 
-/// Lets this master vote and lead from now on.
+/// Allows this master to vote and lead from now on.
 ///
 /// # Errors
 /// When that cannot be noted durably.
@@ -27,8 +27,8 @@ pub async fn end_joining(shared: &Arc<ReplicaState>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Makes a cluster where there is none: a single master at once; of several, the one with the lowest number, once it has
-/// heard from all others that they have none either.
+/// Forms a cluster if none exists. A single master does so at once. Of several, the one with the lowest id does, once all others
+/// have reported that they are uninitialised too.
 pub(crate) async fn form_cluster(
     raft: Raft,
     network: Network,

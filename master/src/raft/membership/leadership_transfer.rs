@@ -31,25 +31,25 @@ use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long the log must have stayed as it is: what was on its way into it is there then.
+/// How long the log must stay unchanged before the proposals in flight count as appended.
 const QUIET: Duration = Duration::from_millis(20);
-/// How long the others may take to note something.
+/// How long another master may take to respond to a transfer message.
 const NOTE_TIME: Duration = Duration::from_millis(500);
 
-/// Takes note of the vote that a candidate is about to ask for, in the name of the leader that wants no more.
+/// Records the vote that a candidate is about to request, on behalf of the leader that is stepping down.
 ///
 /// # Errors
 /// When Raft has stopped.
 pub async fn expect(raft: &Raft, vote: Vote) -> Result<(), Fatal<u64>> {
-    // Nobody becomes a leader by this: it is a vote that was asked for, not one that was won.
+    // The vote is only requested, not won, so this makes no master the leader.
     let vote = Vote { committed: false, ..vote };
-    // Of all messages only a snapshot's vote is noted whether there is a leader or not; one that holds nothing is older
-    // than what is here, and is not installed.
+    // Only a checkpoint's vote is recorded even while there is a leader. An empty checkpoint is older than the local state, so
+    // openraft does not install it.
     let nothing = Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(CheckpointData::empty()) };
     raft.install_full_snapshot(vote, nothing).await.map(drop)
 }
 
-/// Has this master want to lead, if whoever asks for that is the leader.
+/// Starts an election, if the request comes from the current leader.
 ///
 /// # Errors
 /// When it is not, or this master may not lead. `NotConnected` when Raft has stopped.
@@ -67,7 +67,7 @@ pub async fn take_over(raft: &Raft, shared: &ReplicaState, leader: &Vote) -> io:
         .map_err(|error| io::Error::new(io::ErrorKind::NotConnected, error.to_string()))
 }
 
-/// Says again that this master leads, unless the hand-over came about.
+/// A guard that reports this master as the leader again, unless the transfer has succeeded.
 struct Stay<'n>(&'n Node, bool);
 
 impl Drop for Stay<'_> {
@@ -79,9 +79,9 @@ impl Drop for Stay<'_> {
 }
 
 impl Node {
-    /// Hands the lead over to the follower that has most of the log; answers its address once it leads, `None` when this
-    /// master did not lead, or is the only one. It takes part as a follower from then on; with `for_good` it does not want
-    /// to lead again.
+    /// Transfers leadership to the follower with the longest log, and returns the new leader's address once it leads. Returns
+    /// `None` if this master is not the leader, or is the only voter. This master continues as a follower; with `for_good` it
+    /// never stands for election again.
     ///
     /// # Errors
     /// One line that says why it still leads, or that the lead was given up and the next leader is not known yet.
@@ -104,8 +104,8 @@ impl Node {
         timeout_at(deadline, caught_up).await.map_err(|_| late())?.map_err(|_| "Raft has stopped")?;
         self.lead.leave();
         let mut stay = Stay(self, true);
-        // What was proposed before goes along; whoever waits for it asks again and hears of it from the next leader. An entry
-        // that is written after this look is one that the next leader lacks, and for which it is not voted for.
+        // Earlier proposals are replicated first; their callers retry and get the outcome from the next leader. An entry appended
+        // after this check would be missing on the successor and cost it votes.
         let mut last = None;
         loop {
             let all = metrics.wait_for(|now| {
@@ -131,7 +131,7 @@ impl Node {
         Ok(leader.and_then(|leader| self.address_of(leader)))
     }
 
-    /// The voter with most of the log among those that live and may lead.
+    /// The voter with the longest log among those that respond and may lead.
     async fn successor(&self) -> Option<(u64, String)> {
         let status = self.status();
         let others = status.members.iter().filter(|member| member.voter && member.id != self.id);
@@ -163,7 +163,7 @@ impl Node {
             }
         }
         let body = Body::TakeOver(TakeOverRow { vote: Some((&seen.vote).into()) });
-        // Its own vote counts, too, and may be needed.
+        // This master's vote counts too, and may be needed.
         expect(&self.raft, next).await.map_err(|error| error.to_string())?;
         let taken = self.network.peer(to, address).call(body, NOTE_TIME).await;
         taken.map(drop).map_err(|error| format!("master {to} does not take over: {error}"))

@@ -25,24 +25,24 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a master with a full disk that could not hand over leads on before it tries again.
+/// How long a leader with a full disk waits before it retries a failed leadership transfer.
 const LEAVE_AGAIN: Duration = Duration::from_secs(2);
 
-/// How long a master that answers may take until the leader knows that it is up to date.
+/// How long the leader may need to learn that a responsive master is up to date.
 const HEARD_OF: Duration = Duration::from_secs(3);
 
 /// Why the group was not changed; one line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// It must not be, or not now.
+    /// The change is not allowed, or not now.
     #[error("{0}")]
     Refused(String),
-    /// This master does not lead, or hands over: whoever leads is to be asked.
+    /// This master is not the leader, or is transferring leadership. The caller should retry at the leader.
     #[error("{0}")]
     Elsewhere(String),
 }
 
-/// Whether a candidate is none of the masters any more, by what was agreed on after all that it knows.
+/// Whether a membership that was committed after the candidate's last entry excludes the candidate.
 pub fn was_removed(agreed: &StoredMembership, candidate: u64, last: Option<&LogId>) -> bool {
     agreed.log_id().as_ref() > last && agreed.membership().get_node(&candidate).is_none()
 }
@@ -55,10 +55,10 @@ struct Group {
     nodes: BTreeMap<u64, String>,
 }
 
-/// What is to be done next.
+/// The next step of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
-    /// The change to the later of two configurations is to be finished.
+    /// Leave joint consensus for the later of the two configurations.
     Finish(BTreeSet<u64>),
     AddLearner(u64, String),
     Promote(u64),
@@ -70,7 +70,7 @@ fn most(of: &BTreeSet<u64>, alive: &BTreeSet<u64>) -> bool {
     of.intersection(alive).count() > of.len() / 2
 }
 
-/// Whether a master has most of a log that ends with `last`.
+/// Whether a master has nearly caught up with a log that ends at `last`.
 fn lacks_little(member: &Member, last: u64) -> bool {
     member.matched > 0 && member.matched + limits::LEARNER_LAG_ENTRIES >= last
 }
@@ -87,7 +87,7 @@ impl Group {
         self.configs.iter().flatten().copied().collect()
     }
 
-    /// A change that was begun is finished before another one.
+    /// The step that completes a change in progress, which must precede any other change.
     fn unfinished(&self) -> Option<Step> {
         match &self.configs[..] {
             [_, later] => Some(Step::Finish(later.clone())),
@@ -95,7 +95,7 @@ impl Group {
         }
     }
 
-    /// How the master that answers at `address` is added. `None`: it is there.
+    /// The step that adds the master at `address`. `None`: it is a member already.
     fn add(&self, address: &str, asked: &ProbedRow) -> Result<Option<Step>, String> {
         let id = asked.id;
         if id == 0 {
@@ -120,8 +120,8 @@ impl Group {
         }
     }
 
-    /// How a master is removed while those that are `alive` are, of which some lack little of the log: who is far behind
-    /// cannot make up for the one that goes. `None`: it is not there.
+    /// The step that removes a master. `alive` are the masters that respond, and `current` those of them that have nearly caught
+    /// up: a lagging master cannot replace the removed one. `None`: it is not a member.
     fn remove(
         &self,
         id: u64,
@@ -149,7 +149,7 @@ impl Group {
         Ok(Some(Step::RemoveVoter(id)))
     }
 
-    /// The learner that may vote: it lacks little of a log that ends with `last`.
+    /// A learner that can be promoted: it has nearly caught up with a log that ends at `last`.
     fn ready(&self, members: &[Member], last: u64) -> Option<u64> {
         let voters = self.voters();
         let mut learners = members.iter().filter(|member| !voters.contains(&member.id));
@@ -163,26 +163,26 @@ impl Node {
         Group::of(seen.membership_config.membership(), |id, known| self.network.address(id, known))
     }
 
-    /// Where a master of the group is.
+    /// The address of a member.
     pub(crate) fn address_of(&self, id: u64) -> Option<String> {
         self.group().nodes.get(&id).cloned()
     }
 
-    /// Where the masters that vote are, as far as this one knows.
+    /// The addresses of the voters, as far as this master knows.
     #[must_use]
     pub fn voters(&self) -> Vec<String> {
         let group = self.group();
         group.voters().iter().filter_map(|id| group.nodes.get(id).cloned()).collect()
     }
 
-    /// Asks a master how it is, and where it looks for the master `about`; 0 for whichever is at the address.
+    /// Asks a master for its status and for its configured address of master `about`. `id` 0 accepts any master at the address.
     pub(crate) async fn probe(&self, id: u64, address: &str, about: u64) -> io::Result<ProbedRow> {
         let bound = Duration::from_millis(limits::MASTER_PROBE_MS);
         network::probe(&self.network.peer_at(id, address), about, bound).await
     }
 
-    /// Refuses a master whom another one's settings say to be elsewhere: two would then act under one number, each heard by
-    /// some of the others.
+    /// Refuses a master for which another master has a different address configured. Two masters could otherwise act under one
+    /// id, each reached by a part of the group.
     async fn check_settings(&self, id: u64, address: &str) -> Result<(), String> {
         let differs =
             |of: u64, at: &str| format!("the settings of master {of} say that master {id} is at {at}");
@@ -211,8 +211,7 @@ impl Node {
         Err(ChangeError::Elsewhere("this master does not lead".to_owned()))
     }
 
-    /// Takes the master at an address into the group, as a learner that will vote when it has caught up. Answers its id and
-    /// whether it votes.
+    /// Adds the master at `address` as a learner, which is promoted when it has caught up. Returns its id and whether it votes.
     ///
     /// # Errors
     /// When it does not answer or cannot be taken in, or this master does not lead.
@@ -230,7 +229,7 @@ impl Node {
         Ok((asked.id, self.group().voters().contains(&asked.id)))
     }
 
-    /// Takes a master out of the group. False: it was none of it.
+    /// Removes a master from the group. False: it was not a member.
     ///
     /// # Errors
     /// When the others would be without a majority; when this master does not lead, or no more: it hands over before it
@@ -245,7 +244,7 @@ impl Node {
             let (alive, current) = self.alive(&group).await;
             match group.remove(id, &alive, &current) {
                 Ok(step) => break step,
-                // Whoever has just started, or this leader has just begun to lead: what the others have is known a moment later.
+                // A master has just started, or this leader was just elected. The followers' progress will be known shortly.
                 Err(_) if alive != current && Instant::now() < until => sleep(HEARD_OF / 50).await,
                 Err(reason) => return Err(ChangeError::Refused(reason)),
             }
@@ -259,7 +258,7 @@ impl Node {
         Ok(true)
     }
 
-    /// The other one may not win, or die at that moment: then this master leads again soon, and tries again.
+    /// Retries the transfer: if the successor loses the election or dies, this master soon leads again.
     async fn hand_over_repeatedly(&self, id: u64) -> ChangeError {
         let mut reason = String::new();
         for _ in 0..limits::HAND_OVERS_MAX {
@@ -278,7 +277,7 @@ impl Node {
         ChangeError::Refused(format!("master {id} leads and cannot transfer leadership: {reason}"))
     }
 
-    /// Finishes what an earlier leader began, and lets learners vote that have caught up.
+    /// Completes a change that an earlier leader began, and promotes learners that have caught up.
     ///
     /// # Errors
     /// When this master does not lead any more, or no majority agrees in time.
@@ -296,12 +295,12 @@ impl Node {
         let Some(address) = group.nodes.get(&id) else { return Ok(()) };
         match self.probe(id, address, 0).await {
             Ok(row) if !row.joining => self.carry_out(Step::Promote(id)).await,
-            // It may have caught up and not have noticed yet, or have gone: later.
+            // It may have caught up without noticing yet, or be down. Retry later.
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    /// Sees to it that changes are taken as long as a majority of the masters has room for them: by one that has room itself.
+    /// Keeps mutations accepted while a majority of the masters has free space, under a leader that has free space itself.
     pub async fn tend_room(self: &Arc<Self>) {
         let (group, short) = (self.group(), self.shared.room.level() != SpaceLevel::Plenty);
         let voters = group.voters();
@@ -316,7 +315,7 @@ impl Node {
         }
     }
 
-    /// Hands over in a task of its own: whoever asks for it does so as the leader, and ends in the middle of it.
+    /// Transfers leadership in a separate task, because the caller is a leader job and is cancelled during the transfer.
     fn leave_to_one_with_room(self: &Arc<Self>) {
         if self.giving_way.swap(true, Ordering::AcqRel) {
             return;
@@ -326,24 +325,24 @@ impl Node {
             tracing::info!("this master's disk is full; transferring leadership to a master with free space");
             if let Err(reason) = node.hand_over(false).await {
                 tracing::warn!(%reason, "cannot transfer leadership, and this master's disk is full: free space on it");
-                // Each attempt is a pause for the clients.
+                // Each attempt stalls the clients.
                 tokio::time::sleep(LEAVE_AGAIN).await;
             }
             node.giving_way.store(false, Ordering::Release);
         });
     }
 
-    /// Whether this master's own disk has room for changes.
+    /// Whether this master's own disk has free space for mutations.
     pub fn has_room(&self) -> bool {
         self.shared.room.level() == SpaceLevel::Plenty
     }
 
-    /// What was found out about the others' room is not known any more.
+    /// Discards the cached result of probing the other masters' free space.
     pub fn forget_room(&self) {
         self.shared.crowded.store(false, Ordering::Release);
     }
 
-    /// The masters that answer, and those of them that lack little of the log.
+    /// The masters that respond, and those of them that have nearly caught up.
     async fn alive(&self, group: &Group) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let asked = group.nodes.iter().filter(|(id, _)| **id != self.id).map(|(id, address)| async move {
             self.probe(*id, address, 0).await.ok().map(|row| (*id, row.joining))

@@ -103,7 +103,7 @@ pub async fn detected(
 
 async fn record(raft: Raft, shared: Arc<ReplicaState>, id: u64) -> io::Result<()> {
     let transition = shared.joining.transition.lock().await;
-    // An end of joining that was in progress has made the master a member meanwhile.
+    // A concurrent `end_joining` may have made the master a member meanwhile.
     shared.joining.begin_again();
     shared.elections.bar(Bar::Joining);
     shared.rollback.checks().start = None;

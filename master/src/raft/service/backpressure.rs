@@ -14,9 +14,9 @@ use tokio::time::sleep;
 
 /// Bytes of entries that may wait.
 const MOST_BYTES: u64 = 64 << 20;
-/// Entries that came after each other are counted together up to so many bytes.
+/// Consecutive entries are merged into one run up to this many bytes.
 const TOGETHER_BYTES: u64 = 1 << 20;
-/// How often it is looked whether there is room by now, and how many times: heartbeats wait behind the append.
+/// The interval and the number of backlog checks. Both are small because heartbeats queue behind the append.
 const AGAIN: Duration = Duration::from_millis(10);
 const TIMES: u32 = 2;
 
@@ -40,12 +40,12 @@ impl Run {
     }
 }
 
-/// The entries that this master has taken as a follower and not applied yet.
+/// The entries that this master has accepted as a follower and not applied yet.
 #[derive(Default)]
 pub struct Backlog(Mutex<VecDeque<Run>>);
 
 impl Backlog {
-    /// Entries were taken; those from the first one on that were there before are gone.
+    /// Records accepted entries. They replace all earlier ones from their first index on.
     pub fn add(&self, run: Run) {
         let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         while runs.back().is_some_and(|back| back.first >= run.first) {
@@ -72,9 +72,9 @@ impl Backlog {
     }
 }
 
-/// Whether more entries may be taken now, or in a moment.
+/// Whether the backlog allows more entries, now or after a short wait.
 pub async fn has_room(shared: &ReplicaState, committed: Option<u64>) -> bool {
-    // Nearly always there would be room even if nothing of it was applied.
+    // Usually the backlog is below the limit even if none of it has been applied.
     if shared.backlog.bytes(None, committed) < MOST_BYTES {
         return true;
     }
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(backlog.bytes(None, Some(4)), TOGETHER_BYTES);
         assert_eq!(backlog.bytes(None, Some(10)), 2 * TOGETHER_BYTES + 17);
         assert_eq!(backlog.bytes(Some(4), Some(10)), TOGETHER_BYTES + 17);
-        // Another leader has others in their places.
+        // Another leader overwrites these entries.
         backlog.add(run(5, 6, 3));
         assert_eq!(backlog.bytes(Some(4), Some(10)), 3);
         assert_eq!(backlog.bytes(Some(6), Some(10)), 0);

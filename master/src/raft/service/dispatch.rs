@@ -19,12 +19,12 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use std::io;
 use std::sync::Arc;
 
-/// Raft has stopped: this end of the stream is of no more use.
+/// The error for a stopped Raft, which ends the stream.
 fn stopped(error: impl std::fmt::Display) -> io::Error {
     unreachable(io::Error::other(error.to_string()))
 }
 
-/// Nothing may be written that does not fit: the leader, or the candidate, asks again.
+/// Refuses a write while the disk is full. The leader or the candidate retries.
 fn check_room(shared: &ReplicaState) -> io::Result<()> {
     if shared.room.look() == SpaceLevel::None {
         return Err(io::Error::new(io::ErrorKind::StorageFull, "this master's disk is full"));
@@ -32,7 +32,7 @@ fn check_room(shared: &ReplicaState) -> io::Result<()> {
     Ok(())
 }
 
-/// What a message between masters makes this master do.
+/// Handles one message from another master, and returns the reply.
 ///
 /// # Errors
 /// `NotConnected` when Raft has stopped; another when the message is malformed.
@@ -99,7 +99,7 @@ async fn append(
         check_room(shared)?;
     }
     let (leader, commit, previous) = (request.vote, request.leader_commit, request.prev_log_id);
-    // The first entries of all have none before them that could be named as the last one taken.
+    // The log's first entries cannot be held back: there is no earlier entry to report as matched.
     let may_wait = had_entries && previous.is_some();
     let held_back = may_wait && !backpressure::has_room(shared, commit.map(|id| id.index)).await;
     if held_back {

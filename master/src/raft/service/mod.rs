@@ -30,9 +30,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Replies of one stream that may wait to be sent.
 const REPLIES_MAX: usize = 256;
-/// How long the next part of a snapshot may take to come.
+/// The timeout for the next part of a checkpoint.
 const PART_TIME: Duration = Duration::from_secs(30);
-/// How soon after a snapshot was installed a leader that lives is heard again.
+/// How soon a live leader reaches this master again after a checkpoint is installed.
 const HEARD_AGAIN: Duration = Duration::from_secs(2);
 
 /// The service; serve it beside the master's others.
@@ -57,7 +57,7 @@ async fn answer(
 ) -> Result<v1::RaftMessage, Status> {
     let body = match dispatch(raft, shared, auth, envelope.from, envelope.body).await {
         Ok(body) => body,
-        // Ends the stream: the master may be back behind a new one.
+        // End the stream: a new one may reach the restarted master.
         Err(error) if error.kind() == std::io::ErrorKind::NotConnected => {
             return Err(Status::unavailable(error.to_string()));
         }
@@ -66,7 +66,7 @@ async fn answer(
     Ok(auth.seal(envelope.from, envelope.call, body))
 }
 
-/// Answers the messages of one stream in order: each append follows on the one before it.
+/// Handles the messages of one stream in order, because each append builds on the previous one.
 async fn serve(
     raft: Raft,
     shared: Arc<ReplicaState>,
@@ -77,8 +77,8 @@ async fn serve(
     while let Some(Ok(message)) = messages.next().await {
         let reply = match auth.open(message).inspect_err(note_refusal) {
             Ok(envelope) => {
-                // While the disk hangs the leader hears nothing, and opens one stream after the other. Raft takes whatever it
-                // is given: all those appends would stay in memory.
+                // While the disk hangs, the leader gets no response and keeps opening new streams. Raft queues appends without a
+                // limit, so all of them would stay in memory.
                 let _turn = if matches!(envelope.body, Some(Body::Append(_))) {
                     tokio::select! {
                         biased;
@@ -144,9 +144,9 @@ impl v1::raft_server::Raft for RaftService {
     }
 }
 
-/// Has Raft install a snapshot, and goes on with that if the answer is not waited for. Until it is installed
-/// openraft answers no message, and the leader is not heard: this master would begin one election after the
-/// other, and the last of those terms would unseat a leader that is well.
+/// Installs a checkpoint, even if the caller stops waiting, and bars elections meanwhile. openraft handles no message during the
+/// install, so this master would miss the heartbeats and start one election after another. The last of those terms would unseat a
+/// healthy leader.
 fn install(
     raft: &Raft,
     elections: &Arc<Elections>,
@@ -178,8 +178,8 @@ async fn next_part(parts: &mut Streaming<v1::SnapshotPart>) -> Result<v1::Snapsh
 }
 
 impl RaftService {
-    /// Writes the parts to a snapshot of this master's own. It is in place, durably, before Raft hears of it: Raft
-    /// purges the log up to it at once, and a crash must find it.
+    /// Writes the parts to a local checkpoint file. The file is durable before Raft learns of it, because Raft purges the log up
+    /// to it at once and a restart after a crash must find it.
     async fn receive(
         &self,
         call: u64,
@@ -208,7 +208,7 @@ impl RaftService {
                 .map_err(refuse)?;
             part = next_part(&mut parts).await?;
         }
-        // The state is built anew from it before the old one goes.
+        // The new state store is built from it before the old one is deleted.
         if !self.shared.room.has(2 * at) {
             return Err(short());
         }
@@ -266,7 +266,7 @@ mod tests {
         let node = Node::start(Env::real(), settings).await.unwrap();
         let elections = &node.shared.elections;
         assert!(elections.allowed());
-        // One of nothing: Raft has all of it already.
+        // An empty checkpoint, which Raft need not install.
         let snapshot =
             Snapshot { meta: SnapshotMeta::default(), snapshot: Box::new(CheckpointData::empty()) };
         let installed = install(&node.raft, elections, Vote::default(), snapshot);

@@ -47,7 +47,7 @@ fn write_tree(files: &Files) -> tempfile::TempDir {
     dir
 }
 
-/// A master's data directory with a purged log, two snapshots and a state store, closed cleanly.
+/// A master's data directory with a purged log, two checkpoints and a state store, closed cleanly.
 async fn data() -> Files {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(Env::real(), alone(dir.path())).await.unwrap();
@@ -80,7 +80,7 @@ fn rows(kv: &dyn Kv) -> io::Result<Rows> {
     Ok(rows)
 }
 
-/// Everything that a data directory says.
+/// The contents of a data directory's log.
 #[derive(Clone, PartialEq, Debug)]
 struct Told {
     vote: Option<Vote>,
@@ -104,12 +104,12 @@ fn state_of(opened: &Opened, log: &Told) -> io::Result<Rows> {
             kv.apply(&state::apply(&kv, &batch)?.0)?;
         }
     }
-    // The Raft layer's own row says only up to where it was applied before.
+    // The Raft layer's own row only records the applied index.
     kv.apply(&write_set([(vec![keys::tag::RAFT], None)]))?;
     rows(&kv)
 }
 
-/// Opens a directory, and what it says; or the line with which it is refused.
+/// Opens a directory. Returns its log and state, or the error line.
 fn open(dir: &Path) -> Result<(Told, Rows), String> {
     let refused = |line: String| {
         assert!(!line.is_empty() && !line.contains('\n'), "{line:?}");
@@ -122,13 +122,13 @@ fn open(dir: &Path) -> Result<(Told, Rows), String> {
     let log::LogStore::Disk(log) = &opened.log else { panic!("on disk") };
     let told = log_of(log).and_then(|told| state_of(&opened, &told).map(|rows| (told, rows)));
     opened.log.close();
-    // One that has failed may not even close.
+    // A failed store may also fail to close.
     let _ = opened.store.close();
     told.map_err(|error| refused(error.to_string()))
 }
 
 fn flip(rng: &mut SmallRng, bytes: &mut [u8]) -> (usize, u8) {
-    // Most of sled's files are zeroes that nobody reads.
+    // sled's files are mostly zeroes that are never read.
     let mut at = rng.random_range(0..bytes.len());
     for _ in 0..rng.random_range(0..50) {
         if bytes[at] != 0 {
@@ -188,13 +188,13 @@ async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
             }
         }
     }
-    // Snapshots: none that was changed is whole, and the other one takes its place.
+    // Checkpoints: every flip is detected, and the other checkpoint is used instead.
     for case in 0..250 {
         let (path, bytes) = pick(&mut rng, &files, |path| path.ends_with(".snapshot"));
         let mut bytes = bytes.clone();
         let place = flip(&mut rng, &mut bytes);
         let mut changed = files.clone();
-        // The state has to come from a snapshot.
+        // The state has to come from a checkpoint.
         changed.retain(|path, _| !path.to_string_lossy().to_lowercase().starts_with("state"));
         changed.insert(path.clone(), bytes);
         let dir = write_tree(&changed);
@@ -206,7 +206,7 @@ async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
             *mended.entry("snapshot").or_insert(0) += 1;
         }
     }
-    // The state store and the small files beside it. What was refused in use is made again by the next start.
+    // The state store and the small files beside it. The next start rebuilds a store that failed in use.
     for case in 0..250 {
         let (path, bytes) = pick(&mut rng, &files, |path| {
             path.starts_with("state-") || path == "STATE" || path == "IDENTITY"

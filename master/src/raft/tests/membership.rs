@@ -6,7 +6,7 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
-/// What a change of the group comes to at whoever leads.
+/// Runs a membership change on the current leader, and returns its result.
 async fn change<T>(
     cluster: &Cluster,
     order: impl AsyncFn(&Node) -> Result<T, ChangeError>,
@@ -62,21 +62,21 @@ async fn one_master_becomes_three_and_one_again_and_who_was_removed_disturbs_nob
     cluster.agree(&all).await;
     assert_eq!(cluster.nodes[&1].0.voters().len(), 3);
 
-    // Any one may go, now.
+    // Now the group survives the loss of any one master.
     let leader = cluster.leader().await;
     cluster.down(leader).await;
     cluster.register(400..405).await;
     cluster.up(leader).await;
     cluster.agree(&all.iter().copied().chain(400..405).collect::<Vec<_>>()).await;
 
-    // The leader itself: another one leads before it goes.
+    // Remove the leader, which transfers leadership first.
     let leader = cluster.leader().await;
     assert_eq!(remove(&cluster, leader).await, Ok(true));
     assert_eq!(remove(&cluster, leader).await, Ok(false), "again");
     let next = cluster.leader().await;
     assert_ne!(next, leader);
     let term = cluster.nodes[&next].0.status().term;
-    // It wants to lead until it hears that it is none of them, and nobody minds.
+    // The removed master stands for election until it learns of its removal. That does not disturb the group.
     cluster.down(leader).await;
     cluster.up(leader).await;
     cluster.register(500..520).await;
@@ -142,11 +142,11 @@ async fn a_leader_hands_over_sooner_than_it_would_be_missed() {
         eprintln!("round {round}: {leader} handed over to {next} within {took:?}");
         quickest = quickest.min(took);
     }
-    // Nobody leads for 600 ms at least when a leader dies here. A busy machine may hold up some, but not all.
+    // Here a leader's death means at least 600 ms without a leader. A busy machine may delay some transfers, but not all.
     assert!(quickest < std::time::Duration::from_millis(600), "{quickest:?}");
     cluster.agree(&(1..count).collect::<Vec<_>>()).await;
 
-    // With one of three dead the other one takes over; with nobody left the leader stays.
+    // With one of three masters down, the remaining follower takes over. With no follower left, the leader stays.
     let leader = cluster.leader().await;
     let dead = (1..=3).find(|id| *id != leader).unwrap();
     cluster.down(dead).await;

@@ -64,8 +64,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
     }
 }
 
-/// All of openraft's suite but two tests, which append an entry for the second time and leave a gap: the log on disk
-/// refuses both, as nothing in Raft does either.
+/// All of openraft's suite except two tests, which append an entry twice and leave a gap. The disk log refuses both, and Raft
+/// does neither.
 #[test]
 fn openrafts_suite_passes_on_disk() {
     type Disk = Suite<TypeConfig, LogStore, StateMachine, Builder, ()>;
@@ -124,7 +124,7 @@ pub fn alone(dir: &Path) -> RaftConfig {
     config(1, BTreeMap::from([(1, "localhost:1".to_owned())]), Storage::Disk, dir)
 }
 
-/// How a master of this number knows its messages.
+/// The message authenticator of master `id`.
 pub fn auth(id: u64) -> Auth {
     Auth {
         id,
@@ -267,7 +267,7 @@ async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_olde
     let state = registered(&*node.kv());
     node.shutdown().await;
 
-    // The state store is gone and the newest snapshot is damaged: the older one and the log still hold everything.
+    // The state store is gone and the newest checkpoint is damaged: the older one and the log still hold everything.
     remove_state(home.path());
     let newest = snapshots.list().unwrap()[0].0.snapshot_id.clone();
     let file = home.path().join("snapshots").join(format!("{newest}.snapshot"));
@@ -280,7 +280,7 @@ async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_olde
     assert_eq!(registered(&*node.kv()), state);
     node.shutdown().await;
 
-    // Both are gone: refused, nothing is made up.
+    // Both checkpoints are gone: the master refuses to start.
     remove_state(home.path());
     fs::remove_dir_all(home.path().join("snapshots")).unwrap();
     match Node::start(Env::real(), settings).await.err() {
@@ -299,7 +299,7 @@ async fn a_snapshot_that_becomes_due_while_another_is_written_follows_it() {
     leads(&node).await;
     init(&node).await;
     for _ in 0..10 {
-        // A snapshot takes longer than an entry.
+        // A checkpoint takes longer than an entry.
         for id in 1..4 {
             node.propose(register(id)).await.unwrap();
         }
@@ -326,9 +326,9 @@ async fn a_torn_log_tail_loses_nothing_acknowledged_and_damage_in_the_middle_is_
     leads(&node).await;
     assert_eq!(registered(&*node.kv()).len(), 20);
     node.shutdown().await;
-    // The last record cut in two, acknowledged as it was: the state store still has it.
+    // The last record is cut in two although it was acknowledged. The state store still has it.
     let length = fs::metadata(&file).unwrap().len();
-    // Behind it there are 36 bytes that say what was committed.
+    // A commit record of 36 bytes follows it.
     fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(length - 46).unwrap();
     let files: Vec<_> =
         fs::read_dir(home.path().join("log")).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -408,15 +408,15 @@ async fn a_disk_that_stalls_for_a_while_is_waited_for() {
     node.shutdown().await;
 }
 
-/// Puts a pipe in the place of the log file that is being written: it takes bytes, and fdatasync of it fails.
+/// Replaces the open log file with a pipe, on which writes succeed and fdatasync fails.
 fn break_syncs(dir: &Path) -> std::os::fd::OwnedFd {
     use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
     let log = dir.join("log").canonicalize().unwrap();
     let mut broken = 0;
     let mut ends = [0; 2];
-    // SAFETY: there is room for the two descriptors that the call makes.
+    // SAFETY: `ends` has space for the two descriptors that the call creates.
     assert_eq!(unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) }, 0);
-    // SAFETY: both were just made and are nobody else's.
+    // SAFETY: both descriptors were just created and have no other owner.
     let (read, write) = unsafe { (OwnedFd::from_raw_fd(ends[0]), OwnedFd::from_raw_fd(ends[1])) };
     for entry in fs::read_dir("/proc/self/fd").unwrap() {
         let path = entry.unwrap().path();
@@ -446,7 +446,7 @@ async fn a_master_never_goes_on_after_a_failed_fdatasync_of_its_log() {
     assert!(matches!(node.propose(register(5)).await, Err(NotLeader { .. })));
     assert!(matches!(node.confirm().await, Err(NotLeader { .. })));
     node.shutdown().await;
-    // What is on the disk is what it begins with.
+    // The master restarts from what is on the disk.
     let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
     leads(&node).await;
     assert_eq!(registered(&*node.kv()), [1, 2, 3]);
@@ -484,7 +484,7 @@ impl Cluster {
     }
 
     async fn new(snapshot_every: u64, sim: bool) -> Self {
-        // What went on, when a test fails: RUST_LOG=info.
+        // To see the logs of a failing test, set `RUST_LOG=info`.
         drop(
             tracing_subscriber::fmt()
                 .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -547,7 +547,7 @@ impl Cluster {
         leader.unwrap()
     }
 
-    /// Proposes as a client does: at whoever leads, again and again.
+    /// Proposes as a client does: retries at the current leader until it succeeds.
     pub async fn register(&self, ids: std::ops::Range<u64>) {
         for id in ids {
             loop {
@@ -599,7 +599,7 @@ async fn three_masters_agree_and_outlive_their_leader() {
     cluster.up(leader).await;
     cluster.agree(&(1..40).collect::<Vec<_>>()).await;
 
-    // Two are down: the last one promises nothing.
+    // Two masters are down: the last one cannot confirm reads.
     let leader = cluster.leader().await;
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.down(id).await;
@@ -656,12 +656,12 @@ async fn a_leader_that_is_started_again_in_its_term_knows_all_that_it_acknowledg
     init(&cluster.nodes[&cluster.leader().await].0).await;
     cluster.register(1..60).await;
     let leader = cluster.leader().await;
-    // Without the others it can hand over to nobody.
+    // Stop the followers first, so that the leader cannot transfer leadership.
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.down(id).await;
     }
     cluster.down(leader).await;
-    // Its state has to be made again from the log.
+    // Its state must be rebuilt from the log.
     remove_state(&cluster.dir(leader));
     for id in [leader].into_iter().chain((1..=3).filter(|id| *id != leader)) {
         cluster.up(id).await;
@@ -677,7 +677,7 @@ async fn a_master_without_its_state_applies_what_its_log_knows_to_be_committed_b
     init(&cluster.nodes[&cluster.leader().await].0).await;
     cluster.register(1..20).await;
     cluster.agree(&(1..20).collect::<Vec<_>>()).await;
-    // What is committed is noted with the next entry.
+    // The commit index is recorded with the next entry.
     cluster.register(20..21).await;
     cluster.agree(&(1..21).collect::<Vec<_>>()).await;
     for id in 1..=3 {
@@ -685,7 +685,7 @@ async fn a_master_without_its_state_applies_what_its_log_knows_to_be_committed_b
     }
     remove_state(&cluster.dir(1));
     cluster.up(1).await;
-    // Nobody else is there who could tell it.
+    // No other master is up to send it the commit index.
     let known = registered(&*cluster.nodes[&1].0.kv());
     assert!(known.starts_with(&(1..20).collect::<Vec<_>>()), "{known:?}");
     cluster.stop().await;

@@ -38,16 +38,16 @@ pub struct Auth {
     pub cluster: String,
     pub key: ClusterKey,
     pub group: Arc<Group>,
-    /// Where its own settings say that the others are; they overrule the replicated membership.
+    /// The other masters' addresses in the local configuration. They override the replicated membership.
     pub addresses: Arc<BTreeMap<u64, String>>,
 }
 
-/// Which history this master's Raft group has: the one it was formed with, or that of a restore or a recovery. A master of
-/// another history must not be heard: its votes and entries would mix what is not the same.
+/// Identifies the history of this master's Raft group: the original one, or that of a restore or a recovery. Messages from
+/// another history must be refused, because their votes and entries would mix two different logs.
 #[derive(Default)]
 pub struct Group {
     number: AtomicU64,
-    /// A master without any history takes that of whoever takes it in; where that is noted.
+    /// Set while the master has no history and may adopt that of the group that adds it: the directory that records the choice.
     empty: Mutex<Option<PathBuf>>,
     level: Arc<KnownLevel>,
 }
@@ -71,12 +71,12 @@ impl Group {
         self.number.load(Ordering::Acquire)
     }
 
-    /// From here on this master has a history: it takes that of nobody else any more.
+    /// Marks this master as having a history, so that it no longer adopts another.
     pub fn begins(&self) {
         *self.empty.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Hears of a group; the refusal if it is another one.
+    /// Checks a sender's group. Refuses a different one, unless this master is empty and adopts it.
     fn check(&self, theirs: u64) -> Result<(), Status> {
         if self.number() == theirs {
             return Ok(());
@@ -96,7 +96,7 @@ impl Group {
                 "this master predates the last restore or recovery: its data directory must be emptied";
             return Err(Status::failed_precondition(text));
         };
-        // Once in the life of a data directory, before anything of that history is kept in it.
+        // This happens once per data directory, before it stores anything of that history.
         identity::set_group(dir, theirs).map_err(|error| Status::internal(error.to_string()))?;
         self.number.store(theirs, Ordering::Release);
         *empty = None;
@@ -105,7 +105,7 @@ impl Group {
 }
 
 impl Auth {
-    /// A message with its proof.
+    /// Builds a signed message.
     pub fn seal(&self, to: u64, call: u64, body: Body) -> v1::RaftMessage {
         let envelope = Envelope { from: self.id, to, call, group: self.group.number(), body: Some(body) };
         let levels = Levels { committed: self.group.level.get().get(), newest: FeatureLevel::NEWEST.get() };
@@ -123,7 +123,7 @@ impl Auth {
         }
     }
 
-    /// Checks a message: version, cluster, proof, and that it is for this master.
+    /// Checks a message's version, cluster, signature and recipient.
     ///
     /// # Errors
     /// The refusal to answer with.
@@ -137,7 +137,7 @@ impl Auth {
         let unreadable = |error| Status::invalid_argument(format!("a message that cannot be read: {error}"));
         let levels = Levels::decode(message.body.clone()).map_err(unreadable)?;
         let envelope = Envelope::decode(message.body).map_err(unreadable)?;
-        // Who is to be added is asked for its number.
+        // The leader probes a new master to learn its id.
         let anybody = envelope.to == 0 && matches!(envelope.body, Some(Body::Probe(_)));
         if envelope.to != self.id && !anybody {
             return Err(Status::failed_precondition(format!(
@@ -172,7 +172,7 @@ impl Auth {
         Ok(())
     }
 
-    /// A part of a snapshot's bytes; `head` is the sealed first message in the first part, empty in the others.
+    /// A part of a checkpoint's bytes; `head` is the sealed first message in the first part, empty in the others.
     pub fn seal_part(
         &self,
         call: u64,
@@ -186,7 +186,7 @@ impl Auth {
         v1::SnapshotPart { version, cluster_id, meta: head, data, last, proof }
     }
 
-    /// Checks a part of the snapshot `call` whose bytes stand at `offset`.
+    /// Checks the part at `offset` of the checkpoint transfer `call`.
     ///
     /// # Errors
     /// The refusal to answer with.
@@ -256,7 +256,7 @@ mod tests {
         assert!(new.open(probe(&of(3, Group::default()), 2)).is_err(), "it has a history now");
         let identity = std::fs::read_to_string(dir.path().join("IDENTITY")).unwrap();
         assert!(identity.contains("group = 5"), "{identity}");
-        // One that has heard entries of its own group has a history, although it was not restarted since.
+        // A master that has received an append from its own group has a history, even without a restart.
         let taken_in = of(3, Group::new(0, dir.path().to_owned(), true));
         taken_in.open(probe(&old, 3)).unwrap();
         taken_in.open(old.seal(3, 8, Body::Append(codec::AppendRow::default()))).unwrap();
@@ -292,7 +292,7 @@ mod tests {
         one.group.level.raise(FeatureLevel::V2);
         assert_eq!(one.seal(3, 7, probe()).version, 2);
         assert!(one.open(old).unwrap_err().message().contains("master 3 supports feature level 1"));
-        // A master that lags is heard, and learns the level from its leader's entries, not from a probe.
+        // A lagging master is accepted, and learns the level from its leader's entries, not from a probe.
         one.open(two.seal(1, 7, probe())).unwrap();
         two.open(one.seal(2, 7, probe())).unwrap();
         assert_eq!(two.group.level.get(), FeatureLevel::V1);

@@ -37,21 +37,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// Calls that wait for one master at most.
+/// The limit on pending calls to one master.
 const CALLS_MAX: usize = 256;
-/// A stream on which nothing was answered for so long is made again.
+/// A stream is reopened after this long without a response.
 pub const SILENCE: Duration = Duration::from_secs(3);
 /// The slowest link that time-outs allow for, in bytes a second: 2 Mbit/s.
 const SLOWEST_LINK: u64 = 250_000;
 /// Between two attempts to connect.
 const RECONNECT: Duration = Duration::from_millis(50);
-/// A part of a snapshot, in bytes, and how long one may take beyond the transfer of the parts before it.
+/// A part of a checkpoint, in bytes, and how long one may take beyond the transfer of the parts before it.
 const PART_BYTES: usize = 512 << 10;
 const PART_TIME: Duration = Duration::from_secs(10);
-/// How long a follower may take to install a snapshot that it has received.
+/// How long a follower may take to install a checkpoint that it has received.
 const INSTALL_TIME: Duration = Duration::from_secs(600);
 
-/// How long so many bytes take on the slowest link.
+/// How long `bytes` take on the slowest link.
 pub fn transfer_time(bytes: u64) -> Duration {
     Duration::from_millis(bytes.saturating_mul(1000) / SLOWEST_LINK)
 }
@@ -79,7 +79,7 @@ struct Connections {
     env: Env,
     auth: Auth,
     links: Mutex<BTreeMap<(u64, String, Lane), mpsc::Sender<Call>>>,
-    /// When each master answered last, or was first asked.
+    /// When each master last responded, or was first called.
     heard: Mutex<BTreeMap<u64, Instant>>,
     elections: Arc<Elections>,
     joining: Arc<Joining>,
@@ -90,13 +90,13 @@ struct Connections {
     candidacy: Mutex<(Vote, Duration)>,
 }
 
-/// A client of openraft: the way to one master, and the appends that are in flight on it.
+/// openraft's client for one master: the peer, and the appends in flight to it.
 pub struct Client {
     peer: Peer,
     replication: Replication,
 }
 
-/// The way to one master.
+/// A handle for calls to one master.
 #[derive(Clone)]
 pub struct Peer {
     network: Network,
@@ -131,22 +131,22 @@ impl Network {
         now.saturating_sub(candidacy.1)
     }
 
-    /// The addresses that this master's own settings give.
+    /// The addresses in this master's own configuration.
     pub fn settings(&self) -> &BTreeMap<u64, String> {
         &self.shared.auth.addresses
     }
 
-    /// Where a master is; `known` is what the membership says.
+    /// A master's address: the configured one, or else `known`, the one in the membership.
     pub fn address(&self, id: u64, known: &str) -> String {
         self.settings().get(&id).map_or(known, String::as_str).to_owned()
     }
 
-    /// The way to a master.
+    /// The handle for a master.
     pub fn peer(&self, id: u64, known: &str) -> Peer {
         Peer { network: self.clone(), id, address: self.address(id, known) }
     }
 
-    /// Whether a master that is asked has answered nothing for a while. A leader asks all of them all the time.
+    /// Whether a master has not responded to calls for a while. A leader calls all masters continuously.
     pub fn is_silent(&self, id: u64) -> bool {
         let heard = self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner);
         heard.get(&id).is_some_and(|heard| heard.elapsed() > SILENCE)
@@ -165,7 +165,7 @@ impl Network {
         self.shared.auth.group.begins();
     }
 
-    /// The way to a master at an address that is known; 0 for whichever is there.
+    /// The handle for the master at exactly this address. `id` 0 accepts any master there.
     pub fn peer_at(&self, id: u64, address: &str) -> Peer {
         Peer { network: self.clone(), id, address: address.to_owned() }
     }
@@ -219,7 +219,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Asks the master something; waits for `bound` at most.
+    /// Sends a request to the master, and waits at most `bound` for the response.
     ///
     /// # Errors
     /// When it cannot be reached, does not answer in time or refuses.
@@ -246,7 +246,7 @@ impl Peer {
         result
     }
 
-    /// openraft sends no heartbeats to a follower that is being sent a snapshot.
+    /// openraft sends no heartbeats to a follower that is being sent a checkpoint.
     async fn send_heartbeats(&self, vote: Vote) -> std::convert::Infallible {
         let mut heartbeats = JoinSet::new();
         loop {
@@ -307,8 +307,8 @@ impl Peer {
     }
 }
 
-/// What the follower answers to a snapshot. A long one may be on its way for as long as it gets on: `feed` has
-/// bounds of its own, and the time to install begins when it has ended.
+/// Waits for the follower's response to a checkpoint. The transfer may last as long as it makes progress: `feed` has its own
+/// timeouts, and the install timeout starts when `feed` ends.
 async fn transfer<T>(
     feed: impl Future<Output = io::Result<()>>,
     answer: impl Future<Output = T>,
@@ -346,7 +346,7 @@ async fn open_stream(
     }
 }
 
-/// Owns the stream to one master until nobody calls any more.
+/// Owns the stream to one master until all senders are dropped.
 async fn run_link(
     env: Env,
     auth: Auth,
@@ -355,7 +355,7 @@ async fn run_link(
     lane: Lane,
     mut calls: mpsc::Receiver<Call>,
 ) {
-    // The same cause is told once, until something was answered.
+    // Each cause is logged once, until a call gets a response.
     let mut told = String::new();
     while let Some(first) = calls.recv().await {
         match open_stream(&env, &address, lane).await {
@@ -401,10 +401,10 @@ async fn serve_stream(
     calls: &mut mpsc::Receiver<Call>,
     answered: &mut bool,
 ) -> io::Result<()> {
-    // Dropped at the end, with which every call that still waits fails.
+    // Dropping this on return fails all pending calls.
     let mut waiting: BTreeMap<u64, oneshot::Sender<io::Result<Body>>> = BTreeMap::new();
     let (mut number, mut next, mut heard) = (0, Some(first), Instant::now());
-    // What the messages since the stream was last idle may take to arrive.
+    // The transfer time allowed for the messages sent since the stream was last idle.
     let mut in_transit = Duration::ZERO;
     loop {
         if let Some(call) = next.take() {
@@ -439,7 +439,7 @@ async fn serve_stream(
                 Err(status) => return Err(io::Error::other(status.message().to_owned())),
             },
             call = calls.recv() => match call {
-                // Whoever gave up waiting has sent it again.
+                // Skip a call whose caller gave up: it has sent the request again.
                 Some(call) => next = Some(call).filter(|call| !call.reply.is_closed()),
                 None => return Ok(()),
             },
@@ -536,7 +536,7 @@ impl RaftNetwork<TypeConfig> for Client {
             sent = self.peer.send_snapshot(vote, snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
-                    // A failed transfer is tried again; not at once.
+                    // openraft retries a failed transfer; delay the retry.
                     sleep(Duration::from_millis(500)).await;
                     Err(StreamingError::Network(NetworkError::new(&error)))
                 }
@@ -549,7 +549,7 @@ impl RaftNetwork<TypeConfig> for Client {
     }
 }
 
-/// How a master is that can be reached, and where it looks for the master `about`.
+/// Asks a master for its status and for its configured address of master `about`.
 ///
 /// # Errors
 /// When it cannot be asked within `bound`.

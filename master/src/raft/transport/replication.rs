@@ -120,7 +120,7 @@ impl Replication {
     }
 }
 
-/// Shows the follower that the leader lives, without waiting for the answer.
+/// Sends a heartbeat to the follower, without waiting for the response.
 pub fn send_heartbeat(heartbeats: &mut JoinSet<()>, peer: &Peer, vote: Vote) {
     while heartbeats.try_join_next().is_some() {}
     if !defect::has(Defect::SilentTransfer) {
@@ -129,7 +129,7 @@ pub fn send_heartbeat(heartbeats: &mut JoinSet<()>, peer: &Peer, vote: Vote) {
     }
 }
 
-/// The follower's vote if it is above the leader's: it would reject a snapshot, but only after the whole transfer.
+/// The follower's vote if it is above the leader's: it would reject a checkpoint, but only after the whole transfer.
 pub async fn higher_vote(peer: &Peer, leader: Vote) -> Option<Vote> {
     let report = log_position::ask(peer, SILENCE).await.ok()?;
     Some(report.position.vote).filter(|vote| *vote > leader)
@@ -198,7 +198,7 @@ fn overlap(row: &AppendRow, end: Option<LogId>) -> Overlap {
     before_each.position(|id| id == end).map_or(Overlap::Unknown, Overlap::Has)
 }
 
-/// Leaves out the first entries of a batch.
+/// Drops the first `count` entries of a batch.
 fn skip(row: &mut AppendRow, count: usize) {
     if let Some(last) = row.entries.drain(..count).next_back() {
         row.previous = last.id;

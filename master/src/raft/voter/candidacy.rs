@@ -3,14 +3,14 @@
 use crate::raft::types::Raft;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// Why a master does not want to lead.
+/// Why a master may not stand for election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bar {
     /// It has not caught up (joining.rs).
     Joining = 1,
     /// The others say that it was removed from the group.
     Removed = 2,
-    /// It has just handed over, and stops.
+    /// It has transferred leadership and is stopping.
     Leaving = 4,
     /// Its disk is full.
     NoRoom = 8,
@@ -21,8 +21,7 @@ pub enum Bar {
 #[derive(Default)]
 struct Down {
     bars: u8,
-    /// How many snapshots are being installed. There may be two: a leader that was not answered in time, or the next
-    /// one, sends another.
+    /// How many checkpoints are being installed. There may be two, if a leader that timed out, or its successor, sends another.
     installing: u32,
 }
 
@@ -32,7 +31,7 @@ impl Down {
     }
 }
 
-/// The bars that are down. While there is one, openraft holds no election of its own accord.
+/// The active bars. While there is one, openraft starts no election by itself.
 #[derive(Default)]
 pub struct Elections {
     down: Mutex<Down>,
@@ -41,13 +40,13 @@ pub struct Elections {
 }
 
 impl Elections {
-    /// Puts what was decided so far, and from now on, into effect.
+    /// Applies the current bars, and all later changes, to `raft`.
     pub fn govern(&self, raft: &Raft) {
         drop(self.raft.set(raft.clone()));
         self.change(|_| {});
     }
 
-    /// This master does not want to lead for this reason; answers whether that is new.
+    /// Bars this master from elections for this reason. Returns whether the bar is new.
     pub fn bar(&self, bar: Bar) -> bool {
         self.change(|down| {
             let new = down.bars & bar as u8 == 0;
@@ -56,7 +55,7 @@ impl Elections {
         })
     }
 
-    /// The reason is gone; answers whether it was there.
+    /// Lifts a bar. Returns whether it was set.
     pub fn lift(&self, bar: Bar) -> bool {
         self.change(|down| {
             let was = down.bars & bar as u8 != 0;
@@ -65,7 +64,7 @@ impl Elections {
         })
     }
 
-    /// This master does not want to lead while it installs a leader's snapshot: until the answer is dropped.
+    /// Bars elections while this master installs a leader's checkpoint, until the returned guard is dropped.
     pub fn installing(self: &Arc<Self>) -> Installing {
         self.change(|down| down.installing += 1);
         Installing(Arc::clone(self))
@@ -77,8 +76,8 @@ impl Elections {
         self.down().is_empty()
     }
 
-    /// Whether this master may lead when its leader asks it to. The pause after a snapshot does not count: it only waits for the
-    /// leader to be heard again.
+    /// Whether this master may accept a leadership transfer. The pause after a checkpoint does not count: it only waits for the
+    /// leader's next message.
     pub fn may_take_over(&self) -> bool {
         self.down().bars == 0
     }
@@ -87,7 +86,7 @@ impl Elections {
         self.down.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes what is down, and tells openraft before anybody else does so: it is to hear of the last change last.
+    /// Changes the bars and updates openraft under the same lock, so that openraft sees the changes in order.
     fn change<T>(&self, change: impl FnOnce(&mut Down) -> T) -> T {
         let mut down = self.down();
         let answer = change(&mut down);
@@ -98,7 +97,7 @@ impl Elections {
     }
 }
 
-/// A leader's snapshot is being installed.
+/// A leader's checkpoint is being installed.
 pub struct Installing(Arc<Elections>);
 
 impl Drop for Installing {

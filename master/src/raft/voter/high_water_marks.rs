@@ -77,7 +77,7 @@ impl Marks {
         bytes
     }
 
-    /// Takes over what [`Self::encode`] wrote; false if the bytes are damaged.
+    /// Loads what [`Self::encode`] wrote; false if the bytes are damaged.
     fn decode(&self, bytes: &[u8]) -> bool {
         let whole = bytes.split_last_chunk().filter(|(row, sum)| crc32c(row).to_le_bytes() == **sum);
         let Some(Ok(row)) = whole.map(|(row, _)| MarksRow::decode(row)) else { return false };

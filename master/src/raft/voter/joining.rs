@@ -53,7 +53,7 @@ enum Place {
 }
 
 impl Joining {
-    /// What a data directory says.
+    /// Reads the joining state of a data directory.
     ///
     /// # Errors
     /// When it cannot be read.
@@ -66,7 +66,7 @@ impl Joining {
         Ok(Self::new(Place::Disk(path), note.as_deref()))
     }
 
-    /// What simulated storage says.
+    /// Reads the joining state of simulated storage.
     #[cfg(any(test, feature = "sim"))]
     pub fn of_sim(storage: &Arc<SimStorage>) -> Self {
         let note = storage.joining.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -167,7 +167,7 @@ impl Joining {
         !self.active() || last.is_none_or(|last| last.index == 0)
     }
 
-    /// Hears what a leader has committed; answers whether this master, having applied so much, has caught up.
+    /// Takes the leader's commit index into account, and returns whether this master has caught up with `applied`.
     pub fn caught_up(&self, leader: &Vote, commit: Option<&LogId>, applied: Option<&LogId>) -> bool {
         let mut goal = self.goal.lock().unwrap_or_else(PoisonError::into_inner);
         if goal.is_none() {

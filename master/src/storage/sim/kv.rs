@@ -21,7 +21,7 @@ pub struct SimKv {
 struct Seen {
     /// The sum of the rows' hashes.
     digest: u64,
-    /// Of each entry applied since they were asked for last: its index, and the digest after it.
+    /// The index and the resulting digest of each entry applied since the digests were last taken.
     digests: Vec<(u64, u64)>,
     flushed: BTreeMap<Vec<u8>, Vec<u8>>,
 }
@@ -60,7 +60,7 @@ impl SimKv {
         Ok(rows)
     }
 
-    /// The machine stopped: this much of the state is there when it starts again.
+    /// Simulates a machine crash. `left` is the part of the state that survives.
     ///
     /// # Errors
     /// When the rows cannot be read.

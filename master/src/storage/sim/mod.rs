@@ -39,7 +39,7 @@ pub(crate) struct Log {
     pub(crate) entries: BTreeMap<u64, (StoredId, StoredPayload)>,
     /// Entries from here on are not on disk yet.
     pub(crate) synced: u64,
-    /// What is committed, as the disk has it, and what is to be written with the next entries.
+    /// The commit index on disk, and the one to write with the next entries.
     pub(crate) committed: Option<StoredId>,
     pub(crate) to_note: Option<StoredId>,
 }
@@ -62,8 +62,8 @@ impl SimStorage {
         *self.sync.lock().unwrap_or_else(PoisonError::into_inner) = sync;
     }
 
-    /// The master's machine has stopped: of the log a random part of what was not synced is lost, of the state store what was
-    /// not flushed, or all of it. `draw` answers random numbers.
+    /// Simulates a machine crash. The log loses a random part of its unsynced entries. The state store loses nothing, its
+    /// unflushed rows, or everything. `draw` returns random numbers.
     ///
     /// # Errors
     /// When the state cannot be read.
@@ -113,8 +113,8 @@ impl SimStorage {
             && self.joining.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
-    /// Flips a bit of the newest snapshot, and makes the state store unusable: a start must do without both. False: there is
-    /// no spare one.
+    /// Flips a bit in the newest checkpoint and empties the state store, so that the next start must do without both. False:
+    /// there is no spare checkpoint.
     ///
     /// # Errors
     /// When the state cannot be read.
@@ -141,14 +141,14 @@ impl SimStorage {
         Ok(row.map(|row| AppliedRow::read(&row)).transpose()?.and_then(|row| row.last()).map(|id| id.index))
     }
 
-    /// Whether the state can be built without the newest snapshot. It cannot when a leader has just sent that one: the log
-    /// begins after it then, and until the next snapshot the state store is its only other copy.
+    /// Whether the state can be rebuilt without the newest checkpoint. It cannot if a leader has just sent that one: the log then
+    /// begins after it, and the state store is its only other copy until the next checkpoint.
     #[must_use]
     pub fn has_spare_snapshot(&self) -> bool {
         let kept = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
         let older = kept.get(1).map(|(row, _)| row.last().map(|id| id.index));
         let purged = self.log().purged.as_ref().map(|id| id.2);
-        // With that defect the log always begins after it, which is to be noticed.
+        // With this defect the log always begins after the newest checkpoint, which the simulator must detect.
         older.is_some_and(|last| last >= purged || defect::has(Defect::PurgedEarly))
     }
 
@@ -173,7 +173,7 @@ impl SimStorage {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes whose storage this is; when it is new, whether its master is joining others.
+    /// Records the owner of this storage and, if the storage is new, whether its master is joining.
     ///
     /// # Errors
     /// When it is another's already.
@@ -204,7 +204,7 @@ impl SimStorage {
     }
 }
 
-/// What a crash took.
+/// What a crash lost.
 #[derive(Clone, Copy, Debug)]
 pub struct Crashed {
     pub entries_lost: u64,

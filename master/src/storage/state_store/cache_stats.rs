@@ -7,18 +7,18 @@ use std::fs::File;
 use std::io::Read;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One question of so many is watched. A prime: what is asked in a rhythm is watched at each of its beats.
+/// One lookup in this many is sampled. It is a prime, so that sampling covers every phase of a periodic access pattern.
 const EVERY: u64 = 251;
 
-/// Questions to the state store since the master began, as far as they were watched.
+/// The sampled state store lookups since the master started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CacheHits {
     pub watched: u64,
-    /// Those that no file was read for.
+    /// The lookups that read no file.
     pub hits: u64,
 }
 
-/// Watches some of the questions to a store.
+/// Samples the lookups in a store.
 #[derive(Debug, Default)]
 pub struct Watch {
     asked: AtomicU64,
@@ -27,7 +27,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Asks. `ask` must read files for nothing else, and on this thread.
+    /// Runs a lookup. `ask` must do its file reads on this thread, and no unrelated ones.
     pub fn of<T>(&self, ask: impl FnOnce() -> T) -> T {
         let turn = self.asked.fetch_add(1, Ordering::Relaxed).is_multiple_of(EVERY);
         let Some(before) = turn.then(read_calls).flatten() else {
@@ -36,7 +36,7 @@ impl Watch {
         let answer = ask();
         if let Some(after) = read_calls() {
             self.watched.fetch_add(1, Ordering::Relaxed);
-            // One is that by which `before` was read.
+            // Reading `before` took one read call.
             self.hits.fetch_add(u64::from(after <= before + 1), Ordering::Relaxed);
         }
         answer
@@ -44,12 +44,12 @@ impl Watch {
 
     pub fn hits(&self) -> CacheHits {
         let hits = self.hits.load(Ordering::Relaxed);
-        // Read last, so that there are never more hits than questions.
+        // Read last, so that there are never more hits than lookups.
         CacheHits { watched: self.watched.load(Ordering::Relaxed), hits }
     }
 }
 
-/// The read calls that this thread has made, this one not among them; None where the kernel does not count them.
+/// The read calls that this thread has made, excluding this one. None if the kernel does not count them.
 fn read_calls() -> Option<u64> {
     let mut text = [0; 512];
     let length = File::open("/proc/thread-self/io").ok()?.read(&mut text).ok()?;

@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Rows in key order.
 pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// An export that has to remember more bytes than this is in a hurry: the longer it takes, the more they become.
+/// An export that retains more bytes than this stops pausing, because its memory grows the longer it takes.
 const PATIENT_BYTES: usize = 32 << 20;
 
 /// About what a pre-image takes in memory besides its key and value, and what a gap takes.
@@ -34,9 +34,9 @@ struct Export {
     cursor: Vec<u8>,
     /// Pre-images of keys at or above the cursor.
     kept: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Of their keys and values.
+    /// The total size of the keys and values in `kept`.
     kept_bytes: usize,
-    /// Ranges that had no rows when the export began, but for those in `kept`: the end, which is not in it, by the start. They do not
+    /// Ranges that had no rows when the export began, except those in `kept`. Maps each start to its exclusive end. They do not
     /// overlap, and none begins below the cursor.
     gaps: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The state has changed since [`Exports::should_give_way`] was last asked.
@@ -47,7 +47,7 @@ struct Export {
 pub enum Piece {
     Rows(Rows),
     End,
-    /// A new state took its place.
+    /// The state was replaced.
     Cancelled,
 }
 
@@ -61,7 +61,7 @@ impl Exports {
         self.active().insert(number, Export::new());
     }
 
-    /// The same, with a row that is not exported as it is at that moment.
+    /// Like `begin`, and atomically reads the row `key`, which the export does not include.
     ///
     /// # Errors
     /// When the store cannot be read.
@@ -110,7 +110,7 @@ impl Exports {
         export.read(kv, max_bytes).inspect_err(|_| drop(active.remove(&number)))
     }
 
-    /// Whether the state has changed since this was last asked, and the export remembers so little that it may take longer.
+    /// Whether the export should pause: the state has changed since the last call, and the export retains little memory.
     pub fn should_give_way(&self, number: u64) -> bool {
         let mut active = self.active();
         let Some(export) = active.get_mut(&number) else { return false };
@@ -127,7 +127,7 @@ impl Export {
         self.kept_bytes + (self.kept.len() + self.gaps.len()) * ENTRY_BYTES
     }
 
-    /// Notes what a key was, before it is changed.
+    /// Saves a key's pre-image before the key is changed.
     fn preserve(&mut self, kv: &dyn Kv, key: &[u8]) -> io::Result<()> {
         if key < self.cursor.as_slice() || self.is_in_a_gap(key) || self.kept.contains_key(key) {
             return Ok(());
@@ -147,7 +147,7 @@ impl Export {
         before.next_back().is_some_and(|(_, end)| key < end.as_slice())
     }
 
-    /// Notes the gap from a key that is absent up to the next row. One that reaches the next gap becomes a part of it.
+    /// Records the gap from an absent key up to the next row. Merges it with the next gap if they touch.
     fn open_gap(&mut self, kv: &dyn Kv, key: &[u8]) -> io::Result<()> {
         let mut later = self.gaps.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
         let mut end = later.next().map_or_else(|| keys::everything().1, |(start, _)| start.clone());
@@ -295,7 +295,7 @@ mod tests {
         }
         let expected = rows(&kv);
         exports.begin(1);
-        // In order as inodes are, and all over the place as names are.
+        // Sequential keys like inodes, and scattered keys like names.
         for number in 0..5003_u16 {
             let scattered = u16::try_from(u32::from(number + 1) * 1237 % 5003).unwrap();
             exports.apply(&kv, numbered(2, [3 + number], Some(b"new"))).unwrap();

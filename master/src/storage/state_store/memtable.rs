@@ -15,31 +15,30 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Bytes of rows that make the writer begin at once, as long as the disk has room. The more they are, the more of the rows are
-/// replaced or removed before sled sees them: answers, which are kept until the client has them, and what lives for a moment
-/// only.
+/// The size in bytes that triggers a flush while the disk has space. The larger it is, the more rows are replaced or removed
+/// before sled sees them: stored responses, which are kept until the client has them, and other short-lived rows.
 const FULL_BYTES: u64 = 12 << 20;
 
 /// The same when the disk is full.
 const LEAST_BYTES: u64 = 64 << 10;
 
-/// What may be in the tables while the disk has no room for it at all. The more it is, the more room there has to be before it can leave.
+/// How many bytes the tables may hold while the disk has no space for them. The more they hold, the more space a flush needs.
 const HELD_BYTES: u64 = 8 << 20;
 
-/// Of what the disk has to spare such a part may make the writer begin: there may be one and a half times as many bytes, and each takes up
-/// to ten, in the file beside the store and in what sled makes of it.
+/// The flush threshold is at most the disk's spare bytes divided by this. A batch may reach 1.5 times the threshold, and each
+/// byte takes up to ten on disk, in the redo journal and in sled.
 const OF_SPARE: u64 = 16;
 
-/// The longest that a row stays in memory alone while there is room for it: what a restart after a kill has to apply again.
+/// The longest time that a row stays only in memory while the disk has space. It bounds the replay after a kill.
 const LONGEST: Duration = Duration::from_secs(5);
 
 /// Between two parts of a batch the writer pauses for as long as the last one took, but no longer than this.
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
-/// To put so many rows into the table one by one takes some milliseconds, and shuts readers out.
+/// Inserting this many rows one by one takes some milliseconds and blocks readers.
 const MANY_ROWS: usize = 10_000;
 
-/// How long is waited for sled to take a part before it is looked whether it has failed.
+/// How long to wait for sled to take a part before checking whether it has failed.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The on-disk state store: a table in memory, and a thread that writes it to sled.
@@ -51,22 +50,22 @@ pub struct Memtable {
 struct MemtableCore {
     store: SledKv,
     tables: RwLock<Tables>,
-    /// Held while rows go from the tables to the store.
+    /// Held while rows are flushed from the tables to the store.
     writing: Mutex<()>,
-    /// How many bytes it has taken of those on their way; None: there are none.
+    /// How many bytes of the current flush the store has taken; None: no flush is running.
     underway: Mutex<Option<u64>>,
-    /// Woken when it has taken a part.
+    /// Notified when the store has taken a part.
     taken: Condvar,
-    /// Where it is owed, what was to leave stays until there is some. The log has it, too.
+    /// While the store waits for free space, unflushed rows stay in memory. The log has them too.
     room: Arc<DiskReserve>,
-    /// The store could not be written: nothing more is taken.
+    /// A write to the store failed: all further writes are refused.
     failed: AtomicBool,
     stop: AtomicBool,
 }
 
-/// How many bytes may have been applied since a batch left before whoever applies more waits, if so many are a `full` one: a
-/// twelfth of it while sled takes the first part, and then three for each four that it has taken. The rest is for what comes
-/// between two batches, so that nobody waits for longer than a part takes.
+/// The backpressure limit: how many bytes may be applied after a flush began before the caller must wait. `full` is the flush
+/// threshold. The limit is a twelfth of it during sled's first part, plus three bytes for every four that sled has taken. The
+/// rest is for writes between two flushes, so that no caller waits longer than one part takes.
 fn most_besides(full: u64, underway: Option<u64>) -> u64 {
     let most = full / 2 * 3;
     underway.map_or(most, |taken| most.min(full / 12 + taken / 4 * 3))
@@ -74,10 +73,10 @@ fn most_besides(full: u64, underway: Option<u64>) -> u64 {
 
 #[derive(Default)]
 struct Tables {
-    /// What was applied since `leaving` left, and its bytes.
+    /// The rows applied since the last flush began, and their size.
     active: WriteSet,
     bytes: u64,
-    /// On its way to the store, and its bytes.
+    /// The rows being flushed to the store, and their size.
     leaving: Arc<WriteSet>,
     leaving_bytes: u64,
 }
@@ -98,7 +97,7 @@ impl Tables {
 }
 
 impl Memtable {
-    /// Puts a table before a store on a disk that has so much room.
+    /// Puts a memtable in front of a store. `room` is the disk's reserve.
     ///
     /// # Errors
     /// When no thread can be started.
@@ -122,7 +121,7 @@ impl Memtable {
         Ok(Self { inner, writer: Some(writer) })
     }
 
-    /// Takes other rows in place of all there are; see [`SledKv::replace`].
+    /// Replaces all rows; see [`SledKv::replace`].
     ///
     /// # Errors
     /// When a row cannot be read or written; then the old rows remain.
@@ -135,7 +134,7 @@ impl Memtable {
         Ok(())
     }
 
-    /// Whether whoever applies more has to wait for room.
+    /// Whether the next write must wait for a flush.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.inner.is_crowded(*self.inner.underway())
@@ -149,7 +148,7 @@ impl Memtable {
                 return Err(io::Error::new(io::ErrorKind::NotConnected, "the state store is closed"));
             }
             if underway.is_none() {
-                // The disk may have less to spare than when the last rows came.
+                // The disk may have less spare space than at the last write.
                 self.hurry();
             }
             underway =
@@ -158,7 +157,7 @@ impl Memtable {
         Ok(())
     }
 
-    /// Applies a batch of very many rows: it becomes the table, once the store has what is in that.
+    /// Applies a very large batch: flushes the active table, then makes the batch the active table.
     fn apply_many(&self, rows: WriteSet) -> io::Result<()> {
         let bytes: u64 = rows.iter().map(|(key, value)| key.len() as u64 + size(value)).sum();
         self.inner.write_out_if_there_is_room()?;
@@ -167,7 +166,7 @@ impl Memtable {
         if tables.active.is_empty() {
             (tables.active, tables.bytes) = (rows, bytes);
         } else {
-            // Somebody else applies, too.
+            // The table still has rows, for example from a concurrent write.
             for (key, value) in rows {
                 tables.put(key, value);
             }
@@ -175,14 +174,14 @@ impl Memtable {
         Ok(())
     }
 
-    /// Has the writer begin now.
+    /// Wakes the writer.
     fn hurry(&self) {
         if let Some(writer) = &self.writer {
             writer.thread().unpark();
         }
     }
 
-    /// Of the questions that the table did not answer.
+    /// The cache hits among the lookups that missed the memtable.
     pub fn cache_hits(&self) -> CacheHits {
         self.inner.store.cache_hits()
     }
@@ -198,11 +197,11 @@ impl Memtable {
     /// When that fails; the store is closed all the same.
     pub fn close(&self) -> io::Result<()> {
         self.inner.stop.store(true, Ordering::Release);
-        // What there is no room for the next start takes from the log.
+        // Rows that the disk has no space for are replayed from the log at the next start.
         let written = self.inner.write_out_if_there_is_room();
         if let Err(error) = &written {
             tracing::error!(%error, "cannot flush the memtable to the state store");
-            // Closing it would call it clean.
+            // Closing the store would mark it clean.
             self.distrust();
             return written;
         }
@@ -225,7 +224,7 @@ impl Drop for Memtable {
 impl MemtableCore {
     fn write_until_stopped(&self) {
         while !self.stop.load(Ordering::Acquire) {
-            // Changes are refused until it has taken what waits for room.
+            // Retry sooner while rows wait for free space, because mutations are refused until they are flushed.
             thread::park_timeout(if self.room.is_owed() { LOOK } else { LONGEST });
             if let Err(error) = self.write_out_if_there_is_room() {
                 tracing::error!(%error, "cannot write the state store");
@@ -234,7 +233,7 @@ impl MemtableCore {
         }
     }
 
-    /// Has the store hold room for what is in the tables.
+    /// Preallocates space in the store for the rows in the tables.
     ///
     /// # Errors
     /// `StorageFull` when there is none; whatever else goes wrong shows when it is written.
@@ -263,7 +262,7 @@ impl MemtableCore {
         }
     }
 
-    /// Writes to the store what was applied before the call, or leaves it where it is if there is no room.
+    /// Flushes the rows applied before the call, or leaves them in memory if the disk has no space.
     fn write_out_if_there_is_room(&self) -> io::Result<()> {
         self.write_out().or_else(|error| {
             self.check()?;
@@ -271,7 +270,7 @@ impl MemtableCore {
         })
     }
 
-    /// Writes to the store what was applied before the call.
+    /// Flushes the rows applied before the call to the store.
     ///
     /// # Errors
     /// `StorageFull` when there is no room: nothing has changed then, and it may be tried again. After any other one nothing more is taken.
@@ -296,13 +295,13 @@ impl MemtableCore {
         self.store.apply_in_parts(&leaving, &mut |taken| {
             let underway = Some(bytes * taken as u64 / rows);
             self.tell(underway);
-            // sled may have given back what it held: it cuts its file where that ends in nothing. (Who closes the store has said so before
-            // he waits for this batch, and only then for the store.)
+            // sled may have released the preallocated blocks, because it truncates unused space at the end of its file. (`close`
+            // sets `stop` before it waits for this batch, and only then waits for the store.)
             while taken < leaving.len() && !self.stop.load(Ordering::Acquire) && self.hold().is_err() {
                 thread::sleep(LOOK);
             }
-            // sled shuts readers out while it takes a part. Without a pause they would get one row between two parts, and an entry
-            // needs hundreds. Who waits for room reads nothing.
+            // sled blocks readers while it takes a part. Without a pause they would get one row between two parts, and an entry
+            // needs hundreds. No pause is needed under backpressure: a blocked caller reads nothing.
             if !self.is_crowded(underway) {
                 thread::sleep(begun.elapsed().min(LONGEST_PAUSE));
             }
@@ -326,7 +325,7 @@ impl MemtableCore {
         self.taken.notify_all();
     }
 
-    /// How many bytes are a full batch.
+    /// The flush threshold in bytes.
     fn full(&self) -> u64 {
         (self.room.spare.load(Ordering::Relaxed) / OF_SPARE).clamp(LEAST_BYTES, FULL_BYTES)
     }
@@ -350,8 +349,8 @@ impl MemtableCore {
     }
 }
 
-/// The rows as they are while the tables are locked: what leaves these for the store is the same in both. (A snapshot that
-/// replaces them all does not wait: this master does not lead then, and answers nobody.)
+/// A consistent view while the tables are locked: rows that are being flushed are equal in the tables and in the store.
+/// (Installing a checkpoint replaces all rows without waiting, but this master is not the leader then and serves no reads.)
 struct Frozen<'a> {
     inner: &'a MemtableCore,
     tables: &'a Tables,
@@ -440,7 +439,7 @@ impl Kv for Memtable {
         let waited = self.inner.room.is_owed();
         let hurries = match self.inner.hold() {
             Ok(()) => bytes >= self.inner.full(),
-            // Changes are refused until the writer has taken this: it is not to sleep its time out.
+            // Mutations are refused until the writer has flushed this, so it must not sleep for its full interval.
             Err(_) => !waited,
         };
         if hurries {
@@ -475,7 +474,7 @@ mod tests {
         Memtable::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(DiskReserve::unlimited())).unwrap()
     }
 
-    /// On a disk of which this says how many bytes are free.
+    /// Opens a memtable on a disk whose free bytes are `free`.
     fn open_with(dir: &std::path::Path, free: &Arc<AtomicU64>) -> Memtable {
         let left = Arc::clone(free);
         let room = DiskReserve::over(dir, 4 << 20, Box::new(move || Ok(left.load(Ordering::Relaxed))));
@@ -544,7 +543,7 @@ mod tests {
         let key = |row: usize| row.to_be_bytes().to_vec();
         kv.apply(&write_set([(key(1), Some(vec![1])), (key(MANY_ROWS), Some(vec![1]))])).unwrap();
         kv.apply(&write_set((0..MANY_ROWS).map(|row| (key(row), (row != 5).then(|| vec![2]))))).unwrap();
-        // It was not put in row by row: what was there before is not beside it.
+        // The batch was not inserted row by row: the earlier rows are no longer in the table.
         assert!(!kv.inner.tables.read().unwrap().active.contains_key(key(MANY_ROWS).as_slice()));
         kv.apply(&write_set([(key(2), Some(vec![3]))])).unwrap();
         let seen = [1, 2, 3, 5, MANY_ROWS].map(|row| kv.get(&key(row)).unwrap());
@@ -562,7 +561,7 @@ mod tests {
         (0..1000).for_each(write);
         kv.inner.room.spare.store(0, Ordering::Relaxed);
         assert!(kv.is_crowded());
-        // Waits for the writer, which is not to sleep until its time has come.
+        // This write waits for the writer, which must wake before its interval ends.
         let begun = Instant::now();
         write(1000);
         assert!(begun.elapsed() < LONGEST / 2);
@@ -584,7 +583,7 @@ mod tests {
         assert!(is_full(&kv.flush().unwrap_err()));
         write(3, 1);
         assert_eq!(kv.get(&[2]).unwrap().map(|value| value.len()), Some(4 << 20));
-        // More than the reserve, and less than that takes: no changes are to come before it has left.
+        // Free space exceeds the reserve but is too little for the rows: mutations stay refused until they are flushed.
         free.store(6 << 20, Ordering::Relaxed);
         assert_eq!(kv.inner.room.look(), SpaceLevel::Short);
         free.store(1 << 40, Ordering::Relaxed);
@@ -630,7 +629,7 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
-        /// Whatever part of the rows is in which table, or in the store, all of them are seen; none older than another.
+        /// Readers see the newest version of every row, whichever table or store holds it.
         #[test]
         fn readers_see_what_was_applied_wherever_it_is(
             batches in prop::collection::vec(
@@ -673,7 +672,7 @@ mod tests {
     fn a_clean_stop_keeps_everything_and_a_kill_a_prefix_of_the_batches() {
         let dir = tempfile::tempdir().unwrap();
         let kv = open(dir.path());
-        // As Store does with a store that is not usable yet.
+        // As startup does with a store that is not usable yet.
         kv.replace(&mut std::iter::empty()).unwrap();
         for number in 0..3_000_u32 {
             let key = number.to_be_bytes().to_vec();
@@ -691,7 +690,7 @@ mod tests {
             let last = (vec![255], Some(key.clone()));
             kv.apply(&write_set([(key, Some(vec![1])), last])).unwrap();
         }
-        // What is in memory alone is lost: the store goes away without close.
+        // Drop the store without closing it: rows that are only in memory are lost.
         drop(kv);
         wait_for_sled(dir.path());
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();

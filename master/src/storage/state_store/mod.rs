@@ -28,7 +28,7 @@ pub enum StateStore {
     Sim(Arc<SimStorage>),
 }
 
-/// Where the store keeps what was applied last.
+/// The key under which the store records the last applied entry.
 pub(crate) fn applied_key() -> Vec<u8> {
     vec![keys::tag::RAFT]
 }
@@ -61,7 +61,7 @@ impl StateStore {
         applied_in(self.inner())
     }
 
-    /// Takes a snapshot's state in place of the present one; None: the empty state from before the first entry.
+    /// Replaces the state with a checkpoint's. None: the empty state from before the first entry.
     ///
     /// # Errors
     /// When the snapshot is damaged or the store cannot be written; a restart then finds the old state, or none.
@@ -105,7 +105,7 @@ impl StateStore {
         }
     }
 
-    /// Whether to apply more takes a wait.
+    /// Whether the next write must wait for a flush.
     pub(crate) fn is_crowded(&self) -> bool {
         match self {
             Self::Disk(store) => store.is_crowded(),
@@ -114,7 +114,7 @@ impl StateStore {
         }
     }
 
-    /// How often the cache of the store on disk answers; nothing for one in memory.
+    /// The cache hits of the store on disk; zero for a simulated one.
     pub fn cache_hits(&self) -> CacheHits {
         match self {
             Self::Disk(store) => store.cache_hits(),

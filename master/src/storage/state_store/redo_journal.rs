@@ -22,7 +22,7 @@ const UNFINISHED: &str = "PARTS.tmp";
 const END: u32 = u32::MAX;
 const REMOVED: u32 = u32::MAX;
 
-/// Puts the rows beside a store.
+/// Writes the journal into a store's directory.
 ///
 /// # Errors
 /// When there is no room, most often; then there is no file.
@@ -32,7 +32,7 @@ pub fn put(dir: &Path, writes: &WriteSet) -> io::Result<()> {
     written.inspect_err(|_| drop(fs::remove_file(&path)))
 }
 
-/// The rows beside a store that it may lack; empty if there are none.
+/// Reads the journal: the rows that the store may lack. Empty if there is no journal.
 ///
 /// # Errors
 /// When the file cannot be read or is damaged: what the store lacks is not known.
@@ -45,7 +45,7 @@ pub fn find(dir: &Path) -> io::Result<WriteSet> {
     }
 }
 
-/// The store has them all.
+/// Removes the journal, once the store has all its rows.
 ///
 /// # Errors
 /// When the file cannot be removed.

@@ -21,16 +21,16 @@ use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// Rows that sled takes at once: it shuts readers out meanwhile, some 5 µs for each.
+/// Rows per sled batch. sled blocks readers during a batch, about 5 µs for each row.
 const PART_ROWS: usize = 500;
-/// What sled adds to its file for each byte of a row, and for each row besides: after some changes it writes a page anew, with the rows
-/// that did not change.
+/// How much sled's file grows for each byte of a row, and for each row besides. After some changes sled rewrites a whole page,
+/// including its unchanged rows.
 const OF_A_BYTE: u64 = 3;
 const OF_A_ROW: u64 = 256;
-/// And what it writes without being asked: the buffer that it fills.
+/// What sled writes besides on its own: the buffer that it is filling.
 const OWN_BYTES: u64 = 512 << 10;
-/// sled lets go of its files on threads of its own, a moment after the last one who had them open. How long that may take, and how often it
-/// is looked.
+/// sled releases its files on its own threads, shortly after the last handle is dropped. The timeout for that, and the polling
+/// interval.
 const LET_GO: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -41,7 +41,7 @@ struct Note {
     format: u32,
     /// Which `state-N` holds the state; 0: none.
     generation: u64,
-    /// The boot of the machine during which it was opened last.
+    /// The machine's boot id when the store was last opened.
     boot: String,
     clean: bool,
 }
@@ -50,18 +50,18 @@ const FORMAT: u32 = 1;
 
 struct Opened {
     db: sled::Db,
-    /// The file in which sled has all but very long rows.
+    /// sled's main file, which holds all but very long rows.
     file: fs::File,
     ends: Ends,
     generation: u64,
 }
 
-/// The greatest key of each table, by its first byte, or a greater one. Most of what is not there is looked for behind it: the answer to
-/// a request that is new, attributes of what was made lately, whatever is in a table that is empty. sled need not be asked for that.
+/// An upper bound for the keys of each table, by the table's first byte. Lookups beyond it skip sled. Most misses lie there: the
+/// stored response of a new request, attributes of a recently created inode, any key of an empty table.
 struct Ends(RwLock<BTreeMap<u8, Vec<u8>>>);
 
 impl Ends {
-    /// As the store is now.
+    /// Reads the current bounds from the store.
     fn of(db: &sled::Db) -> io::Result<Self> {
         let mut ends = BTreeMap::new();
         let mut last = db.last().map_err(sled_error)?;
@@ -73,7 +73,7 @@ impl Ends {
         Ok(Self(RwLock::new(ends)))
     }
 
-    /// Whether there is certainly nothing from one key up to another.
+    /// Whether the range between two keys is certainly empty.
     fn lack(&self, from: &[u8], to: &[u8]) -> bool {
         let Some(table) = from.first().copied() else { return false };
         let is_one_table =
@@ -82,7 +82,7 @@ impl Ends {
     }
 }
 
-/// Whether a key is behind the end of its table.
+/// Whether a key is beyond the end of its table.
 fn is_behind(ends: &BTreeMap<u8, Vec<u8>>, key: &[u8]) -> bool {
     key.first().is_some_and(|table| ends.get(table).is_none_or(|end| end.as_slice() < key))
 }
@@ -97,7 +97,7 @@ pub struct SledKv {
 }
 
 fn boot_id() -> String {
-    // Without one no store is believed after an unclean stop, which is slow but right.
+    // Without a boot id no store is trusted after an unclean stop, which is slow but correct.
     RealDisk.machine()
 }
 
@@ -112,12 +112,12 @@ fn sled_error(error: sled::Error) -> io::Error {
     }
 }
 
-/// Whether somebody has the store open. sled says it in words alone.
+/// Whether the store is open elsewhere. sled reports that only in the error's text.
 fn is_locked(error: &io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-/// sled asserts what it expects of its files; a damaged one must cost a rebuild, not the process.
+/// Catches panics: sled asserts on its files' contents, and a damaged file must cause a rebuild, not end the process.
 fn guarded<T>(act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     std::panic::catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::InvalidData, "state store: its files are damaged"))
@@ -129,7 +129,7 @@ fn closed() -> io::Error {
 }
 
 impl SledKv {
-    /// Opens the store; `Err(reason)` inside when it is missing or not to be believed, and then it is empty and must be
+    /// Opens the store. The inner result is `Err(reason)` if the store is missing or untrusted. It is then empty and must be
     /// filled with [`SledKv::replace`].
     ///
     /// # Errors
@@ -174,7 +174,7 @@ impl SledKv {
             }
         };
         store.remove_all_but(opened.generation)?;
-        // An unusable store is named only once it was filled: a stop before that must not leave an empty one believed.
+        // `STATE` names an unusable store only once it is filled, so that a crash before that leaves no empty store trusted.
         store.note(if usable.is_ok() { opened.generation } else { 0 }, false)?;
         *store.opened.write().unwrap_or_else(PoisonError::into_inner) = Some(opened);
         Ok((store, usable))
@@ -201,7 +201,7 @@ impl SledKv {
         Ok(Opened { db, file, ends, generation })
     }
 
-    /// Carries out what sled had only a part of when the process was killed.
+    /// Replays the redo journal, to complete a batch that a kill interrupted.
     fn finish(&self, opened: &Opened) -> io::Result<()> {
         let dir = self.path(opened.generation);
         let writes = redo_journal::find(&dir)?;
@@ -230,12 +230,12 @@ impl SledKv {
         self.with_opened(|opened| act(&opened.db))
     }
 
-    /// What only reads.
+    /// Runs a read, and samples it for the cache statistics.
     fn ask<T>(&self, ask: impl FnOnce(&Opened) -> io::Result<T>) -> io::Result<T> {
         self.questions.of(|| self.with_opened(ask))
     }
 
-    /// How often the cache had what was asked for.
+    /// The cache hits among the sampled lookups.
     pub fn cache_hits(&self) -> CacheHits {
         self.questions.hits()
     }
@@ -253,7 +253,7 @@ impl SledKv {
         result
     }
 
-    /// Takes other rows in place of all there are. Until it returns, the old ones are what a restart would find.
+    /// Replaces all rows. Until it returns, a restart would find the old ones.
     ///
     /// # Errors
     /// When a row cannot be read or written; then the old rows remain.
@@ -277,7 +277,7 @@ impl SledKv {
             }
         }
         fresh.db.apply_batch(batch).map_err(sled_error)?;
-        // To the page cache: a kill must not take a part of what the note calls complete.
+        // Flush to the page cache, so that a kill loses no part of a store that `STATE` calls complete.
         fresh.db.flush().map_err(sled_error)?;
         let fresh = Opened { ends: guarded(|| Ends::of(&fresh.db))?, ..fresh };
         self.note(next, false)?;
@@ -286,31 +286,31 @@ impl SledKv {
         self.remove_all_but(next)
     }
 
-    /// Makes the next start build the store again: it has failed.
+    /// Marks the store as failed, so that the next start rebuilds it.
     pub fn distrust(&self) {
         if self.opened.read().unwrap_or_else(PoisonError::into_inner).is_none() {
-            // Closed, and what came too late was refused: nothing has failed.
+            // The store is closed and refused a late call. That is not a failure.
             return;
         }
         self.note_failure();
     }
 
     fn note_failure(&self) {
-        // Without a note it is not believed either, and that takes no room.
+        // A store without `STATE` is not trusted either, and removing the file needs no free space.
         let noted = self.note(0, false).or_else(|_| fs::remove_file(self.dir.join("STATE")));
         if let Err(error) = noted {
             tracing::error!(%error, "cannot record that the state store has failed");
         }
     }
 
-    /// Sees to it that sled has blocks for so many rows that it has not taken yet, and their bytes.
+    /// Preallocates blocks in sled's file for `rows` unwritten rows that total `bytes`.
     ///
     /// # Errors
     /// `StorageFull` when there is no room for them.
     pub fn hold(&self, room: &DiskReserve, rows: u64, bytes: u64) -> io::Result<()> {
         self.with_opened(|opened| {
             let written = opened.file.metadata()?.len();
-            // The log can use what the state store must leave.
+            // Leave some free space for the log.
             room.hold(
                 &opened.file,
                 written + OWN_BYTES + rows * OF_A_ROW + bytes * OF_A_BYTE,
@@ -319,7 +319,7 @@ impl SledKv {
         })
     }
 
-    /// [`Kv::apply`] that tells, of a long batch, how many rows are taken so far.
+    /// [`Kv::apply`] that reports to `taken` how many rows of a long batch are written so far.
     ///
     /// # Errors
     /// As that.
@@ -329,19 +329,19 @@ impl SledKv {
                 return take(opened, writes);
             }
             let dir = self.path(opened.generation);
-            // A kill must not take what came before and leave the file.
+            // Flush first: a kill must not lose earlier batches and keep the journal.
             opened.db.flush().map_err(sled_error)?;
             if let Err(error) = redo_journal::put(&dir, writes) {
                 tracing::debug!(%error, "cannot write the redo journal; applying the batch in one step");
-                // The disk is full by now, most often, and with the flush sled may have cut its file and given back what
-                // was held for the batch. Who is told so sees to it that there is room again.
+                // Usually the disk is full by now, and in the flush sled may have truncated its file and released the blocks
+                // preallocated for the batch. The callback reserves space again.
                 taken(0);
                 return take(opened, writes);
             }
             take_in_parts(opened, writes, taken)?;
             redo_journal::remove(&dir)
         });
-        // Of a batch that failed there may be a part.
+        // A failed batch may be partly applied.
         applied.inspect_err(|_| self.distrust())
     }
 
@@ -377,20 +377,20 @@ fn sync_tree(dir: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Takes rows at once: a kill leaves all or none of them.
+/// Writes rows atomically: a kill leaves all or none of them.
 fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)>) -> io::Result<()> {
     let mut batch = sled::Batch::default();
     let mut ends = opened.ends.0.write().unwrap_or_else(PoisonError::into_inner);
     for (key, value) in rows {
         match value {
             Some(value) => {
-                // Before it is there: from then on it is looked for.
+                // Raise the bound before the row is written, so that lookups find it.
                 if let Some(table) = key.first().copied().filter(|_| is_behind(&ends, key)) {
                     ends.insert(table, key.to_vec());
                 }
                 batch.insert(key.as_slice(), value.as_slice());
             }
-            // It came and went before sled heard of it.
+            // The row was created and removed before it reached sled.
             None if is_behind(&ends, key) => {}
             None => batch.remove(key.as_slice()),
         }
@@ -399,8 +399,8 @@ fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)
     opened.db.apply_batch(batch).map_err(sled_error)
 }
 
-/// Takes rows so that readers wait for a few of them at most, and tells how many it has after each part. When it returns a kill leaves them
-/// all.
+/// Writes rows in parts, so that readers wait for one part at most, and reports the count after each part. Once it returns, all
+/// rows survive a kill.
 fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize)) -> io::Result<()> {
     let (mut rows, mut count) = (writes.iter(), 0);
     while count < writes.len() {
@@ -465,7 +465,7 @@ impl Kv for SledKv {
         self.with(|db| db.flush().map(drop).map_err(sled_error))
     }
 
-    /// What is written meanwhile its owner has in front of it: see `memtable.rs`.
+    /// The memtable keeps concurrent writes in front of the store: see `memtable.rs`.
     fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
         look(self);
     }
@@ -502,7 +502,7 @@ mod tests {
             store.get(&key(row * 7919 % ROWS)).unwrap();
         }
         let far = store.cache_hits();
-        // sled keeps more than it was told to, but by far not all.
+        // sled caches more than its configured capacity, but far from everything.
         assert!(far.watched >= 79 && far.hits + 8 < far.watched, "{far:?}");
         for _ in 0..ROWS {
             store.get(&key(1)).unwrap();
@@ -596,7 +596,7 @@ mod tests {
     fn who_looks_after_room_is_asked_before_a_long_batch_is_taken_at_once() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
-        // In the way of the file beside the store.
+        // A directory of this name makes writing the redo journal fail.
         fs::create_dir(dir.path().join("state-1/PARTS.tmp")).unwrap();
         let rows = write_set((0..2_000_u32).map(|key| (key.to_be_bytes().to_vec(), Some(vec![1]))));
         let mut told = Vec::new();
@@ -605,7 +605,7 @@ mod tests {
         assert_eq!((told, there()), (vec![(0, false)], true));
     }
 
-    /// As a kill leaves it that came between two parts of a batch.
+    /// Leaves the store as a kill between two parts of a batch would.
     fn killed_between_parts(dir: &Path) -> WriteSet {
         let (store, _) = SledKv::open(dir, CACHE).unwrap();
         store.replace(&mut (0..2_000_u32).map(|key| Ok((key.to_be_bytes().to_vec(), vec![1])))).unwrap();
