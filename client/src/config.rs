@@ -9,35 +9,35 @@ use std::time::Duration;
 /// The settings of one client. [`crate::settings`] reads them from `client.toml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientConfig {
-    /// The masters' addresses, `host:port`. One that answers is enough: it names the leader.
+    /// The masters' addresses, `host:port`. One reachable master is enough, because it names the leader.
     pub masters: Vec<String>,
     /// What `dfs status` shows for this client.
     pub name: String,
     /// The machine it runs on; decides which replica is local.
     pub host: String,
-    /// Only this cluster will do; empty: whichever answers.
+    /// The required cluster id. Empty: accept any cluster.
     pub cluster_id: String,
-    /// The certificate of the cluster's authority, PEM: with it everything that is said is encrypted.
+    /// The cluster's CA certificate (PEM). If it is set, all traffic is encrypted.
     pub authority_file: Option<PathBuf>,
-    /// Memory for bytes that are not committed yet, in bytes.
+    /// Memory for uncommitted data, in bytes.
     pub write_memory: u64,
-    /// Memory for bytes that were read, in bytes.
+    /// Size of the read cache, in bytes.
     pub read_cache: u64,
-    /// How far ahead of a sequential reader bytes are fetched, in bytes.
+    /// The readahead limit for a sequential reader, in bytes.
     pub readahead: u64,
-    /// Whether chunks that lie on this machine are read without their daemon.
+    /// Whether chunks on this machine are read directly from their files (short-circuit reads).
     pub local_reads: bool,
     /// How long an operation may wait for the cluster; `None`: for ever.
     pub operation_timeout: Option<Duration>,
     /// How long the first connect may take.
     pub connect_timeout: Duration,
-    /// How long an append may make no progress before the chunk is given up.
+    /// How long an append may stall before its chunk is abandoned.
     pub append_progress: Duration,
     /// Reading leaves the access time alone.
     pub noatime: bool,
     /// Listing leaves the access time of directories alone.
     pub nodiratime: bool,
-    /// A close through a mount waits until what was written is durable, however well everything goes.
+    /// A close through a mount always waits until the written data is durable, even if the cluster is healthy.
     pub flush_on_close: bool,
     /// Changes of names and attributes are durable when they return, as with mount(8)'s `dirsync`.
     pub sync_names: bool,
@@ -67,10 +67,10 @@ impl Default for ClientConfig {
 }
 
 impl ClientConfig {
-    /// The network as these settings say: with TLS, or as it is.
+    /// Returns the environment with TLS if these settings ask for it, and otherwise unchanged.
     ///
     /// # Errors
-    /// When the authority's certificate cannot be read or is none.
+    /// When the CA certificate cannot be read or is invalid.
     pub fn secured(&self, env: Env) -> io::Result<Env> {
         let Some(path) = &self.authority_file else { return Ok(env) };
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));

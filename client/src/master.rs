@@ -6,7 +6,7 @@ use dfs_proto::v1::{self, Cred, Timestamp};
 use dfs_proto::{FsResult, InodeNo, SessionId};
 use tokio::sync::watch;
 
-/// The cluster's policy for new chunks, as the master's welcome named it.
+/// The cluster's policy for new chunks, from the master's welcome message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Defaults {
     /// How many replicas a chunk has unless its file's policy says otherwise.
@@ -19,11 +19,11 @@ pub struct Defaults {
 /// number, and bounds every wait by the operation time-out.
 #[async_trait]
 pub trait Master: Send + Sync + 'static {
-    /// Carries out a change other than a commit, exactly once. The answer is never `Body::Failure`: that becomes the error.
+    /// Applies a mutation other than a commit, exactly once. A `Body::Failure` response is returned as the error.
     async fn mutate(&self, cred: &Cred, change: v1::mutation::Op) -> FsResult<v1::answer::Body>;
 
-    /// Makes stored bytes part of a file. `last_for`: changes that come after them, of which programs were told, and for which nothing else
-    /// of the file has to be committed: they may be sent with this.
+    /// Makes stored data part of a file. `last_for`: asynchronous metadata operations that wait for this commit and for
+    /// no later one of the file. They may be sent with it.
     async fn commit(
         &self,
         cred: &Cred,
@@ -31,11 +31,11 @@ pub trait Master: Send + Sync + 'static {
         last_for: &[QueuePosition],
     ) -> FsResult<v1::answer::Body>;
 
-    /// The bytes of an inode that a change comes after of which its program was told are committed, and it is like this since; or they
-    /// are lost: then the change is not to be made.
+    /// Reports on the data that an asynchronous metadata operation waits for. `Ok`: it is committed, and these are the
+    /// inode's attributes. `Err`: it is lost, and the operation must not be applied.
     fn followed(&self, ino: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>);
 
-    /// Asks a question. The answer is never `Body::Failure`.
+    /// Sends a query. The response is never `Body::Failure`.
     async fn query(&self, cred: &Cred, question: v1::query::Op) -> FsResult<v1::answer::Body>;
 
     /// An ephemeral operation: opens, locks, seals. The answer is never `Body::Failure`.
@@ -44,7 +44,7 @@ pub trait Master: Send + Sync + 'static {
     /// The time in the master's clock, for write times.
     fn now(&self) -> Timestamp;
 
-    /// The session as it is now.
+    /// The current session.
     fn session(&self) -> SessionId;
 
     /// The cluster's policy for new chunks.

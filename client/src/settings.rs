@@ -8,12 +8,12 @@ use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where the settings are unless a program is told otherwise.
+/// The default path of the settings file.
 pub const DEFAULT_PATH: &str = "/etc/dfs/client.toml";
 /// The environment variable with the masters' addresses, separated by commas.
 pub const MASTERS_VARIABLE: &str = "DFS_MASTERS";
 
-/// The environment variable with the file of the authority's certificate; empty: nothing is encrypted.
+/// The environment variable with the path of the CA certificate. Empty: no encryption.
 pub const AUTHORITY_VARIABLE: &str = "DFS_AUTHORITY";
 
 /// Why the settings cannot be used. One line, fit for the user; exit status 2.
@@ -51,7 +51,7 @@ struct File {
     flush_on_close: Option<bool>,
 }
 
-/// The settings from `path`, or from [`DEFAULT_PATH`] when there is one, under those of the environment.
+/// Loads the settings from `path`, or from [`DEFAULT_PATH`] if that exists. The environment overrides them.
 ///
 /// # Errors
 /// When a named file cannot be read, has an unknown key or a value that makes no sense, or no master is named anywhere.
@@ -59,7 +59,7 @@ pub fn load(env: &Env, path: Option<&Path>) -> Result<ClientConfig, SettingsErro
     load_with(env, path, std::env::var(MASTERS_VARIABLE).ok().as_deref())
 }
 
-/// As [`load`], with the masters of a command line or of the environment given; empty or `None`: the file's.
+/// As [`load`], with `masters` from the command line or the environment. If it is empty or `None`, the file's apply.
 ///
 /// # Errors
 /// As [`load`].
@@ -77,7 +77,7 @@ pub fn load_with(
             })?;
             parse(place, &text)?
         }
-        // Only the default file may be missing: a file that was named is meant.
+        // Only the default file may be missing. A file that the user named must exist.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && path.is_none() => {
             ClientConfig::default()
         }
@@ -90,7 +90,7 @@ pub fn load_with(
         config.authority_file = Some(path.into()).filter(|path: &PathBuf| !path.as_os_str().is_empty());
     }
     if let Some(file) = &mut config.authority_file {
-        // A mount goes to another directory before it connects.
+        // A mount changes its working directory before it connects.
         *file =
             std::path::absolute(&*file).map_err(|cause| SettingsError::Read { path: file.clone(), cause })?;
         config.secured(env.clone()).map_err(SettingsError::Authority)?;
@@ -104,7 +104,7 @@ pub fn load_with(
     Ok(config)
 }
 
-/// Addresses separated by commas; `place` is where they stood, for the error.
+/// Parses comma-separated addresses. `place` names their source in the error message.
 ///
 /// # Errors
 /// When one of them is not `host:port`.
@@ -166,7 +166,7 @@ fn check_address(address: &str, place: &str) -> Result<String, SettingsError> {
     }
 }
 
-/// TOML's errors draw the place over several lines; ours take one.
+/// Formats a TOML error on one line. The parser's own message takes several.
 fn one_line(text: &str, error: &toml::de::Error) -> String {
     let cause = error.message().replace('\n', " ");
     match error.span() {

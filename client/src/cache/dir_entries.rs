@@ -15,19 +15,19 @@ use dfs_proto::{InodeNo, cookie};
 use lru::LruCache;
 use std::collections::BTreeMap;
 
-/// Entries of all directories together, each directory counted as one more; those of the least recently used go first. At some 130
-/// bytes each this is 68 MB.
+/// Limit on the entries of all directories; each directory counts as one more. Eviction is LRU, by directory. At about
+/// 130 bytes per entry this is 68 MB.
 const ENTRIES_MAX: usize = 524_288;
-/// Entries of one directory; beyond, the rest of it is the master's to list, and each new name his to look for.
+/// Limit on the entries of one directory. Beyond it, the master lists the rest and looks up each new name.
 pub const ENTRIES_OF_ONE_MAX: usize = 262_144;
-/// Up to so many names of a directory are asked for so that all are known.
+/// The client fetches at most this many names of a directory in order to cache it completely.
 pub const ENTRIES_LEARNED_MAX: usize = 65_536;
-/// Directories in which an inode is looked for.
+/// How many recently used directories are searched for an inode.
 const LATELY: usize = 32;
 /// Nothing follows this cookie.
 const END: u64 = u64::MAX;
 
-/// What a name stands for.
+/// The inode that a name refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryTarget {
     ino: InodeNo,
@@ -43,13 +43,13 @@ impl From<&Attr> for EntryTarget {
 struct Directory {
     version: u64,
     term: LeaseTerm,
-    /// None is missing up to this cookie. Those behind it are right, but there may be more.
+    /// The entries are complete up to this cookie. Later ones are correct, but some may be missing.
     upto: u64,
     entries: BTreeMap<(u64, Bytes), EntryTarget>,
 }
 
 impl Directory {
-    /// Those from a cookie on.
+    /// The entries from a cookie on.
     fn from(&self, cookie: u64) -> impl Iterator<Item = (&(u64, Bytes), &EntryTarget)> {
         self.entries.range((cookie, Bytes::new())..)
     }
@@ -59,7 +59,7 @@ impl Directory {
         same.find(|key| key.1 == name)
     }
 
-    /// It counts as one more than it has.
+    /// The number of entries, plus one for the directory.
     fn weight(&self) -> usize {
         self.entries.len() + 1
     }
@@ -67,7 +67,7 @@ impl Directory {
 
 /// The cached entries of the most recently used directories.
 pub struct DirEntries {
-    /// What the cluster makes cookies with. Who is not told lists nothing from here, and any other key will do.
+    /// The cluster's cookie hash key. Without it no listing is served from here, and any key works for lookups.
     hash_key: Option<[u8; 16]>,
     dirs: LruCache<InodeNo, Directory>,
     weight: usize,
@@ -83,12 +83,12 @@ impl DirEntries {
         cookie::of_name(&self.hash_key.unwrap_or_default(), name)
     }
 
-    /// This client made a directory, which has this version and is empty.
+    /// Records an empty directory that this client created.
     pub fn made(&mut self, dir: InodeNo, version: u64, term: LeaseTerm) {
         self.listed(dir, (version, term), 0, &DirPage { entries: Vec::new(), end: true });
     }
 
-    /// This page follows a cookie in a directory of this version.
+    /// Caches the page that follows the cookie `after` in this version of the directory.
     pub fn listed(&mut self, dir: InodeNo, (version, term): (u64, LeaseTerm), after: u64, page: &DirPage) {
         if self.dirs.peek(&dir).is_some_and(|known| (known.version, known.term) != (version, term)) {
             self.forget(dir);
@@ -106,7 +106,7 @@ impl DirEntries {
         known.upto = known.upto.max(if page.end { END } else { last });
         for (entry, cookie) in page.entries.iter().zip(cookies) {
             let named = EntryTarget { ino: InodeNo(entry.ino), kind: entry.kind() };
-            // A copy: one name that is left does not keep the memory of its page.
+            // Copy the name, so that one surviving entry does not pin the whole page in memory.
             let before = known.entries.insert((cookie, Bytes::copy_from_slice(&entry.name)), named);
             self.weight += usize::from(before.is_none());
         }
@@ -121,14 +121,14 @@ impl DirEntries {
         }
     }
 
-    /// The cookie behind which something of a directory is not known; None: all of it is.
+    /// The cookie after which a directory's entries are not cached. None: all of them are cached.
     #[must_use]
     pub fn unknown_after(&self, dir: InodeNo, term: LeaseTerm) -> Option<u64> {
         let known = self.dirs.peek(&dir).filter(|known| known.term == term);
         known.map_or(Some(0), |known| (known.upto != END).then_some(known.upto))
     }
 
-    /// This client removed a name, made one, or both, in a directory, which has this version now.
+    /// Applies this client's removal or creation of a name, or both. `version`: the directory's new version.
     pub fn changed(
         &mut self,
         dir: InodeNo,
@@ -153,14 +153,14 @@ impl DirEntries {
         self.make_room();
     }
 
-    /// Something else happened to a directory.
+    /// Drops a directory's cached entries.
     pub fn forget(&mut self, dir: InodeNo) {
         self.weight -= self.dirs.pop(&dir).map_or(0, |known| known.weight());
     }
 
-    /// In which term it may be believed that a directory has no such name, if that is known. A name that no directory can have
-    /// is the master's to refuse, and what every directory has without listing it is his to find: whoever comes with a
-    /// directory's file handle asks for `..`.
+    /// Negative lookup: the lease term in which the directory is known to lack this name. The master must reject
+    /// overlong names, and must resolve `.` and `..`, which no listing holds. A caller that starts from a directory's
+    /// file handle looks up `..`.
     #[must_use]
     pub fn lacks(&mut self, dir: InodeNo, name: &[u8]) -> Option<LeaseTerm> {
         if name.len() > NAME_MAX || matches!(name, b"." | b"..") {
@@ -171,7 +171,7 @@ impl DirEntries {
         known.key(cookie, name).is_none().then_some(known.term)
     }
 
-    /// Which directory has a name for this inode, if it is one of those that were used lately.
+    /// A recently used directory that has an entry for this inode.
     #[must_use]
     pub fn home_of(&self, ino: InodeNo) -> Option<InodeNo> {
         let dirs = self.dirs.iter().take(LATELY);
@@ -179,8 +179,8 @@ impl DirEntries {
         all.by_ref().take(ENTRIES_LEARNED_MAX).find(|(_, found)| *found == ino).map(|(home, _)| home)
     }
 
-    /// The entries that follow a cookie, as the master would list them, without their attributes, and in which term that may be believed. At
-    /// most `max`, but never only some of those that share a cookie.
+    /// The entries that follow a cookie, in the master's order and without attributes, and the lease term in which they
+    /// are valid. Returns at most `max`, except that entries with the same cookie are never split.
     #[must_use]
     pub fn page(&mut self, dir: InodeNo, after: u64, max: usize) -> Option<(DirPage, LeaseTerm)> {
         self.hash_key?;
@@ -217,7 +217,7 @@ mod tests {
         Bytes::from(number.to_string())
     }
 
-    /// As the master has it.
+    /// The directory as the master stores it.
     #[derive(Default)]
     struct Model {
         version: u64,
@@ -243,11 +243,11 @@ mod tests {
         Make(u64),
         Remove(u64),
         Rename(u64, u64),
-        /// Whoever reads the directory from a cookie on that this name has.
+        /// Lists the directory from this name's cookie on.
         List(Option<u64>, usize),
-        /// Lists where something is missing.
+        /// Lists the directory from where the cached prefix ends.
         Learn(usize),
-        /// Somebody else makes a name, without a lease for this client meanwhile.
+        /// Another client creates a name while this client has no lease.
         Others(u64),
     }
 

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a change may still happen whose answer nobody waits for any more: longer than the master works on one, and
-/// longer than a request is tried.
+/// How long an abandoned mutation may still take effect. It exceeds both the master's processing time and the retry
+/// period of a request.
 const AFTERMATH: Duration = Duration::from_secs(90);
 
-/// What a change touches: inodes, and names in directories (and with them the directories).
+/// What a mutation touches: inodes, and names together with their directories.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
     pub inos: Vec<InodeNo>,
@@ -26,7 +26,7 @@ impl Touched {
         Self::default().and_name(dir, name)
     }
 
-    /// And this, if there is something.
+    /// Adds an inode, if one is given.
     #[must_use]
     pub fn and(mut self, ino: Option<InodeNo>) -> Self {
         self.inos.extend(ino);
@@ -44,7 +44,7 @@ impl Touched {
 struct Mutation {
     id: u64,
     touched: Touched,
-    /// Nobody waits for its answer: until when it counts.
+    /// Set when the mutation is abandoned: when it expires.
     until: Option<Duration>,
 }
 
@@ -62,12 +62,12 @@ pub struct InFlightMutations {
 }
 
 impl InFlightMutations {
-    // Every change is a single step: a poisoned list is whole.
+    // Every update is a single step, so a poisoned list is consistent.
     fn lock(&self) -> MutexGuard<'_, MutationList> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A change begins.
+    /// Registers a mutation.
     pub fn begin(&self, touched: Touched) -> u64 {
         let mut all = self.lock();
         all.next += 1;
@@ -77,14 +77,14 @@ impl InFlightMutations {
         id
     }
 
-    /// What a change did is known.
+    /// Removes a mutation whose outcome is known.
     pub fn end(&self, id: u64) {
         let mut all = self.lock();
         all.doubts.retain(|doubt| doubt.id != id);
         self.count.store(all.doubts.len(), Ordering::SeqCst);
     }
 
-    /// Nobody will ever know what a change did.
+    /// Marks a mutation as abandoned: its outcome will never be known.
     pub fn give_up(&self, id: u64, now: Duration) {
         let mut all = self.lock();
         for doubt in all.doubts.iter_mut().filter(|doubt| doubt.id == id) {
@@ -92,17 +92,17 @@ impl InFlightMutations {
         }
     }
 
-    /// Whether there is none: then nobody need know what time it is.
+    /// Whether the list is empty. The caller can then skip reading the clock.
     pub fn is_empty(&self) -> bool {
         self.count.load(Ordering::SeqCst) == 0
     }
 
-    /// Whether an inode is touched by a change under way.
+    /// Whether an in-flight mutation touches an inode.
     pub fn touches(&self, ino: InodeNo, now: Duration) -> bool {
         self.any(now, |touched| touched.inos.contains(&ino))
     }
 
-    /// Whether a name is.
+    /// Whether an in-flight mutation touches a name.
     pub fn touches_name(&self, dir: InodeNo, name: &[u8], now: Duration) -> bool {
         self.any(now, |touched| touched.names.iter().any(|(of, one)| *of == dir && one == name))
     }

@@ -34,21 +34,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Locks that lookups of different inodes share.
+/// Number of lock shards. Lookups of different inodes may share one.
 const SHARDS: usize = 16;
-/// Stamps of changes; inodes that share one only lose a chance to be cached.
+/// Number of mutation stamps. Inodes that share a stamp only lose a chance to be cached.
 const STAMPS: usize = 4096;
 
-/// Taken before a question is asked; says which answers may be kept.
+/// Taken before a query is sent. Decides whether the response may be cached.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket {
     taken: u64,
-    /// When the master looked at what it answered.
+    /// When the master read the state in its response.
     seen: Option<Seen>,
 }
 
 impl Ticket {
-    /// The answer has come, and the master looked then; None: it is not to be believed.
+    /// Records when the master read the state in its response. None: the response is not valid under any lease.
     #[must_use]
     pub const fn at(self, seen: Option<Seen>) -> Self {
         Self { seen, ..self }
@@ -59,18 +59,18 @@ impl Ticket {
 pub struct Cache {
     leases: Arc<Leases>,
     clock: AtomicU64,
-    /// When an own change of the inodes that share a stamp ended last.
+    /// For each stamp, when this client last finished a mutation of an inode that maps to it.
     stamps: Vec<AtomicU64>,
     doubts: InFlightMutations,
     attrs: Vec<Mutex<LruCache<u64, CachedAttr>>>,
     ahead: PendingNameChanges,
-    /// Told of all attributes that are learned.
+    /// Notified when attributes are cached.
     learned: AttrWaiters,
     names: Vec<Mutex<LruCache<(u64, Bytes), CachedName>>>,
     entries: Mutex<DirEntries>,
 }
 
-/// Wakes those who wait for an attribute; costs who learns one a load when nobody does.
+/// Wakes tasks that wait for attributes. Without waiters, a cache update pays only one atomic load.
 #[derive(Default)]
 struct AttrWaiters {
     notify: Notify,
@@ -101,7 +101,7 @@ impl AttrWaiters {
 #[derive(Clone, Copy)]
 struct CachedAttr {
     attr: Attr,
-    /// Under which it is believed.
+    /// The lease term under which the entry is valid.
     term: Option<LeaseTerm>,
 }
 
@@ -110,7 +110,7 @@ struct CachedAttr {
 #[derive(Default)]
 struct PendingNameChanges {
     of: Mutex<HashMap<InodeNo, u64>>,
-    /// So that nobody looks for nothing.
+    /// The size of the map, so that lookups skip the lock when it is empty.
     inodes: AtomicUsize,
 }
 
@@ -139,7 +139,7 @@ impl PendingNameChanges {
         self.inodes.store(of.len(), Ordering::SeqCst);
     }
 
-    // Every change is a single step: a poisoned map is whole.
+    // Every update is a single step, so a poisoned map is consistent.
     fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, u64>> {
         self.of.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -147,7 +147,7 @@ impl PendingNameChanges {
 
 #[derive(Clone, Copy)]
 struct CachedName {
-    /// `None`: there is nothing of that name.
+    /// `None`: a negative entry.
     ino: Option<InodeNo>,
     term: Option<LeaseTerm>,
 }
@@ -168,7 +168,7 @@ pub struct MutationGuard {
 }
 
 impl MutationGuard {
-    /// It is about to be sent.
+    /// Call this just before the mutation is sent.
     #[must_use]
     pub fn begin(cache: &Arc<Cache>, touched: Touched) -> Self {
         Self { cache: Arc::clone(cache), doubt: cache.doubts.begin(touched), answered: false }
@@ -186,7 +186,7 @@ impl Drop for MutationGuard {
 }
 
 impl Cache {
-    /// A cache of at most `entries` attributes and as many names. `hash_key`: what the cluster makes cookies with, if that is told.
+    /// A cache of at most `entries` attributes and as many names. `hash_key`: the cluster's cookie hash key, if known.
     #[must_use]
     pub fn new(leases: Arc<Leases>, entries: usize, hash_key: Option<[u8; 16]>) -> Self {
         let shard = NonZeroUsize::new(entries / SHARDS).unwrap_or(NonZeroUsize::MIN);
@@ -203,61 +203,61 @@ impl Cache {
         }
     }
 
-    /// To be taken before a question is asked.
+    /// Call this before a query is sent.
     #[must_use]
     pub fn ticket(&self) -> Ticket {
         Ticket { taken: self.clock.load(Ordering::SeqCst), seen: None }
     }
 
-    /// Whether a change of an inode by this client is under way.
+    /// Whether this client has a mutation of the inode in flight.
     #[must_use]
     pub fn is_changing(&self, ino: InodeNo) -> bool {
         !self.doubts.is_empty() && self.doubts.touches(ino, self.leases.now())
     }
 
-    /// A change by this client to the inode or to the directory's names has ended: it overtakes every ticket taken so far.
+    /// Records that this client finished a mutation of the inode or its entries. This makes every earlier ticket stale.
     pub fn changed(&self, ino: InodeNo) {
         let now = self.clock.fetch_add(1, Ordering::SeqCst) + 1;
         self.stamps[stamp_of(ino)].fetch_max(now, Ordering::SeqCst);
     }
 
-    /// Keeps the answer to a question.
+    /// Caches the attributes from a query response.
     pub fn put_attr(&self, ticket: &Ticket, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         let term = self.term_of(ticket, ino);
-        // Whether it is kept or not, the master saw this version under the lease.
+        // The master saw this version under the lease, whether or not it is cached.
         self.seen(attr, term);
         let shard = self.attr_shard(ino);
         if self.ahead.of(ino) > 0 {
-            // Asked by whoever commits the bytes: programs know more.
+            // The cached attributes include name changes that wait for a commit. The response does not, so ignore it.
             return;
         }
-        // Looked at under the lock: a change that ends after this finds what is kept, and replaces it.
+        // Checked under the lock: a mutation that ends later finds the cached entry and replaces it.
         if !self.overtaken(ticket.taken, ino) {
             self.replace_attr(shard, CachedAttr { attr: *attr, term });
         } else if shard.peek(&attr.ino).is_some_and(|known| known.attr.version < attr.version) {
-            // Not to be believed, but later than what is known: that never goes back.
+            // Cache it as invalid. It is newer than the cached entry, and the version must never go back.
             self.replace_attr(shard, CachedAttr { attr: *attr, term: None });
         }
     }
 
-    /// Keeps what the answer to this client's own change says.
+    /// Caches the attributes from the response to this client's own mutation.
     pub fn learn(&self, ticket: &Ticket, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
         self.insert_attr(attr, self.term_of(ticket, ino));
     }
 
-    /// This client has changed an inode that it alone may write: this is what it is now.
+    /// Caches the result of a local change to an inode for which this client holds the write lease.
     pub fn did(&self, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
         self.insert_attr(attr, self.leases.term(ino));
     }
 
-    /// This client has changed the names or extended attributes of an inode that it alone may write, and `before` is what it was.
-    /// `after_bytes`: the change waits until bytes of the inode are committed, and [`Cache::names_follow`] says when they are. Answers
-    /// what the inode is now.
+    /// Applies a local change to the names or xattrs of an inode under this client's write lease. `before`: its earlier
+    /// attributes. `after_bytes`: the change waits for the inode's data to be committed, which [`Cache::names_follow`]
+    /// reports. Returns the new attributes.
     pub fn did_beside_bytes(&self, before: &Attr, after_bytes: bool, change: impl FnOnce(&mut Attr)) -> Attr {
         let ino = InodeNo(before.ino);
         self.changed(ino);
@@ -266,7 +266,7 @@ impl Cache {
         if after_bytes {
             self.ahead.add(ino);
         }
-        // The answer to a commit may have come since.
+        // A commit response may have arrived since the caller read `before`.
         let mut attr = shard.peek(&before.ino).map_or(*before, |known| known.attr);
         change(&mut attr);
         shard.put(before.ino, CachedAttr { attr, term });
@@ -275,7 +275,7 @@ impl Cache {
         attr
     }
 
-    /// The bytes are committed, or lost, for which a change of an inode's names has waited. `follows`: it is made now.
+    /// Records that the data that a name change waited for is committed or lost. `follows`: the change now goes ahead.
     pub fn names_follow(&self, ino: InodeNo, follows: bool) {
         let shard = self.attr_shard(ino);
         self.ahead.remove(ino);
@@ -286,25 +286,24 @@ impl Cache {
         }
     }
 
-    /// Keeps the answer to a commit. What programs were told of the inode's names and extended attributes stays, as far as that comes
-    /// after the commit.
+    /// Caches a commit response. Preserves acknowledged name and xattr changes that are ordered after the commit.
     pub fn committed(&self, ticket: &Ticket, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
         let term = self.term_of(ticket, ino);
-        // Names change under this lock, too ([`Cache::did_beside_bytes`]).
+        // Name changes take this lock too ([`Cache::did_beside_bytes`]).
         let mut shard = self.attr_shard(ino);
         let known = match (self.ahead.of(ino), shard.peek(&attr.ino).copied()) {
             (0, Some(later)) if later.attr.version > attr.version => later,
             (0, _) => CachedAttr { attr: *attr, term },
-            // Whoever forgot what programs were told knows only this, and nobody believes it.
+            // The entry with the pending changes is gone. The response lacks them, so cache it as invalid.
             (_, None) => CachedAttr { attr: *attr, term: None },
             (ahead, Some(told)) => {
                 let ctime = [told.attr.ctime, attr.ctime].into_iter().flatten().max_by_key(Timestamp::key);
                 let (nlink, version) = (told.attr.nlink, attr.version + ahead);
                 let bare = attr.bare && told.attr.bare;
                 let attr = Attr { nlink, ctime, version, bare, ..*attr };
-                // What nobody believes any more is asked for again.
+                // An invalidated entry stays invalid, so the next lookup queries the master.
                 CachedAttr { attr, term: term.filter(|_| told.term.is_some()) }
             }
         };
@@ -314,7 +313,7 @@ impl Cache {
         self.learned.tell();
     }
 
-    /// What is kept of an inode counts from this version on, less the changes that come after what is kept.
+    /// Records the inode's version with its lease, not counting name changes that still wait for a commit.
     fn seen(&self, attr: &Attr, term: Option<LeaseTerm>) {
         if let Some(term) = term {
             let ino = InodeNo(attr.ino);
@@ -322,7 +321,8 @@ impl Cache {
         }
     }
 
-    /// This client has removed a name, made one, or both, in a directory that it alone may write, and that has this version now.
+    /// Records a local removal or creation of a name, or both, in a directory under this client's write lease.
+    /// `version`: the directory's new version.
     pub fn did_names(
         &self,
         dir: InodeNo,
@@ -340,7 +340,7 @@ impl Cache {
         self.entries().changed(dir, removed, made.map(|(name, attr)| (name, attr.into())), version);
     }
 
-    /// This client has made a directory that it alone may write.
+    /// Records the local creation of a directory under this client's write lease.
     pub fn did_make_dir(&self, dir: &Attr) {
         let ino = InodeNo(dir.ino);
         if let Some(term) = self.leases.term(ino) {
@@ -348,31 +348,31 @@ impl Cache {
         }
     }
 
-    /// The cookie behind which entries of a directory are not known; None: all of them are.
+    /// The cookie after which a directory's entries are not cached. None: all of them are cached.
     #[must_use]
     pub fn unknown_after(&self, dir: InodeNo) -> Option<u64> {
         self.leases.term(dir).map_or(Some(0), |term| self.entries().unknown_after(dir, term))
     }
 
-    /// The inode changed in a way that the answer did not show: it must be asked again.
+    /// Invalidates the attributes, because the inode changed in a way that the response did not show.
     pub fn forget_attr(&self, ino: InodeNo) {
         self.changed(ino);
-        // The entry stays for its version.
+        // Keep the entry for its version number.
         if let Some(known) = self.attr_shard(ino).peek_mut(&ino.get()) {
             known.term = None;
         }
     }
 
-    /// What this client believed of an inode never was: it goes back to what the master says.
+    /// Drops the entry with its version, because the predicted attributes never took effect at the master.
     pub fn disown_attr(&self, ino: InodeNo) {
         self.changed(ino);
         self.attr_shard(ino).pop(&ino.get());
     }
 
-    /// This client's own change at `time` (in the master's time) added to a directory that many entries, directories
-    /// among them; negative: removed. What is known of the directory is brought up to date, so that a program that makes
-    /// many files in it need not ask after each. It cannot be when another change of the same moment was seen first: an
-    /// answer may hold both then.
+    /// Updates a directory's cached attributes after this client's own mutation at `time` (master clock). The mutation
+    /// added `entries` entries, `dirs` of them directories; negative counts are removals. This saves a query per file
+    /// for a program that creates many. If the cache already shows a change at or after `time`, it may include this one
+    /// too, so the entry is invalidated instead.
     pub fn dir_changed(&self, dir: InodeNo, time: Option<Timestamp>, entries: i64, dirs: i32) {
         self.changed(dir);
         let mut shard = self.attr_shard(dir);
@@ -389,14 +389,14 @@ impl Cache {
         known.attr.ctime = time;
     }
 
-    /// The master was told of this read.
+    /// Applies an atime update that was reported to the master.
     pub fn accessed(&self, read: &TouchItem) {
         if let Some(known) = self.attr_shard(InodeNo(read.ino)).peek_mut(&read.ino) {
             known.attr.was_read(read);
         }
     }
 
-    /// The attributes of an inode and how long they may still be believed.
+    /// The cached attributes of an inode and how long they remain valid.
     #[must_use]
     pub fn attr(&self, ino: InodeNo) -> Option<(Attr, Duration)> {
         let known = *self.attr_shard(ino).get(&ino.get())?;
@@ -404,26 +404,26 @@ impl Cache {
         (!self.is_changing(ino)).then_some((known.attr, left))
     }
 
-    /// The attributes of an inode if they may be believed, for whoever lists many: he has not used them yet.
+    /// The cached attributes of an inode, if valid. For directory listings: it does not count as a use of the entry.
     #[must_use]
     pub fn attr_listed(&self, ino: InodeNo) -> Option<Attr> {
         let known = self.attr_shard(ino).peek(&ino.get()).copied()?;
         (self.leases.lasts(ino, known.term?) && !self.is_changing(ino)).then_some(known.attr)
     }
 
-    /// The attributes of an inode as they were last known, however long ago.
+    /// The last cached attributes of an inode, even if they are no longer valid.
     #[must_use]
     pub fn last_attr(&self, ino: InodeNo) -> Option<Attr> {
         self.attr_shard(ino).peek(&ino.get()).map(|known| known.attr)
     }
 
-    /// Waits until this version of an inode is known.
+    /// Waits until this version of an inode, or a later one, is cached.
     pub async fn knows(&self, ino: InodeNo, version: u64) {
-        // Counted before it looks: whoever learns something and finds nobody waiting, learned it before that.
+        // Register before checking: an update that finds no waiter then precedes the check.
         let _one_more = self.learned.begin();
         loop {
             let mut learned = pin!(self.learned.notify.notified());
-            // From here on nothing is missed.
+            // No notification is missed from here on.
             learned.as_mut().enable();
             if self.last_attr(ino).is_some_and(|known| known.version >= version) {
                 return;
@@ -432,24 +432,24 @@ impl Cache {
         }
     }
 
-    /// Keeps the answer to the question what a name stands for; `None`: nothing.
+    /// Caches a lookup response. `None`: the name does not exist.
     pub fn put_name(&self, ticket: &Ticket, parent: InodeNo, name: &[u8], ino: Option<InodeNo>) {
         let named = CachedName { ino, term: self.term_of(ticket, parent) };
         let mut shard = self.name_shard(parent, name);
-        // Looked at under the lock: a change that ends after this replaces what is kept.
+        // Checked under the lock: a mutation that ends later replaces the cached entry.
         if !self.overtaken(ticket.taken, parent) {
             shard.put((parent.get(), Bytes::copy_from_slice(name)), named);
         }
     }
 
-    /// What a name stands for after this client's own change.
+    /// Caches a name's target after this client's own mutation.
     pub fn set_name(&self, ticket: &Ticket, parent: InodeNo, name: &[u8], ino: Option<InodeNo>) {
         self.changed(parent);
         let named = CachedName { ino, term: self.term_of(ticket, parent) };
         self.name_shard(parent, name).put((parent.get(), Bytes::copy_from_slice(name)), named);
     }
 
-    /// This client made a directory, and asked for it with this ticket.
+    /// Records a directory that this client created. `ticket` was taken before the request.
     pub fn made_dir(&self, ticket: &Ticket, dir: &Attr) {
         let ino = InodeNo(dir.ino);
         if let Some(term) = self.term_of(ticket, ino) {
@@ -457,24 +457,24 @@ impl Cache {
         }
     }
 
-    /// This client made a name in a directory, which is of this version since.
+    /// Records a name that this client created. `version`: the directory's new version.
     pub fn made_name(&self, dir: InodeNo, name: &Bytes, made: &Attr, version: u64) {
         self.entries().changed(dir, None, Some((name, made.into())), version);
     }
 
-    /// This client changed the names in a directory otherwise than by making one.
+    /// Drops a directory's cached entries after this client changed them other than by creating a name.
     pub fn changed_names(&self, dir: InodeNo) {
         self.entries().forget(dir);
     }
 
-    /// Nothing is known of a name any longer.
+    /// Invalidates a name.
     pub fn forget_name(&self, parent: InodeNo, name: &[u8]) {
         self.changed(parent);
         self.changed_names(parent);
         self.name_shard(parent, name).pop(&(parent.get(), Bytes::copy_from_slice(name)));
     }
 
-    /// What a name stands for (`None`: nothing) and how long that may still be believed.
+    /// A name's cached target (`None`: it does not exist) and how long that remains valid.
     #[must_use]
     pub fn name(&self, parent: InodeNo, name: &[u8]) -> Option<(Option<InodeNo>, Duration)> {
         if !self.doubts.is_empty() && self.doubts.touches_name(parent, name, self.leases.now()) {
@@ -490,9 +490,9 @@ impl Cache {
         Some((None, self.left(parent, Some(term))?))
     }
 
-    /// Keeps a page of a directory's entries, which follows a cookie.
+    /// Caches the page of directory entries that follows the cookie `after`.
     pub fn put_page(&self, ticket: &Ticket, dir: InodeNo, after: u64, page: &DirPage) {
-        // Whoever changes the directory meanwhile brings up to date what is kept here, or has it forgotten.
+        // Lock first: a concurrent mutation of the directory then updates or invalidates what is cached here.
         let mut entries = self.entries();
         let known = self.attr(dir).filter(|_| !self.overtaken(ticket.taken, dir));
         if let (Some((attr, _)), Some(term)) = (known, self.term_of(ticket, dir)) {
@@ -500,13 +500,13 @@ impl Cache {
         }
     }
 
-    /// Which directory has a name for this inode, if it was listed or changed lately.
+    /// A recently listed or changed directory that has an entry for this inode.
     #[must_use]
     pub fn home_of(&self, ino: InodeNo) -> Option<InodeNo> {
         self.entries().home_of(ino)
     }
 
-    /// The entries that follow a cookie, without their attributes, at most about `max`; None: only the master knows them.
+    /// About `max` entries at most that follow a cookie, without their attributes. None: they are not cached.
     #[must_use]
     pub fn page(&self, dir: InodeNo, after: u64, max: usize) -> Option<DirPage> {
         let (page, term) = self.entries().page(dir, after, max)?;
@@ -514,7 +514,7 @@ impl Cache {
         believed.then_some(page)
     }
 
-    /// As of what a directory's names are now, if that can be believed.
+    /// The current edition of a directory's listing. None without a lease, or while a mutation is in flight.
     #[must_use]
     pub fn edition(&self, dir: InodeNo) -> Option<Edition> {
         let changes = self.stamps[stamp_of(dir)].load(Ordering::SeqCst);
@@ -522,7 +522,7 @@ impl Cache {
         Some(Edition { term, changes })
     }
 
-    /// As of what an answer about a directory is, if it is as things are now.
+    /// The edition of a response about a directory, if the response is still current.
     #[must_use]
     pub fn edition_of(&self, ticket: &Ticket, dir: InodeNo) -> Option<Edition> {
         let edition = self.edition(dir)?;
@@ -539,7 +539,7 @@ impl Cache {
         self.replace_attr(self.attr_shard(InodeNo(attr.ino)), CachedAttr { attr: *attr, term });
     }
 
-    /// Keeps attributes, unless later ones are known.
+    /// Caches attributes, unless a later version is cached.
     fn replace_attr(&self, mut shard: MutexGuard<'_, LruCache<u64, CachedAttr>>, known: CachedAttr) {
         match shard.get_mut(&known.attr.ino) {
             Some(before) if before.attr.version > known.attr.version => {}
@@ -550,7 +550,7 @@ impl Cache {
         self.learned.tell();
     }
 
-    /// For how long what was learned of an inode in a term may still be believed.
+    /// How long data that was cached for an inode in this lease term remains valid.
     fn left(&self, ino: InodeNo, term: Option<LeaseTerm>) -> Option<Duration> {
         self.leases.left_in(ino, term?)
     }
@@ -559,13 +559,13 @@ impl Cache {
         self.stamps[stamp_of(ino)].load(Ordering::SeqCst) > taken
     }
 
-    /// The term in which an answer may be believed: nobody else has changed the inode since the master looked.
+    /// The lease term in which a response is valid: no other client has changed the inode since the master read it.
     fn term_of(&self, ticket: &Ticket, ino: InodeNo) -> Option<LeaseTerm> {
         self.leases.term_at(ino, ticket.seen?)
     }
 
     fn attr_shard(&self, ino: InodeNo) -> MutexGuard<'_, LruCache<u64, CachedAttr>> {
-        // Nothing can panic half way through a change of a shard, so a poisoned one is whole.
+        // Nothing can panic in the middle of a shard update, so a poisoned shard is consistent.
         self.attrs[spread(ino.get()) % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -595,7 +595,7 @@ mod tests {
         Attr { ino, version, ..Attr::default() }
     }
 
-    /// A ticket for an answer that was seen when the leases of tests began.
+    /// A ticket for a response that the master read when it granted the test leases.
     fn fresh(cache: &Cache) -> Ticket {
         cache.ticket().at(Some(SEEN))
     }
@@ -694,7 +694,7 @@ mod tests {
             let (names, attrs) = (cache.name_shard(dir, b"a"), cache.attr_shard(dir));
             scope.spawn(|| cache.put_name(&ticket, dir, b"a", Some(InodeNo(9))));
             scope.spawn(|| cache.put_attr(&ticket, &attr(1, 1)));
-            // Time for both to get there.
+            // Let both threads reach the locks.
             std::thread::sleep(Duration::from_millis(50));
             cache.changed(dir);
             drop((names, attrs));
@@ -758,7 +758,7 @@ mod tests {
         cache.dir_changed(dir, at(12), 1, 1);
         let (known, _) = cache.attr(dir).expect("still known");
         assert_eq!((known.size, known.nlink, known.version, known.mtime), (5, 4, 6, at(12)));
-        // Made before that one, answered after it.
+        // Applied before the previous mutation, but answered after it.
         cache.dir_changed(dir, at(11), 1, 0);
         assert!(cache.attr(dir).is_none());
         cache.accessed(&TouchItem { ino: 1, atime: at(20), found: None });
@@ -780,7 +780,7 @@ mod tests {
         let linked = cache.did_beside_bytes(&before, true, gains_name);
         cache.did_beside_bytes(&linked, true, gains_name);
         assert_eq!(told(), Some((0, 3, 7)));
-        // The bytes may come in more than one commit.
+        // The data may take more than one commit.
         answer(100, 1, 6);
         assert_eq!(told(), Some((100, 3, 8)));
         answer(200, 1, 7);
@@ -796,12 +796,12 @@ mod tests {
         cache.names_follow(ino, true);
         answer(400, 3, 11);
         assert_eq!(told(), Some((400, 3, 11)));
-        // An answer that came while the name was changed.
+        // A commit response arrives during the name change.
         let before = cache.last_attr(ino).expect("known");
         answer(500, 3, 12);
         cache.did_beside_bytes(&before, true, gains_name);
         assert_eq!(told(), Some((500, 4, 13)));
-        // What was told was wrong: the number of names is to be asked for.
+        // The prediction was wrong, so the link count must be queried again.
         cache.disown_attr(ino);
         answer(600, 3, 13);
         assert_eq!(told(), None);

@@ -34,19 +34,19 @@ pub use write::errors::WriteBackError;
 /// The data plane's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct DataConfig {
-    /// Bytes that may wait in memory to be committed; writers wait beyond.
+    /// Limit on uncommitted bytes in memory. Writers block beyond it.
     pub write_memory: u64,
-    /// Bytes of chunks kept in memory for reads.
+    /// Size of the block cache in bytes.
     pub read_cache: u64,
-    /// How long an append may make no progress before its chunk is given up and its bytes are sent elsewhere.
+    /// How long an append may stall before its chunk is abandoned and its data is resent elsewhere.
     pub append_progress: Duration,
-    /// Most bytes read ahead for one open file; 0: none.
+    /// Readahead limit for one open file, in bytes. 0: no readahead.
     pub readahead_bytes: u64,
-    /// How long bytes may make no progress before the operation fails. None: for ever.
+    /// How long an operation may stall before it fails. None: forever.
     pub operation_timeout: Option<Duration>,
-    /// How old uncommitted bytes grow at most before they are synced and committed without being asked.
+    /// The maximum age of uncommitted data before it is synced and committed in the background.
     pub write_behind: Duration,
-    /// Whether sealed chunks on this machine are read without their daemon.
+    /// Whether sealed chunks on this machine are read directly from their files (short-circuit reads).
     pub local_reads: bool,
 }
 
@@ -64,7 +64,7 @@ impl Default for DataConfig {
     }
 }
 
-/// What the write side tells the read side.
+/// Passes commits and committed data from the write path to the read path.
 struct ToReader(Arc<Reader>);
 
 impl Hooks for ToReader {
@@ -84,7 +84,7 @@ pub struct DataPlane {
 }
 
 impl DataPlane {
-    /// Must be called within a tokio runtime: background work runs there, whoever calls later and from where.
+    /// Must be called within a tokio runtime. Background work runs there, whichever thread makes later calls.
     #[must_use]
     pub fn new(env: Env, master: Arc<dyn Master>, config: DataConfig, leases: Arc<Leases>) -> Arc<Self> {
         let settings = Settings {
@@ -99,23 +99,23 @@ impl DataPlane {
         Arc::new(Self { writer, reader })
     }
 
-    /// Whether it is known without a question where all committed bytes of a file are.
+    /// Whether the file's whole committed layout is cached.
     #[must_use]
     pub fn knows_layout(&self, attr: &Attr) -> bool {
         self.reader.knows_layout(attr)
     }
 
-    /// Buffers bytes without waiting, from any thread. None: there is no memory now, call [`DataPlane::write`].
+    /// Buffers data without blocking, from any thread. None: the buffer is full, call [`DataPlane::write`].
     ///
     /// # Errors
-    /// An earlier error of the inode's bytes in the background, once; ErrorFileTooBig.
+    /// An earlier write-back error of the inode, once; ErrorFileTooBig.
     #[must_use]
     pub fn try_write(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
         self.writer.try_write(ino, offset, data)
     }
 
-    /// Buffers bytes as long as a lease lasts; waits while memory is full. Answers how many it took. After an error a front
-    /// part may have been taken.
+    /// Buffers data while the lease lasts, and waits while the buffer is full. Returns the number of bytes accepted.
+    /// After an error a prefix may have been buffered.
     ///
     /// # Errors
     /// As [`DataPlane::try_write`], and ErrorIo when no memory came free within the operation time-out.
@@ -131,19 +131,20 @@ impl DataPlane {
         self.writer.room().await
     }
 
-    /// Returns when everything written to the inode so far is on disk on every replica and committed. Answers the
-    /// attributes after the last commit; none if there was nothing to commit.
+    /// Waits until everything written to the inode so far is on disk on every replica and committed. Returns the
+    /// attributes after the last commit, or None if there was nothing to commit.
     ///
     /// # Errors
-    /// ErrorNoSpace and ErrorIo after the operation time-out, or an earlier such error that nobody has seen. The bytes
-    /// are dropped then. What the master answered to the commit.
+    /// ErrorNoSpace or ErrorIo after the operation time-out, or an earlier such error that is still unreported. The
+    /// data is then dropped. Also any error that the master returns for the commit.
     pub async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
         self.writer.flush(ino).await
     }
 
-    /// Returns when everything written to the inode so far is durable: on disk on every replica, and in the logs of a majority of masters. They
-    /// may still have to make it part of the file. `plain`: up to where the masters know the file, if it has no holes there, and this client has
-    /// a write lease, which it does not give back before the file is whole. None: the masters make it part of the file before this returns.
+    /// Waits until everything written to the inode so far is durable: on disk on every replica, and in the logs of a
+    /// majority of masters. The commit may be only prepared. `plain`: the file's size at the masters, if it has no
+    /// holes up to there and this client keeps its write lease until the commit is confirmed. None: the commit takes
+    /// effect before this returns.
     ///
     /// # Errors
     /// As [`DataPlane::flush`].
@@ -151,8 +152,8 @@ impl DataPlane {
         self.writer.sync(ino, plain).await
     }
 
-    /// As [`DataPlane::sync`], for a write that returns when it is durable, or when it is committed if it `commits`: what it is answered the next
-    /// sync or close is told, too.
+    /// As [`DataPlane::sync`], for a synchronous write. With `commits` it waits until the data is committed. Its error
+    /// is also reported to the next sync or close.
     ///
     /// # Errors
     /// As [`DataPlane::flush`].
@@ -160,8 +161,8 @@ impl DataPlane {
         self.writer.settle_write(ino, commits, plain).await
     }
 
-    /// Starts to write an inode's bytes out. True: nothing suggests that they might not be stored, and nobody needs to wait. `size`:
-    /// up to where the file is known to have no holes; None: it may have some.
+    /// Starts write-back of an inode. True: there is no sign that it might fail, so the caller need not wait. `size`:
+    /// the file is known to have no holes up to this offset. None: it may have holes.
     ///
     /// # Errors
     /// An earlier error of the inode, once.
@@ -177,7 +178,7 @@ impl DataPlane {
         self.writer.flush_all().await
     }
 
-    /// How many commits went to the masters beside their bytes.
+    /// The number of prepared commits, which go to the masters in parallel with their data.
     #[must_use]
     pub fn noted(&self) -> u64 {
         self.writer.noted()
@@ -191,60 +192,62 @@ impl DataPlane {
         self.writer.sync_all().await
     }
 
-    /// Whether everything is committed, and every error told.
+    /// Whether all data is committed and all errors are reported.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.writer.is_clean()
     }
 
-    /// What the inode's attributes show of bytes that are not committed.
+    /// How uncommitted writes affect the inode's attributes.
     #[must_use]
     pub fn dirty(&self, ino: InodeNo) -> Option<Dirty> {
         self.writer.dirty(ino)
     }
 
-    /// Whether bytes of a file wait that leave holes, or fill some: `dense` is how long it is if it is known to have none.
+    /// Whether uncommitted writes may create or fill holes. `dense`: the file's size, if it is known to have no holes.
     #[must_use]
     pub fn moves_holes(&self, ino: InodeNo, dense: Option<u64>) -> bool {
         self.writer.moves_holes(ino, dense)
     }
 
-    /// Whether the masters are still to hear what becomes of a commit of the inode that they have noted.
+    /// Whether the inode has a prepared commit that is not yet confirmed or dropped at the masters.
     #[must_use]
     pub fn is_undecided(&self, ino: InodeNo) -> bool {
         self.writer.is_undecided(ino)
     }
 
-    /// Whether a crash of everything would lose nothing of an inode's bytes.
+    /// Whether all of an inode's data would survive a crash of the client and all servers.
     #[must_use]
     pub fn is_durable(&self, ino: InodeNo) -> bool {
         self.writer.is_durable(ino)
     }
 
-    /// Keeps attributes that somebody sets, to be committed with the bytes written before: they are on their way when this
-    /// returns. False: there are none, and nothing was kept.
+    /// Buffers an attribute change, to be committed soon with the data written before it. False: nothing was buffered,
+    /// for example because there is no such data.
     #[must_use]
     pub fn set_attrs(&self, ino: InodeNo, cred: &v1::Cred, set: AttrSet) -> bool {
         self.writer.set_attrs(ino, cred, set)
     }
 
-    /// Whether a program may be told of a change of an inode's names that comes after all that is written: that is certain to be stored soon.
+    /// Whether a name change that is ordered after the inode's writes may be acknowledged early: they are certain to be
+    /// stored soon.
     #[must_use]
     pub fn may_be_followed(&self, ino: InodeNo) -> bool {
         self.writer.may_be_followed(ino)
     }
 
-    /// This change comes after everything that was written to the inode so far, which is stored soon: [`Master::followed`] is told then.
+    /// Orders a change after all writes to the inode so far. Calls [`Master::followed`] when they are stored, which
+    /// happens soon.
     pub fn follow(&self, ino: InodeNo, place: QueuePosition) {
         self.writer.follow(ino, place);
     }
 
-    /// What waits for more to be stored together with is stored now.
+    /// Starts write-back of the current batch now.
     pub fn hurry(&self) {
         self.writer.hurry();
     }
 
-    /// Keeps an error of an earlier flush that nobody was told of, for the next write or flush of the inode.
+    /// Keeps the unreported error of an earlier flush for the next write or flush of the inode.
     pub fn keep_error(&self, ino: InodeNo, error: dfs_proto::FsError) {
         self.writer.keep_error(ino, error, false);
     }
@@ -254,23 +257,23 @@ impl DataPlane {
         self.writer.kill_priv(ino, writer);
     }
 
-    /// Nobody has the inode open any more: what a write was to clear whose bytes never came stays.
+    /// Call this on the inode's last close. Cancels the clearing of privileges for a write whose data never arrived.
     pub fn keep_priv(&self, ino: InodeNo) {
         self.writer.keep_priv(ino);
     }
 
-    /// Which chunks the inode's bytes go into from now on: its attributes say so. 0 stands for the cluster's default.
+    /// Sets the chunk policy for the inode's future writes from its attributes. 0 means the cluster's default.
     pub fn set_policy(&self, ino: InodeNo, attr: &Attr, defaults: crate::master::Defaults) {
         let replicas = if attr.replicas == 0 { defaults.replicas } else { attr.replicas };
         let chunk_size = if attr.chunk_size == 0 { defaults.chunk_size } else { attr.chunk_size };
         self.writer.set_policy(ino, PoolPolicy { replicas, chunk_size, min_replicas: attr.min_replicas });
     }
 
-    /// Reads `[offset, offset + len)`, cut at the end of the file that `attr` tells of (uncommitted bytes included), of that
-    /// version or a later one. Holes are zeros; bytes not committed yet show.
+    /// Reads `[offset, offset + len)` from the version in `attr` or a later one, up to the size in `attr` (which
+    /// includes uncommitted data). Holes read as zeros. Uncommitted writes are visible.
     ///
     /// # Errors
-    /// ErrorIo when no replica has the bytes or none answers within the operation time-out, and the session's.
+    /// ErrorIo when no replica has the data or none responds within the operation time-out; session errors.
     pub async fn read(
         &self,
         ino: InodeNo,
@@ -283,7 +286,7 @@ impl DataPlane {
         if len == 0 {
             return Ok(Bytes::new());
         }
-        // Looked at first: a commit that ends meanwhile moves bytes from here to the layout, never the other way.
+        // Read the dirty data first: a concurrent commit moves data from there to the layout, never the other way.
         let dirty = self.writer.read(ino, offset, len);
         match &dirty[..] {
             [] => return self.reader.read(ino, state, attr, offset, len).await,
@@ -297,7 +300,7 @@ impl DataPlane {
         for (start, bytes) in dirty.iter().chain(std::iter::once(&(end, Bytes::new()))) {
             if at < *start {
                 let gap = self.reader.read(ino, state, attr, at, index(*start) - index(at)).await?;
-                // Fewer where the file has become shorter.
+                // The result is short if the file has shrunk.
                 data[index(at)..index(at) + gap.len()].copy_from_slice(&gap);
             }
             data[index(*start)..index(*start) + bytes.len()].copy_from_slice(bytes);
@@ -306,52 +309,52 @@ impl DataPlane {
         Ok(data.freeze())
     }
 
-    /// To be called before the master is asked something that it answers with a layout, too.
+    /// Call this before sending a request whose response includes a layout.
     #[must_use]
     pub fn asking(&self) -> LayoutTicket {
         self.reader.asking()
     }
 
-    /// A file is opened to read whose layout is not known. Whether those of the files beside it will be wanted, too.
+    /// Records an open for reading of a file whose layout is not cached. True: prefetch its neighbours' layouts too.
     #[must_use]
     pub fn reads_on(&self, ino: InodeNo) -> bool {
         self.reader.reads_on(ino)
     }
 
-    /// Takes note of an answer of the master about the file from its beginning ([`v1::Opened`]).
+    /// Caches a layout that starts at offset 0 ([`v1::Opened`]).
     pub fn learn_layout(&self, ino: InodeNo, layout: &v1::Layout, asked: LayoutTicket) {
         self.reader.learn_layout(ino, layout, asked);
     }
 
-    /// The inode's committed bytes have changed otherwise than by writes through here: truncated, cloned, punched.
+    /// Invalidates the layout after a change that bypassed the write path: a truncate, clone or hole punch.
     pub fn forget_layout(&self, ino: InodeNo) {
         self.reader.forget_layout(ino);
     }
 
-    /// Whether the masters give no room for the inode's bytes at the moment.
+    /// Whether the masters currently refuse to allocate chunks for the inode's data.
     #[must_use]
     pub fn lacks_room(&self, ino: InodeNo) -> bool {
         self.writer.lacks_room(ino)
     }
 
-    /// The inode is unlinked and closed: its bytes need not be written, unless a change comes after them.
+    /// Discards the data of an unlinked and closed inode, unless a pending change is ordered after it.
     pub fn abandon(&self, ino: InodeNo) {
         self.writer.abandon(ino);
         self.reader.forget_layout(ino);
     }
 
-    /// The inode's bytes cannot be written, or need not be.
+    /// Discards an inode's data that cannot or need not be written.
     pub fn discard(&self, ino: InodeNo) {
         self.writer.discard(ino);
         self.reader.forget_layout(ino);
     }
 
-    /// The host that this client runs on: replicas there are read first.
+    /// Sets this client's host. Reads prefer the replicas on it.
     pub fn prefer_host(&self, host: &str) {
         self.reader.peers().set_host(host);
     }
 
-    /// How often bytes were read from this machine's disks, without a daemon.
+    /// Counts of short-circuit reads.
     #[must_use]
     pub fn reads_here(&self) -> crate::ShortCircuitReads {
         self.reader.reads_here()

@@ -17,9 +17,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// Appends that may wait for the stream. The write side keeps fewer in flight, so this is never full.
+/// Capacity of the append queue. The write path keeps fewer appends in flight, so it never fills.
 const APPENDS_QUEUED: usize = 16_384;
-/// Reads that may wait for the stream; further ones wait with their callers.
+/// Capacity of the read queue. Further callers block.
 const READS_QUEUED: usize = 256;
 
 /// Runs a task that ends with its owner.
@@ -55,7 +55,7 @@ async fn client(env: &Env, address: &str) -> FsResult<ChunkClient<Channel>> {
         .max_encoding_message_size(MESSAGE_MAX))
 }
 
-/// Opening a stream on a connected channel is one round trip; a daemon that does not answer it hangs.
+/// Opening a stream on a connected channel takes one round trip. A daemon that does not respond in time is hung.
 async fn in_time<T>(address: &str, opening: impl Future<Output = Result<T, tonic::Status>>) -> FsResult<T> {
     match tokio::time::timeout(Duration::from_millis(CONNECT_MS), opening).await {
         Ok(Ok(opened)) => Ok(opened),
@@ -64,16 +64,16 @@ async fn in_time<T>(address: &str, opening: impl Future<Output = Result<T, tonic
     }
 }
 
-/// The stream that appends go to one daemon on. Requests keep their order.
+/// The append stream to one daemon. Requests keep their order.
 pub(crate) struct AppendLink {
     requests: mpsc::Sender<AppendRequest>,
     _task: Task,
 }
 
-/// What becomes of an append stream.
+/// An event on an append stream.
 pub(crate) enum AppendEvent {
     Reply(AppendReply),
-    /// The last event: nothing that was sent is answered any more.
+    /// The last event: outstanding requests will get no reply.
     Down(FsError),
 }
 
@@ -110,7 +110,7 @@ async fn run_appends(
     each: &(impl Fn(AppendEvent) + Send + Sync),
 ) -> FsResult<()> {
     let mut client = client(env, address).await?;
-    // Checksums are computed here, away from the write side's lock, once a record.
+    // Compute checksums here, once per record and outside the write path's lock.
     let requests = ReceiverStream::new(requests).map(|mut request: AppendRequest| {
         request.checksums = unit_checksums(&request.payload);
         request
@@ -124,15 +124,15 @@ async fn run_appends(
 
 type Pending = Mutex<Option<HashMap<u64, oneshot::Sender<ReadReply>>>>;
 
-/// A stream that reads go to one daemon on. Replies may overtake each other.
+/// A read stream to one daemon. Replies may arrive out of order.
 pub(crate) struct ReadLink {
     requests: mpsc::Sender<ReadRequest>,
-    /// Who waits for which answer. None: the stream has ended.
+    /// The waiting callers, by request id. None: the stream has ended.
     pending: Arc<Pending>,
     _task: Task,
 }
 
-/// Forgets the question when its asker has gone.
+/// Removes the pending request when its caller stops waiting.
 struct Asked<'a> {
     pending: &'a Pending,
     id: u64,
@@ -169,7 +169,7 @@ impl ReadLink {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
-    /// Asks, and waits for the answer. The caller bounds the wait.
+    /// Sends a request and waits for the reply. The caller bounds the wait.
     pub(crate) async fn ask(&self, request: ReadRequest) -> FsResult<ReadReply> {
         let gone = || FsError::new(ErrorCode::ErrorUnavailable, "the stream to the chunk daemon broke");
         let (sender, answer) = oneshot::channel();
@@ -196,7 +196,7 @@ async fn run_reads(
         let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
         let waiting = pending.as_mut().and_then(|pending| pending.remove(&reply.id));
         if let Some(waiting) = waiting {
-            // Whoever asked may have got the bytes elsewhere by now.
+            // The caller may have got the data from another replica by now.
             drop(waiting.send(reply));
         }
     }

@@ -1,4 +1,4 @@
-//! The data plane against real chunk daemons and a master that keeps its books in memory.
+//! Tests of the data plane against real chunk daemons and an in-memory fake master.
 
 use super::read::ReadState;
 use super::read::layout::Layouts;
@@ -90,7 +90,7 @@ impl FakeMaster {
         let end = slices.last().map_or(0, |slice| slice.file_offset + slice.length);
         let complete_to = if more { end } else { ask.offset + ask.length };
         let used: BTreeSet<u64> = slices.iter().map(|slice| slice.chunk).collect();
-        // Few accesses come along, so that the others must be asked for.
+        // Include only a few chunk locations, so that the client must query the others.
         let chunks =
             used.iter().take(2).map(|chunk| self.access(&books.chunks[chunk], Rights::READ)).collect();
         Body::Layout(v1::Layout { slices, chunks, complete_to, attr: None })
@@ -215,7 +215,7 @@ impl Cluster {
         Self { dir, daemons: running, master }
     }
 
-    /// Every daemon is gone: one that was merely dropped may still answer who connects in the next moment.
+    /// Shuts down every daemon. One that is only dropped may still accept a connection for a moment.
     async fn stop_daemons(&mut self) {
         for daemon in self.daemons.drain(..).flatten() {
             daemon.shutdown().await;
@@ -289,7 +289,7 @@ fn chunk_files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Flips a bit of the first of these bytes, which lie in one of a daemon's chunks.
+/// Finds these bytes in one of a daemon's chunks and flips a bit in the first of them.
 fn damage(data: &Path, sought: &[u8]) {
     let flipped = chunk_files(data).iter().any(|path| {
         let mut file = std::fs::read(path).unwrap();
@@ -333,7 +333,7 @@ async fn a_large_file_comes_back_from_memory_and_from_the_daemons() {
             .unwrap()
             .is_empty()
     );
-    // Neighbouring records are one slice, full chunks are given back for sealing.
+    // Adjacent records become one slice, and full chunks are handed back for sealing.
     assert!(
         cluster.books(|books| books.commits.iter().map(|commit| commit.slices.len()).sum::<usize>()) <= 8
     );
@@ -348,7 +348,7 @@ async fn a_large_file_comes_back_from_memory_and_from_the_daemons() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_is_read_ahead_from_the_chunks_that_follow() {
     const MIB: usize = 1 << 20;
-    // Each chunk holds a megabyte, and there is nobody else to ask when a daemon is slow.
+    // Each chunk holds a megabyte, and there is no second replica to hedge to.
     let cluster = Cluster::start(1, 1, MIB as u64).await;
     let (writer, bytes) = (cluster.client(), pattern(2, 6 * MIB));
     write(&writer, 7, 0, &bytes, MIB).await;
@@ -381,7 +381,7 @@ async fn whoever_has_no_room_for_blocks_fetches_only_what_he_reads() {
         let part = reader.read(InodeNo(7), &state, &attr, at as u64, STEP).await.unwrap();
         assert!(part == bytes[at..at + STEP]);
     }
-    // Each brings its checksum unit, which serves the next ones.
+    // Each fetch returns a whole checksum unit, which serves the next reads.
     let asked = reader.reads_asked();
     assert!(asked <= 8, "{asked} questions");
 }
@@ -417,7 +417,7 @@ async fn whoever_reads_thousands_of_pieces_here_and_there_asks_a_few_times() {
     let data = cluster.client();
     write(&data, 9, 0, b"12345678", 8).await;
     data.flush(InodeNo(9)).await.unwrap();
-    // The same eight bytes again and again, with holes between them; far from where a reader begins.
+    // Repeat the same eight bytes with holes between them, far from offset 0.
     let first = cluster.books(|books| books.commits[0].slices[0]);
     let begin = 16 << 20;
     let piece = |nth: u64| v1::CommitSlice { file_offset: begin + nth * 16, ..first };
@@ -431,7 +431,7 @@ async fn whoever_reads_thousands_of_pieces_here_and_there_asks_a_few_times() {
         let bytes = reader.read(InodeNo(9), &ReadState::default(), &attr, at, 16 << 10).await.unwrap();
         assert!(bytes[..] == b"12345678\0\0\0\0\0\0\0\0".repeat(1 << 10));
     }
-    // One for each of the first two, which bring what follows; the third asks for a few pieces first.
+    // The first two reads take one query each, which includes the following slices. The third starts with a small query.
     let asked = cluster.books(|books| books.layout_questions) - before;
     assert!(asked <= 5, "{asked} questions");
 }
@@ -484,7 +484,7 @@ async fn the_first_replica_dies_in_the_middle_and_every_byte_arrives() {
     let bytes = pattern(4, 12 << 20);
     let (front, back) = bytes.split_at(5 << 20);
     write(&data, 6, 0, front, 128 << 10).await;
-    // Appends are under way from here on.
+    // Appends are in flight from here on.
     let first = loop {
         if let Some(node) = cluster.books(|books| books.chunks.get(&1).map(|chunk| chunk.replicas[0].node)) {
             break node;
@@ -496,7 +496,7 @@ async fn the_first_replica_dies_in_the_middle_and_every_byte_arrives() {
     write(&data, 6, front.len() as u64, back, 128 << 10).await;
     data.flush(InodeNo(6)).await.unwrap();
     assert!(cluster.books(|books| books.suspects.contains(&first)), "the master was told who failed");
-    // Also what was committed to a replica that died is read from the other one.
+    // Data that was committed to the dead replica is read from the other one.
     assert!(read(&cluster.client(), 6, bytes.len(), 128 << 10).await == bytes);
     assert!(read(&data, 6, bytes.len(), 128 << 10).await == bytes);
 }
@@ -534,7 +534,7 @@ async fn replicas_that_are_damaged_in_different_places_have_all_bytes_together()
     flip("data0", 100_000);
     flip("data1", 300_000);
     assert!(read(&cluster.client(), 6, bytes.len(), bytes.len()).await == bytes);
-    // Gone for good: the rest is there all the same.
+    // One unit is corrupt on both replicas. The rest is still readable.
     flip("data0", 400_000);
     flip("data1", 400_000);
     let (reader, attr) = (cluster.client(), sized(bytes.len() as u64));
@@ -554,7 +554,7 @@ async fn short_records_beside_a_damaged_one_are_read_with_few_questions() {
         write(&writer, 7, (nth * RECORD) as u64, record, RECORD).await;
         writer.flush(InodeNo(7)).await.unwrap();
     }
-    // One slice, as the masters make of those that follow each other.
+    // One slice, because the masters merge adjacent ones.
     let first = cluster.books(|books| books.commits[0].slices[0]);
     let slices = vec![v1::CommitSlice { length: bytes.len() as u64, ..first }];
     let commit = v1::Commit { ino: 8, slices, ..v1::Commit::default() };
@@ -630,12 +630,12 @@ async fn an_error_that_a_write_was_answered_does_not_come_back_for_ever() {
         data.keep_error(ino, ErrorCode::ErrorIo.into());
         data.try_write(ino, 0, &[1; 10]).unwrap().unwrap_err()
     };
-    // Its program ends by it. Nobody looks at how its files are closed.
+    // The program exits on the error, and nothing checks the result of closing its files.
     fails();
     data.leave(ino, None).unwrap_err().tell(|_| false);
     write(&data, 6, 0, &[1; 10], 10).await;
     data.sync(ino, None).await.unwrap();
-    // Another one goes on, and somebody else syncs everything.
+    // Another program continues after the error, and a third one syncs everything.
     fails();
     write(&data, 6, 0, &[1; 10], 10).await;
     data.sync_all().await.unwrap();
@@ -649,7 +649,7 @@ async fn whoever_syncs_hears_of_bytes_that_were_lost_with_somebody_elses_write()
     let mut cluster = Cluster::start(1, 1, 64 << 20).await;
     let config = DataConfig { operation_timeout: Some(Duration::from_secs(3)), ..DataConfig::default() };
     let (data, ino) = (cluster.client_with(config), InodeNo(6));
-    // What another write was answered is not for this one.
+    // An error that an earlier write returned does not fail this one.
     data.keep_error(ino, ErrorCode::ErrorIo.into());
     data.try_write(ino, 0, &[1; 10]).unwrap().unwrap_err();
     write(&data, 6, 0, &[1; 10], 10).await;
@@ -671,7 +671,7 @@ async fn a_replica_that_does_not_answer_is_not_waited_for_while_there_is_another
     let writer = cluster.client();
     write(&writer, 7, 0, &bytes, 10_000).await;
     writer.flush(InodeNo(7)).await.unwrap();
-    // Whoever connects is taken, and hears nothing.
+    // This listener accepts connections and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     for chunk in cluster.master.books.lock().unwrap().chunks.values_mut() {
@@ -680,14 +680,14 @@ async fn a_replica_that_does_not_answer_is_not_waited_for_while_there_is_another
     }
     let reader = cluster.client();
     reader.prefer_host("h0");
-    // One daemon alone is given five seconds.
+    // The time-out for a single daemon is five seconds.
     let read = tokio::time::timeout(Duration::from_secs(4), read(&reader, 7, bytes.len(), bytes.len())).await;
     assert!(read.unwrap() == bytes);
     silent.set_nonblocking(true).unwrap();
     assert!(silent.accept().is_ok(), "the near one was asked first");
 }
 
-/// All that this client's connections bring comes over one link, which is free again at that time.
+/// One link that all of this client's connections share. Holds the time at which it becomes idle.
 struct SlowLink(Arc<Mutex<Instant>>);
 
 impl SlowLink {
@@ -710,7 +710,7 @@ impl Net for SlowLink {
 struct SlowStream {
     stream: Box<dyn Stream>,
     free_at: Arc<Mutex<Instant>>,
-    /// What the link brings now, and when it will be here.
+    /// The data in transit, and when it arrives.
     piece: Bytes,
     due: Pin<Box<Sleep>>,
 }
@@ -764,7 +764,7 @@ async fn over_a_slow_link_nothing_is_asked_for_three_times() {
     let env = Env { net: Arc::new(SlowLink(Arc::new(Mutex::new(Instant::now())))), ..Env::real() };
     let reader = cluster.client_in(env, DataConfig { local_reads: false, ..DataConfig::default() });
     assert!(read(&reader, 7, bytes.len(), 128 << 10).await == bytes);
-    // Every daemon is late, and none is to blame.
+    // Every reply is late, but no daemon is at fault.
     let asked = reader.reads_asked();
     assert!(asked < 2 * BLOCKS as u64, "{asked} reads for {BLOCKS} blocks");
 }
@@ -800,7 +800,7 @@ async fn bytes_outlive_an_hour_in_which_the_process_did_not_run() {
     let data = DataPlane::new(env, master, DataConfig::default(), leases);
     write(&data, 6, 0, &[1; 4096], 4096).await;
     clock.pass(Duration::from_secs(3600));
-    // They are old now, so they are stored without being asked for.
+    // The data is old now, so background write-back stores it.
     let stored = async {
         while data.dirty(InodeNo(6)).is_some() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -823,7 +823,7 @@ async fn a_read_outlives_an_hour_in_which_the_machine_slept() {
             address.clone_into(&mut chunk.replicas[0].address);
         }
     };
-    // Whoever connects is taken, and hears nothing.
+    // This listener accepts connections and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     is_at(&silent.local_addr().unwrap().to_string());
     let (leases, clock) = crate::leases::testing::leases();
@@ -834,14 +834,14 @@ async fn a_read_outlives_an_hour_in_which_the_machine_slept() {
         let connection = tokio::task::spawn_blocking(move || silent.accept().unwrap()).await.unwrap();
         clock.pass(Duration::from_secs(3600));
         is_at(&cluster.books(|books| books.nodes[0].address.clone()));
-        // The other side has given it up meanwhile.
+        // The peer has closed the connection meanwhile.
         drop(connection);
     };
     let (read, ()) = tokio::join!(read(&reader, 7, bytes.len(), bytes.len()), sleeps);
     assert!(read == bytes);
 }
 
-/// Figures, not a test: `cargo test --release -p dfs-client --lib -- --ignored throughput --nocapture`.
+/// A benchmark, not a test: `cargo test --release -p dfs-client --lib -- --ignored throughput --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "measures"]
 async fn throughput() {

@@ -7,20 +7,20 @@ use super::readahead::BLOCK;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Bytes a second that are reckoned with until an answer has shown how many they are.
+/// The bandwidth assumed until a response gives a measurement, in bytes per second.
 const FIRST: u64 = 4 << 20;
-/// No link is taken to be slower than this, however many daemons are silent.
+/// The lower bound of the estimate, however many daemons time out.
 const SLOWEST: u64 = 256 << 10;
-/// Shorter answers tell how far away the daemons are, and only how much comes in a second at least.
+/// Shorter responses mostly measure latency, and give only a lower bound on bandwidth.
 const LONG: usize = 256 << 10;
-/// The most time that is allowed for a slow link.
+/// The longest time allowed for a slow link.
 const PATIENCE_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 struct Estimate {
-    /// Bytes that were asked for and are still waited for.
+    /// Bytes in flight.
     under_way: u64,
-    /// Bytes a second. None: not known yet.
+    /// Bytes per second. None: not measured yet.
     rate: Option<u64>,
 }
 
@@ -28,11 +28,11 @@ struct Estimate {
 #[derive(Debug, Default)]
 pub(crate) struct Bandwidth(Mutex<Estimate>);
 
-/// Bytes that are waited for while this lives.
+/// Counts bytes as in flight until it is dropped.
 pub(crate) struct UnderWay<'a> {
     pace: &'a Bandwidth,
     bytes: u64,
-    /// With all that were under way before them.
+    /// These bytes plus all that were already in flight.
     all: u64,
 }
 
@@ -47,20 +47,20 @@ impl Bandwidth {
         UnderWay { pace: self, bytes, all: inner.under_way }
     }
 
-    /// An answer did not come in time: the link may have become slower than any answer could tell.
+    /// Halves the estimate after a time-out: the link may have become too slow for any response to measure it.
     pub(crate) fn missed(&self) {
         let mut inner = self.lock();
         inner.rate = Some((inner.rate.unwrap_or(FIRST) / 2).max(SLOWEST));
     }
 
-    /// How long the link may take for so many more bytes: twice what it needs, as others are asked for meanwhile.
+    /// The time allowed for this many more bytes: twice the estimate, because other requests start meanwhile.
     pub(crate) fn patience(&self, bytes: usize) -> Duration {
         let inner = self.lock();
         let all = inner.under_way + bytes as u64;
         Duration::from_millis(2 * 1000 * all / inner.rate.unwrap_or(FIRST)).min(PATIENCE_MAX)
     }
 
-    /// How far ahead to read at most: what comes within a second, and a block, less what is under way already.
+    /// The readahead limit: one second of bandwidth plus one block, minus the bytes in flight.
     pub(crate) fn ahead(&self) -> u64 {
         let inner = self.lock();
         inner.rate.map_or(u64::MAX, |rate| (rate + BLOCK).saturating_sub(inner.under_way))
@@ -68,16 +68,16 @@ impl Bandwidth {
 }
 
 impl UnderWay<'_> {
-    /// They have come, `bytes` of them.
+    /// Updates the estimate from a response of `bytes` bytes.
     pub(crate) fn came(&self, bytes: usize, took: Duration) {
         let is_long = bytes >= LONG;
-        // All that was under way shared the link with them.
+        // Everything that was in flight shared the link with this response.
         let came = if is_long { self.all } else { bytes as u64 };
         let shown = u128::from(came) * 1_000_000 / took.as_micros().max(1);
         let shown = u64::try_from(shown).unwrap_or(u64::MAX).max(SLOWEST);
         let mut inner = self.pace.lock();
         if is_long {
-            // One daemon may be slow by itself: that the link is, they have to show one after the other.
+            // One daemon may be slow by itself, so each response lowers the estimate by half at most.
             inner.rate = Some(inner.rate.map_or(shown, |rate| shown.max(rate / 2)));
         } else if shown > inner.rate.unwrap_or(FIRST) {
             inner.rate = Some(shown);
@@ -119,7 +119,7 @@ mod tests {
         assert!(pace.patience(1 << 20) < SECOND / 10);
         pace.ask(BLOCK).came(1 << 20, SECOND / 100);
         assert_eq!(pace.ahead(), 101 * BLOCK);
-        // Neither is one that is far away.
+        // A distant daemon does not lower the estimate either.
         pace.ask(4096).came(4096, SECOND);
         assert_eq!(pace.ahead(), 101 * BLOCK);
     }
@@ -146,7 +146,7 @@ mod tests {
             pace.missed();
         }
         assert_eq!(pace.patience(1 << 20), PATIENCE_MAX);
-        // The first good answer makes up for all of that.
+        // The first fast response restores the estimate.
         pace.ask(BLOCK).came(1 << 20, SECOND / 10);
         assert!(pace.patience(1 << 20) < SECOND);
     }

@@ -5,11 +5,11 @@ use dfs_proto::ChunkId;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-/// Locks that the cache is divided by; neighbouring chunks fall under different ones.
+/// Number of lock shards. Consecutive chunks map to different shards.
 const SHARDS: usize = 8;
-/// What an entry costs beside its bytes.
+/// Memory overhead of one entry.
 const ENTRY: u64 = 128;
-/// Bytes up to this long are copied: else they would hold on to the network buffer that they are part of.
+/// Runs up to this length are copied. Otherwise they would pin the network buffer that they are part of.
 const COPY_MAX: usize = 64 << 10;
 
 /// Verified bytes of a chunk.
@@ -32,12 +32,12 @@ impl Run {
 
 struct Shard {
     runs: lru::LruCache<(ChunkId, u64), Bytes>,
-    /// The keys in order: which run may cover a position.
+    /// The keys in sorted order, to find the run that may cover an offset.
     keys: BTreeSet<(ChunkId, u64)>,
     used: u64,
 }
 
-/// Runs of chunk bytes, the least recently used ones leave first.
+/// Runs of chunk data, with LRU eviction.
 pub struct BlockCache {
     shards: Vec<Mutex<Shard>>,
     /// Bytes that one shard may hold.
@@ -51,13 +51,13 @@ impl BlockCache {
         Self { shards: std::iter::repeat_with(shard).take(SHARDS).collect(), each: bytes / SHARDS as u64 }
     }
 
-    /// Whether bytes that lie beside each other are kept if there are so many of them.
+    /// Whether a run of this length fits in the cache.
     #[must_use]
     pub fn keeps(&self, len: u64) -> bool {
         len + ENTRY <= self.each
     }
 
-    /// Runs are spread by the megabyte that they begin in: one large chunk uses the whole cache.
+    /// Runs are sharded by the megabyte in which they start, so that one large chunk can use the whole cache.
     fn shard(&self, chunk: ChunkId, megabyte: u64) -> &Mutex<Shard> {
         let at = chunk.get().wrapping_mul(31).wrapping_add(megabyte) % SHARDS as u64;
         &self.shards[usize::try_from(at).expect("below SHARDS")]
@@ -67,7 +67,7 @@ impl BlockCache {
     #[must_use]
     pub fn get(&self, chunk: ChunkId, from: u64, len: usize) -> Option<Bytes> {
         let megabyte = from >> 20;
-        // A run is hardly longer than a megabyte: it begins in this one or in the one before.
+        // A run is barely longer than a megabyte, so it starts in this megabyte or the previous one.
         self.get_in(chunk, megabyte, from, len)
             .or_else(|| self.get_in(chunk, megabyte.checked_sub(1)?, from, len))
     }
@@ -79,7 +79,7 @@ impl BlockCache {
         Run { start: key.1, bytes }.part(from, len)
     }
 
-    /// Keeps a run.
+    /// Caches a run.
     pub fn put(&self, chunk: ChunkId, run: &Run) {
         if run.bytes.is_empty() || !self.keeps(run.bytes.len() as u64) {
             return;
@@ -88,11 +88,11 @@ impl BlockCache {
             if run.bytes.len() <= COPY_MAX { Bytes::copy_from_slice(&run.bytes) } else { run.bytes.clone() };
         let mut shard = self.shard(chunk, run.start >> 20).lock().unwrap_or_else(PoisonError::into_inner);
         let (key, end) = ((chunk, run.start), run.start + bytes.len() as u64);
-        // A shorter run at the same place would make the longer one's rest unknown.
+        // A shorter run at the same offset would hide the rest of the longer one.
         if shard.runs.peek(&key).is_some_and(|old| old.len() >= bytes.len()) {
             return;
         }
-        // So would one that begins within it and ends no later.
+        // So would a run that lies entirely within the new one.
         let within: Vec<(ChunkId, u64)> = shard.keys.range(key..(chunk, end)).copied().collect();
         for inner in within {
             if shard.runs.peek(&inner).is_some_and(|old| inner.1 + old.len() as u64 <= end)

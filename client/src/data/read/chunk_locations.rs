@@ -19,7 +19,7 @@ pub(crate) struct ChunkRef {
     pub(crate) offset: u64,
 }
 
-/// Chunks remembered.
+/// Capacity of the cache, in chunks.
 const CHUNKS: usize = 65_536;
 
 type Known = lru::LruCache<ChunkId, (Arc<ChunkAccess>, Duration)>;
@@ -41,7 +41,7 @@ impl ChunkLocations {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes note of what the master told along with something else.
+    /// Caches the chunk locations that came with another response from the master.
     pub(crate) fn learn(&self, chunks: &[ChunkAccess]) {
         let now = self.env.clock.boot();
         let mut known = self.lock();
@@ -50,14 +50,14 @@ impl ChunkLocations {
         }
     }
 
-    /// How many bytes of a chunk are there for good, as far as that is known here.
+    /// The chunk's committed length (final, once it is sealed), if it is cached.
     pub(crate) fn length(&self, chunk: ChunkId) -> Option<u64> {
         self.cached(chunk).map(|access| access.length)
     }
 
-    /// Where a chunk lives, if that is known here.
+    /// The chunk's location, if it is cached.
     pub(crate) fn cached(&self, chunk: ChunkId) -> Option<Arc<ChunkAccess>> {
-        // Half a token's life: what begins with it ends before it does.
+        // Use a token for only half its lifetime, so that a read ends before the token expires.
         let good = Duration::from_millis(TOKEN_TTL_MS / 2);
         let now = self.env.clock.boot();
         let mut known = self.lock();
@@ -65,10 +65,10 @@ impl ChunkLocations {
         (now.saturating_sub(*since) < good && !access.replicas.is_empty()).then(|| Arc::clone(access))
     }
 
-    /// Where a chunk lives. `fresh`: what is remembered did not serve.
+    /// The chunk's location. `fresh`: bypass the cache, because the cached location did not work.
     ///
     /// # Errors
-    /// ErrorNoChunk when it is gone, or not in this place any more, and the session's.
+    /// ErrorNoChunk when the chunk is gone or no longer at this file offset; session errors.
     pub(crate) async fn get(&self, place: ChunkRef, fresh: bool) -> FsResult<Arc<ChunkAccess>> {
         let chunk = place.chunk;
         if !fresh && let Some(access) = self.cached(chunk) {
@@ -78,17 +78,17 @@ impl ChunkLocations {
         match chunks.pop() {
             Some(access) if access.chunk == chunk.get() => Ok(Arc::new(access)),
             _ => {
-                // Other files may still be thought to be there (compaction): each would ask all its replicas in vain first.
+                // Other cached layouts may still name the chunk (compaction). Each read would first try all replicas in vain.
                 self.lock().pop(&chunk);
                 Err(FsError::new(ErrorCode::ErrorNoChunk, format!("chunk {chunk} is gone")))
             }
         }
     }
 
-    /// Makes sure that these chunks are known, with few questions. What the master does not know shows when it is used.
+    /// Fetches the locations of these chunks in batches. A chunk that the master does not know fails when it is read.
     ///
     /// # Errors
-    /// The session's.
+    /// Session errors.
     pub(crate) async fn prepare(&self, ino: InodeNo, places: impl Iterator<Item = ChunkRef>) -> FsResult<()> {
         let mut unknown: Vec<ChunkRef> = places.filter(|place| self.cached(place.chunk).is_none()).collect();
         unknown.sort_unstable_by_key(|place| place.chunk);

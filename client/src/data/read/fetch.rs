@@ -16,14 +16,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one daemon may take for one read when there is nobody else to ask, beside what a slow link needs.
+/// Time-out of one read from one daemon, not counting the allowance for a slow link.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// How much of a round over all replicas counts. If one took longer, this process did not run: its connections have broken
-/// meanwhile, and it had no time to make new ones. Or its link is slow.
+/// The most that one round over all replicas counts towards the time-out. A longer round means a slow link, or that
+/// this process was paused: its connections broke meanwhile, and it had no time to reconnect.
 const ROUND: Duration = Duration::from_secs(10);
-/// How long a disk of this machine may take before daemons are asked, too.
+/// How long a short-circuit read may take before the client also asks the daemons.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// Rounds over all replicas after which damage that every one of them shows is believed.
+/// Rounds over all replicas after which corruption on all of them is considered final.
 const ROUNDS_FINAL: u32 = 3;
 
 pub(crate) struct Fetcher {
@@ -51,33 +51,33 @@ impl Fetcher {
         self.next_id.load(Ordering::Relaxed) - 1
     }
 
-    /// As [`Fetcher::fetch`] if this machine has the bytes in its memory.
+    /// As [`Fetcher::fetch`], but only if the data is in this machine's page cache.
     pub(crate) fn at_once(&self, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
         let here = self.peers.here.as_ref()?;
         let (_, files) = self.peers.nearest(chunk, &self.accesses.cached(chunk)?.replicas)?;
         here.read_at_once(&files, chunk, from, len)
     }
 
-    /// As [`Fetcher::fetch`], but asks each replica that is known once, and gives up.
+    /// As [`Fetcher::fetch`], but tries each known replica only once.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// The most informative error from the replicas.
     pub(crate) async fn try_fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
         let access = self.accesses.get(place, false).await?;
         self.get(&access, from, len).await
     }
 
-    /// The bytes `[from, from + len)` of a chunk, and what else came with them.
+    /// Fetches `[from, from + len)` of a chunk. The result may include surrounding bytes.
     ///
     /// # Errors
-    /// ErrorNoChunk: the chunk is gone, the layout is to be fetched again. ErrorCorrupt: no replica that
-    /// answers has all of them; one byte alone brings its checksum unit, if any replica has that. ErrorIo: none
-    /// answered within the operation time-out.
+    /// ErrorNoChunk: the chunk is gone, and the caller must fetch the layout again. ErrorCorrupt: no responding replica
+    /// has the whole range; a one-byte read returns its checksum unit if any replica has that. ErrorIo: no replica
+    /// responded within the operation time-out.
     pub(crate) async fn fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
         let chunk = place.chunk;
         let (mut pause, mut waited) = (Duration::from_millis(20), Duration::ZERO);
         for round in 0_u32.. {
-            // This clock stands still while the machine sleeps.
+            // This clock stops while the machine is suspended.
             let began = Instant::now();
             let access = self.accesses.get(place, round > 0).await?;
             let error = match self.get(&access, from, len).await {
@@ -87,7 +87,7 @@ impl Fetcher {
             waited += began.elapsed().min(ROUND) + pause;
             let late = self.operation_timeout.is_some_and(|bound| waited > bound);
             match error.code {
-                // Asked again with a fresh list of replicas first: it may only have moved.
+                // Retry once with a fresh replica list first: the chunk may only have moved.
                 ErrorCode::ErrorNoChunk if round > 0 => return Err(error),
                 ErrorCode::ErrorNoChunk => continue,
                 ErrorCode::ErrorCorrupt if len > 1 || round + 1 >= ROUNDS_FINAL => return Err(error),
@@ -104,7 +104,7 @@ impl Fetcher {
         Err(ErrorCode::ErrorIo.into())
     }
 
-    /// The bytes from this machine's disks, or else from the replicas.
+    /// Tries a short-circuit read, then falls back to the replicas.
     async fn get(&self, access: &ChunkAccess, from: u64, len: usize) -> FsResult<Run> {
         let chunk = ChunkId(access.chunk);
         let near = self.peers.here.as_ref().zip(self.peers.nearest(chunk, &access.replicas));
@@ -118,7 +118,7 @@ impl Fetcher {
             Ok(Err(error)) => {
                 tracing::warn!(%chunk, address = peer.address(), %error, "a short-circuit read failed");
                 peer.set_files(Locality::Unknown);
-                // The daemon finds the same, and has it mended.
+                // Ask that daemon first: it hits the same error and has the replica repaired.
                 self.ask_replicas(access, from, len, Some(peer)).await
             }
             Err(_) => tokio::select! {
@@ -129,9 +129,9 @@ impl Fetcher {
         }
     }
 
-    /// Asks one replica after the other, the next one also when the one before takes long. The error that says most:
-    /// unreachable (may come back) before damaged before missing. But of several bytes a damaged replica may
-    /// have those that are needed: it is asked for less before anybody waits for the others.
+    /// Tries the replicas in turn, and hedges to the next one when one is slow. Returns the most informative error:
+    /// unreachable (may recover), then corrupt, then missing. For more than one byte, corrupt ranks first: that replica
+    /// may still have the bytes needed, so the caller retries it with a smaller range before waiting for the others.
     async fn ask_replicas(
         &self,
         access: &ChunkAccess,
@@ -210,7 +210,7 @@ impl Fetcher {
         };
         verify(reply, from, len).inspect_err(|error| {
             if error.code == ErrorCode::ErrorNoChunk {
-                // Most likely it was compacted or moved: the masters are asked where to.
+                // The chunk was probably compacted or moved. The caller asks the masters for its new location.
                 tracing::debug!(%chunk, address = peer.address(), "a replica is gone");
             } else {
                 tracing::warn!(%chunk, address = peer.address(), %error, "a replica could not be read");

@@ -10,15 +10,16 @@ use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A chunk is hot with a short read for so many of its bytes,
+/// A chunk is hot if it gets one short read for every this many bytes of its length.
 const BYTES_A_READ: u64 = 1 << 20;
-/// but so many at least,
+/// The minimum number of reads that makes a chunk hot.
 const READS_MIN: u64 = 16;
-/// in this time. It is short: who reads all over more than any memory holds meets no chunk that often.
+/// The period in which reads are counted. It is short, so that random reads over more data than fits in memory make no
+/// chunk hot.
 const WITHIN: Duration = Duration::from_secs(1);
-/// A file is not prefetched again for so long, though the machine may have had no room to keep it.
+/// A file is not prefetched again for this long, even if the page cache has evicted it.
 const AGAIN: Duration = Duration::from_secs(600);
-/// Files that are remembered.
+/// Number of files tracked.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 #[derive(Clone, Copy)]
@@ -27,7 +28,7 @@ enum Heat {
     Prefetched { at: Duration },
 }
 
-/// How often files were read lately. All times are of one monotonic clock.
+/// Recent read counts of files. All times come from one monotonic clock.
 pub(super) struct HotChunks<K: Hash + Eq>(Mutex<LruCache<K, Heat>>);
 
 impl<K: Hash + Eq> HotChunks<K> {
@@ -36,11 +37,11 @@ impl<K: Hash + Eq> HotChunks<K> {
     }
 
     fn lock(&self) -> MutexGuard<'_, LruCache<K, Heat>> {
-        // Every change is a single step: a poisoned map is whole.
+        // Every update is a single step, so a poisoned map is consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A short read of a chunk of `length` bytes has waited for the disk. Answers whether the file is to be prefetched.
+    /// Records a short read that waited for the disk, in a chunk of `length` bytes. Returns whether to prefetch the file.
     pub(super) fn waited(&self, file: K, length: u64, now: Duration) -> bool {
         let mut files = self.lock();
         let (since, reads) = match files.get(&file) {
@@ -52,7 +53,7 @@ impl<K: Hash + Eq> HotChunks<K> {
         reads >= READS_MIN.max(length / BYTES_A_READ)
     }
 
-    /// A file is being prefetched.
+    /// Records that a prefetch has started.
     pub(super) fn begun(&self, file: K, now: Duration) {
         self.lock().put(file, Heat::Prefetched { at: now });
     }
@@ -69,7 +70,7 @@ mod tests {
 
     const LENGTH: u64 = 64 << 20;
 
-    /// After how many reads, one every `pause`, a file is to be prefetched.
+    /// The number of reads, one every `pause`, after which a file becomes hot.
     fn reads_until_hot(
         prefetches: &HotChunks<u8>,
         length: u64,

@@ -9,16 +9,16 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Inodes whose slices are kept.
+/// Limit on cached inodes.
 const INODES: usize = 16_384;
-/// Slices kept for all inodes together.
+/// Limit on cached slices of all inodes together.
 const SLICES: usize = 1 << 20;
-/// Slices kept for one inode; beyond, its oldest window is dropped.
+/// Limit on cached slices of one inode. Beyond it, a new window replaces the old one.
 const SLICES_EACH: usize = 16 * LAYOUT_SLICES_MAX as usize;
-/// Times of changes: inodes share them by number.
+/// Number of change stamps. Inodes share them by inode number.
 const CHANGES: usize = 1024;
 
-/// What stands in a range of a file.
+/// A range of a file: part of a slice, or a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// Where it begins in the file, and how long it is.
@@ -33,9 +33,9 @@ struct CachedLayout {
     slices: BTreeMap<u64, Slice>,
     from: u64,
     to: u64,
-    /// Under which lease it is believed; none: for as long as it is kept.
+    /// The lease term under which it is valid. None: valid for as long as it is cached.
     term: Option<LeaseTerm>,
-    /// The inode's version of which all of it was true; 0: not told.
+    /// The inode version for which the whole window was correct. 0: unknown.
     version: u64,
 }
 
@@ -98,14 +98,14 @@ struct LayoutTable {
     slices: usize,
     /// Counts changes of layouts.
     clock: u64,
-    /// When the layouts of inodes that share an entry were changed last.
+    /// For each stamp, when the layout of an inode that maps to it last changed.
     changes: Vec<u64>,
 }
 
 /// The layout cache.
 pub struct Layouts {
     inner: Mutex<LayoutTable>,
-    /// What is learned is believed under these; none: it serves one reader, who has just asked.
+    /// The leases that validate entries. None: a private cache for one read, which has just queried the master.
     leases: Option<Arc<Leases>>,
 }
 
@@ -144,7 +144,7 @@ impl LayoutTable {
 }
 
 impl Layouts {
-    /// Knows nothing yet.
+    /// Creates an empty cache.
     #[must_use]
     pub fn new(leases: Option<Arc<Leases>>) -> Self {
         let most = NonZeroUsize::MIN.saturating_add(INODES - 1);
@@ -157,8 +157,8 @@ impl Layouts {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What stands in `[from, to)`, if that is known of this version of the inode (0: of any). An earlier one's layout would
-    /// show holes where the file has grown since, a later one's where it was cut.
+    /// The segments of `[from, to)`, if they are cached for this version of the inode (0: any version). An older layout
+    /// would show holes where the file has since grown, a newer one where it was truncated.
     #[must_use]
     pub fn get(&self, ino: InodeNo, from: u64, to: u64, version: u64) -> Option<Vec<Segment>> {
         let mut inner = self.lock();
@@ -166,7 +166,7 @@ impl Layouts {
         self.covers(known, ino, from, to, version).then(|| known.segments(from, to))
     }
 
-    /// Whether [`Layouts::get`] would answer.
+    /// Whether [`Layouts::get`] would hit.
     #[must_use]
     pub fn knows(&self, ino: InodeNo, from: u64, to: u64, version: u64) -> bool {
         self.lock().known.peek(&ino).is_some_and(|known| self.covers(known, ino, from, to, version))
@@ -177,7 +177,7 @@ impl Layouts {
         same && known.from <= from && to <= known.to && self.is_current(ino, known.term)
     }
 
-    /// Whether so much is known of this version of an inode that whoever reads here and there in it had better leave it at that.
+    /// Whether so many slices of this inode version are cached that a random read should not replace them.
     #[must_use]
     pub fn is_long(&self, ino: InodeNo, version: u64) -> bool {
         self.lock().known.peek(&ino).is_some_and(|known| {
@@ -187,7 +187,7 @@ impl Layouts {
         })
     }
 
-    /// To be called before the master is asked.
+    /// Call this before querying the master.
     #[must_use]
     pub fn asking(&self) -> LayoutTicket {
         LayoutTicket(self.lock().clock)
@@ -201,10 +201,9 @@ impl Layouts {
         }
     }
 
-    /// Keeps an answer about `[from, to)`, unless the layout has changed since it was asked for, or there is no lease to
-    /// believe it under.
+    /// Caches a response for `[from, to)`, unless the layout has changed since the query or there is no lease.
     pub fn learn(&self, ino: InodeNo, layout: &Layout, from: u64, to: u64, asked: LayoutTicket) {
-        // Looked at first: a lease that began later began after what overtakes the question.
+        // Read the term first: if the lease begins later, the change that makes this query stale is already recorded.
         let term = self.leases.as_ref().and_then(|leases| leases.term(ino));
         let mut inner = self.lock();
         if to <= from || *inner.last_change(ino) > asked.0 || !self.is_current(ino, term) {
@@ -215,14 +214,15 @@ impl Layouts {
             old.term == term
                 && old.from <= from
                 && from <= old.to
-                // One reader needs all that he has asked for.
+                // A private cache must keep everything that its read queried.
                 && (old.slices.len() < SLICES_EACH || self.leases.is_none())
-                // What is of another version would keep the answer from ever being believed.
+                // Merging with another version would keep the response from ever being valid.
                 && (old.version == version || self.leases.is_none())
         };
         let known = if let Some(mut old) = inner.remove(ino).filter(grows) {
-            // The window grows; it is as old as its oldest part. Pieces become one without a new version (defragmentation): what lies
-            // across an end of the answer, there or here, is cut. Slices that overlap would show a hole behind the shorter one.
+            // Extend the window. Its version is that of its oldest part. Defragmentation merges slices without a new
+            // version, so trim any slice, old or new, that crosses an end of the response. Overlapping slices would
+            // show a hole after the shorter one.
             if old.to <= to {
                 old.slices.split_off(&to);
             }
@@ -239,11 +239,11 @@ impl Layouts {
         inner.insert(ino, known);
     }
 
-    /// This client has committed slices; `version`: the inode's after it, 0 if that is not told.
+    /// Applies slices that this client committed. `version`: the inode's version after the commit, if known.
     pub fn committed(&self, ino: InodeNo, slices: &[CommitSlice], version: Option<u64>) {
         let mut inner = self.lock();
         inner.change(ino);
-        // The answer may come late: what was learned since has them already, or what has come in their place.
+        // The commit response may arrive late. A layout cached since then has these slices, or their replacements.
         let has_them =
             |known: &CachedLayout| version.is_some_and(|version| (1..=known.version).contains(&version));
         if inner.known.peek(&ino).is_some_and(has_them) {
@@ -268,7 +268,7 @@ impl Layouts {
         inner.insert(ino, known);
     }
 
-    /// Something else has changed the layout, or may, because the lease is given up.
+    /// Invalidates a layout that something else has changed, or may change because the lease is being returned.
     pub fn forget(&self, ino: InodeNo) {
         let mut inner = self.lock();
         inner.change(ino);
@@ -276,15 +276,15 @@ impl Layouts {
     }
 }
 
-/// The inode's version that an answer tells of; 0: it does not say.
+/// The inode version in a response, or 0 if it has none.
 fn version_of(layout: &Layout) -> u64 {
     layout.attr.as_ref().map_or(0, |attr| attr.version)
 }
 
-/// Up to where an answer to a question about `[from, to)` is complete.
+/// The offset up to which the response to a query for `[from, to)` is complete.
 #[must_use]
 pub fn complete_to(layout: &Layout, from: u64, to: u64, asked_for: u32) -> u64 {
-    // Fewer slices than were asked for: there are no more, whatever the answer says.
+    // Fewer slices than requested means that there are no more, whatever the response says.
     if layout.complete_to <= from && layout.slices.len() < asked_for as usize {
         return to;
     }
@@ -331,7 +331,7 @@ mod tests {
             [(5, 5, None), (10, 10, Some(1)), (20, 10, None), (30, 10, Some(2)), (40, 10, None)]
         );
         assert_eq!(layouts.get(INO, 0, 101, 0), None);
-        // Attributes of a later version say how long the file is: this layout would show a hole there.
+        // A later version may be longer, and this layout would show a hole there.
         assert_eq!(layouts.get(INO, 0, 100, 1), None);
         let asked = layouts.asking();
         assert!(leases.recalled(INO, 1, None).is_ok());
@@ -371,7 +371,7 @@ mod tests {
         layouts.learn(INO, &at_version(4, vec![slice(0, 1, 0, 50)]), 0, 100, layouts.asking());
         layouts.committed(INO, &commit(2), Some(5));
         assert_eq!(chunk(5), Some(2));
-        // The commit of version 6 was made, and then a hole in its place, whose answer came first.
+        // Version 6 is a commit. Version 7 punches a hole over it, and its response arrives first.
         layouts.forget(INO);
         layouts.learn(INO, &at_version(7, Vec::new()), 0, 100, layouts.asking());
         layouts.committed(INO, &commit(3), Some(6));
@@ -401,7 +401,7 @@ mod tests {
         layouts.learn(INO, &one, 30, 100, layouts.asking());
         let rest = Segment { offset: 40, length: 50, slice: Some(slice(30, 2, 30, 70)) };
         assert_eq!(layouts.get(INO, 40, 90, 0), Some(vec![rest]));
-        // An answer of before comes after one of later.
+        // An older response arrives after a newer one.
         layouts.forget(INO);
         layouts.learn(INO, &one, 0, 100, layouts.asking());
         layouts.learn(INO, &pieces(3, 5), 30, 50, layouts.asking());

@@ -8,19 +8,19 @@ use dfs_proto::limits::INODES_BESIDE;
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, PoisonError};
 
-/// Blocks that are remembered. Few: who opens files at random rarely meets one of them again.
+/// Number of blocks tracked. It is small, so that random opens rarely hit a tracked block.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 
-/// What was asked of a block.
+/// Which layouts of a block were queried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asked {
-    /// Where one file's bytes are.
+    /// The layout of one file.
     One,
-    /// Where all of its files' are.
+    /// The layouts of all its files.
     All,
 }
 
-/// The blocks whose files were opened lately.
+/// The blocks whose files were opened recently.
 pub(crate) struct LayoutPrefetch(Mutex<lru::LruCache<u64, Asked>>);
 
 impl Default for LayoutPrefetch {
@@ -30,7 +30,7 @@ impl Default for LayoutPrefetch {
 }
 
 impl LayoutPrefetch {
-    /// The master is about to be asked where a file's bytes are. True: ask it for the whole block.
+    /// Call this before querying a file's layout. True: query the whole block.
     pub(crate) fn goes_on(&self, ino: InodeNo) -> bool {
         let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let block = ino.get() / INODES_BESIDE;
@@ -38,7 +38,7 @@ impl LayoutPrefetch {
         let all = |block: &u64| asked.peek(block) == Some(&Asked::All);
         let reads_on = beside.iter().flatten().any(all);
         let (goes_on, now) = match asked.get(&block) {
-            // It was told, and does not serve: the file has changed since, or somebody else writes it.
+            // The block was prefetched, but that did not help: the file has changed since, or another client writes it.
             Some(Asked::All) => (false, Asked::All),
             Some(Asked::One) => (true, Asked::All),
             None if reads_on => (true, Asked::All),

@@ -50,18 +50,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::runtime::Handle;
 
-/// The version of a file whose attributes need not be those that its bytes are of.
+/// Pass this as the version if the data need not match the version of the attributes.
 pub const ANY_VERSION: u64 = u64::MAX;
-/// Reads up to this long cost more for being asked than for their bytes: what lies around them may be worth fetching, too.
+/// Up to this length the request costs more than its data, so the surrounding bytes may be worth fetching too.
 const SHORT: usize = 64 << 10;
 /// Parts of one read that are fetched at the same time.
 const PARTS_AT_ONCE: usize = 64;
-/// Slices asked for at once for a read here and there, but for one of so many.
+/// Slices per query for a random read, except for one in every `SCATTERED` reads.
 const SLICES_FEW: u32 = 64;
 const SCATTERED: u32 = 64;
-/// Answers of the master that one layout may take; a file of tiny slices is read in pieces anyway.
+/// Limit on the queries for one layout. A file of tiny slices is read in pieces anyway.
 const LAYOUT_ANSWERS_MAX: usize = 1024;
-/// How many times a read asks anew where bytes are that have moved.
+/// How many times a read refetches the layout when its data has moved.
 const LAYOUTS_MAX: usize = 3;
 
 /// The read path: its caches, predictors and I/O.
@@ -75,19 +75,19 @@ pub(crate) struct Reader {
     neighbours: SmallFileReadahead,
     rows: LayoutPrefetch,
     handle: Handle,
-    /// Most bytes read ahead for one open file.
+    /// Readahead limit for one open file, in bytes.
     ahead: u64,
-    /// Reads here and there in files of very many pieces.
+    /// Counts random reads of heavily fragmented files.
     scattered: AtomicU32,
 }
 
-/// A piece of a read: bytes of one chunk, all in what one fetch brings.
+/// A piece of a read: a range of one chunk that one fetch covers.
 #[derive(Clone, Copy, Debug)]
 struct Part {
     place: ChunkRef,
     from: u64,
     len: usize,
-    /// What to fetch if it is not here.
+    /// The range to fetch on a cache miss.
     fetch_from: u64,
     fetch_len: usize,
 }
@@ -123,13 +123,13 @@ fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl It
 }
 
 impl Reader {
-    /// Must be called within a runtime: fetches run there, whoever reads.
+    /// Must be called within a runtime. Fetches run there, whichever thread reads.
     pub(crate) fn new(env: &Env, master: Arc<dyn Master>, config: &DataConfig, leases: Arc<Leases>) -> Self {
         let handle = Handle::current();
         let accesses = Arc::new(ChunkLocations::new(env.clone(), Arc::clone(&master)));
         let peers = Peers::new(env.clone(), handle.clone(), config.local_reads);
         let blocks = BlockCache::new(config.read_cache);
-        // What is read ahead must still be in the cache when it is asked for.
+        // Readahead data must still be in the cache when it is read.
         let ahead = if blocks.keeps(BLOCK) { config.readahead_bytes.min(config.read_cache / 4) } else { 0 };
         Self {
             scattered: AtomicU32::new(0),
@@ -178,19 +178,19 @@ impl Reader {
         self.rows.goes_on(ino)
     }
 
-    /// To be called before something is asked whose answer has a layout in it.
+    /// Call this before sending a request whose response includes a layout.
     pub(crate) fn asking(&self) -> LayoutTicket {
         self.layouts.asking()
     }
 
-    /// An answer about the file from its beginning.
+    /// Caches a layout that starts at offset 0.
     pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, asked: LayoutTicket) {
         self.accesses.learn(&layout.chunks);
         self.layouts.learn(ino, layout, 0, layout.complete_to, asked);
     }
 
-    /// Where the bytes `[from, to)` of a file are, and where they end: before `to` only with [`ANY_VERSION`]. `whole`: what follows will be
-    /// read, too.
+    /// The segments of `[from, to)` and their end, which is below `to` only with [`ANY_VERSION`]. `whole`: the read is
+    /// sequential.
     async fn segments(
         &self,
         ino: InodeNo,
@@ -204,8 +204,8 @@ impl Reader {
         }
         let private = Layouts::new(None);
         let (mut at, mut end) = (from, to);
-        // Of a file in very many pieces each read would bring thousands, and put them in the place of others. Now and then it may: the place
-        // that is read most has moved.
+        // In a heavily fragmented file, each random read would fetch thousands of slices and evict the cached ones.
+        // Allow that only occasionally, in case the hot region has moved.
         let few = !whole
             && self.layouts.is_long(ino, version)
             && !self.scattered.fetch_add(1, Ordering::Relaxed).is_multiple_of(SCATTERED);
@@ -217,14 +217,14 @@ impl Reader {
                 return Err(FsError::new(ErrorCode::ErrorConflict, "another client has changed the file"));
             }
             if version == ANY_VERSION {
-                // Of another version than the size that the reader knows: the file may have been cut since.
+                // The layout may be newer than the reader's size: the file may have been truncated since.
                 end = layout.attr.as_ref().map_or(end, |attr| end.min(attr.size.max(from)));
             }
             self.accesses.learn(&layout.chunks);
             if !few {
                 self.layouts.learn(ino, &layout, at, complete, asked);
             }
-            // This read began before whatever has changed since: the answer serves it even where it is not kept.
+            // This read began before any concurrent change, so it can use the response even if the cache rejects it.
             private.learn(ino, &layout, at, complete, private.asking());
             if complete >= to {
                 let segments = private.get(ino, from, end, 0);
@@ -235,7 +235,7 @@ impl Reader {
                 break;
             }
             at = complete;
-            // A long read may need more pieces than so many questions bring, a few each.
+            // Grow the batch: at a few slices per query, a long read could exceed the query limit.
             most = (most * 8).min(LAYOUT_SLICES_MAX);
         }
         Err(FsError::new(ErrorCode::ErrorIo, format!("the master's layout of inode {ino} does not end")))
@@ -260,8 +260,8 @@ impl Reader {
         }
     }
 
-    /// Committed bytes of a file; holes are zeros. `attr`: where the file ends, for reading ahead, and the version that the
-    /// bytes must be of. With [`ANY_VERSION`] they are of what the file is now: fewer, if it has become shorter.
+    /// Reads committed data; holes are zeros. `attr` gives the file size, for readahead, and the required version. With
+    /// [`ANY_VERSION`] it reads the current version, and the result is short if the file has shrunk.
     pub(crate) async fn read(
         &self,
         ino: InodeNo,
@@ -276,7 +276,7 @@ impl Reader {
         let (range, version) = (offset..end, attr.version);
         let mut result =
             self.read_once(ino, range.clone(), version, plan.sequential, plan.ahead.clone()).await;
-        // Moved by compaction since the layout was learned: the master knows where to. It may be moved again meanwhile.
+        // Compaction may have moved the data since the layout was cached, so query the master. It may move again meanwhile.
         for _ in 0..LAYOUTS_MAX {
             match &result {
                 Err(error) if error.code == ErrorCode::ErrorNoChunk => {
@@ -302,7 +302,7 @@ impl Reader {
     ) -> FsResult<Bytes> {
         let Range { start: offset, end } = range;
         let (segments, end) = self.segments(ino, offset, end, version, whole).await?;
-        // Else each read would bring a whole block, and the next one again.
+        // If the cache cannot hold a block, every read would fetch the whole block again.
         let whole = whole && self.blocks.keeps(BLOCK);
         let single = match &segments[..] {
             [Segment { slice: Some(slice), .. }] => {
@@ -312,7 +312,7 @@ impl Reader {
             _ => None,
         };
         if let Some(part) = single {
-            // Without a copy: a slice of the run that came from the network.
+            // Zero copy: the result is a slice of the network buffer.
             let here = self.cached(&part).or_else(|| if whole { None } else { self.at_once(&part) });
             let ticket = here.map_or_else(|| self.send_for(&part), Ticket::Here);
             self.read_ahead(ino, ahead);
@@ -321,7 +321,7 @@ impl Reader {
         self.gather(ino, &segments, offset..end, whole, ahead).await
     }
 
-    /// A read of several parts, put together.
+    /// Assembles a read from several parts.
     async fn gather(
         &self,
         ino: InodeNo,
@@ -359,7 +359,7 @@ impl Reader {
             .buffered(PARTS_AT_ONCE);
         while let Some(fetched) = fetched.next().await {
             let (at, bytes) = fetched?;
-            // What lies between two parts is a hole.
+            // A gap between two parts is a hole.
             data.resize(at, 0);
             data.extend_from_slice(&bytes);
         }
@@ -367,7 +367,7 @@ impl Reader {
         Ok(data.freeze())
     }
 
-    /// A part's bytes from a chunk file in this machine's memory. They are not kept a second time.
+    /// Reads a part from a local chunk file in the page cache. The block cache keeps no second copy.
     fn at_once(&self, part: &Part) -> Option<Bytes> {
         self.fetcher.at_once(part.place.chunk, part.from, part.len)?.part(part.from, part.len)
     }
@@ -376,16 +376,16 @@ impl Reader {
         self.blocks.get(part.place.chunk, part.from, part.len)
     }
 
-    /// Looks for a part's bytes, and has them fetched if they are neither here nor on their way.
+    /// Looks a part up in the block cache. On a miss, joins or starts a fetch.
     fn begin(&self, part: &Part) -> Ticket {
         self.cached(part).map_or_else(|| self.send_for(part), Ticket::Here)
     }
 
-    /// Has a part's bytes fetched, unless they are on their way.
+    /// Starts a fetch for a part, or joins one in flight.
     fn send_for(&self, part: &Part) -> Ticket {
         let (place, from, len) = (part.place, part.fetch_from, part.fetch_len);
         let covers = (part.from, part.len);
-        // What lies beside it is of use only if it is kept.
+        // Neighbouring data is useful only if the cache can hold it.
         let length = self.accesses.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
         if let Some(Wide { now, next }) = self.neighbours.wide(place.chunk, from, len, length) {
             let ticket = self.fetch_wide(place, covers, now);
@@ -402,7 +402,7 @@ impl Reader {
         })
     }
 
-    /// Has what lies beside each other fetched at once. Brings nothing if that fails: damage beside a part is no reason not to read it.
+    /// Fetches a whole region. A failure yields an empty run, because corruption next to a part must not fail its read.
     fn fetch_wide(&self, place: ChunkRef, covers: (u64, usize), range: Range<u64>) -> Ticket {
         let (fetcher, blocks) = (Arc::clone(&self.fetcher), Arc::clone(&self.blocks));
         let (from, len) = (range.start, short(range.end - range.start));
@@ -440,15 +440,15 @@ impl Reader {
         run.part(part.from, part.len).ok_or_else(other_bytes)
     }
 
-    /// Damage beside a part is no reason not to read it, and replicas that are damaged in different places have
-    /// all of it together.
+    /// Reads a part by checksum units. Corruption next to the part then does not fail the read, and replicas that are
+    /// corrupt in different places can supply it together.
     async fn read_by_units(&self, part: &Part) -> FsResult<Bytes> {
         let (mut at, end) = (part.from, part.from + part.len as u64);
         let mut data = BytesMut::with_capacity(part.len);
         let mut most = 1;
         while at < end {
-            // One byte brings the whole unit that it lies in. Those of short records are short: more and more of
-            // them are asked for at once, until one is damaged.
+            // A one-byte read returns its whole unit. Short records have short units, so grow the request until it hits
+            // a corrupt one.
             let len = short(end - at).min(most);
             let run = match self.fetcher.fetch(part.place, at, len).await {
                 Err(error) if error.code == ErrorCode::ErrorCorrupt && len > 1 => {
@@ -469,7 +469,7 @@ impl Reader {
         Ok(data.freeze())
     }
 
-    /// Starts fetches for a range that will be read soon. Whatever goes wrong shows when it is read.
+    /// Starts fetches for a range that will be read soon. Errors surface when the range is read.
     fn read_ahead(&self, ino: InodeNo, range: Range<u64>) {
         if range.is_empty() {
             return;

@@ -10,7 +10,7 @@ const SLACK: u64 = 1 << 20;
 /// The first window.
 const WINDOW_MIN: u64 = BLOCK;
 
-/// What one open file has read. The default is a file just opened.
+/// The readahead state of one open file. The default is a newly opened file.
 #[derive(Debug, Default)]
 pub struct ReadState(Mutex<Window>);
 
@@ -18,13 +18,13 @@ pub struct ReadState(Mutex<Window>);
 struct Window {
     /// Where the next read of a sequential reader begins.
     next: u64,
-    /// How far ahead of it to read; 0: not yet.
+    /// The window size. 0: no readahead yet.
     window: u64,
-    /// Read ahead up to here.
+    /// Readahead has been issued up to this offset.
     ahead_to: u64,
 }
 
-/// What a read is part of.
+/// What to fetch for one read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// Whether whole blocks are worth fetching.
@@ -34,7 +34,7 @@ pub struct Plan {
 }
 
 impl ReadState {
-    /// Takes note of a read of `[offset, end)` in a file of `size` bytes; at most `most` bytes are read ahead.
+    /// Records a read of `[offset, end)` in a file of `size` bytes. `most` limits the window.
     pub fn plan(&self, offset: u64, end: u64, size: u64, most: u64) -> Plan {
         let mut ahead = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let sequential =
@@ -44,7 +44,7 @@ impl ReadState {
             return Plan { sequential, ahead: 0..0 };
         }
         if end > ahead.next {
-            // The window grows with what was really read, so a reader of one header costs one block.
+            // The window grows only as the program reads on, so reading one header costs one block.
             ahead.window = if ahead.next == 0 { 0 } else { (ahead.window * 2).max(WINDOW_MIN).min(most) };
             ahead.next = end;
         }
@@ -91,7 +91,7 @@ mod tests {
             let plan = state.plan(offset, offset + 4096, 100 * MIB, 16 * MIB);
             assert_eq!(plan, Plan { sequential: false, ahead: 0..0 });
         }
-        // Reading on from there is noticed.
+        // A sequential read from there is detected.
         assert!(state.plan(30 * MIB + 4096, 30 * MIB + 8192, 100 * MIB, 16 * MIB).sequential);
     }
 

@@ -14,15 +14,15 @@ use tokio::runtime::Handle;
 
 /// Streams to one daemon, each on a connection of its own: one connection is decoded by one core.
 const LINKS: usize = 2;
-/// Latencies remembered of one daemon.
+/// Latency samples kept per daemon.
 const LATENCIES: usize = 64;
 /// A daemon that failed is asked last for this long.
 const PENALTY: Duration = Duration::from_secs(5);
-/// A replica that was found damaged is asked last for this long: until then it is repaired.
+/// A corrupt replica is tried last for this long, by which time it should be repaired.
 const DAMAGE: Duration = Duration::from_secs(600);
-/// A read is sent to a second replica no sooner than this.
+/// The minimum delay before a read is hedged to a second replica.
 const HEDGE_MIN: Duration = Duration::from_millis(50);
-/// Damaged replicas remembered.
+/// Limit on tracked corrupt replicas.
 const DAMAGED_MAX: usize = 4096;
 
 struct Latencies {
@@ -37,12 +37,12 @@ pub(crate) struct Peer {
     address: String,
     links: [Mutex<Option<Arc<ReadLink>>>; LINKS],
     next_link: AtomicUsize,
-    /// Requests not answered.
+    /// Requests in flight.
     outstanding: AtomicUsize,
     latencies: Mutex<Latencies>,
-    /// Asked last until then, in milliseconds of the boot clock.
+    /// The daemon is tried last until this time, in milliseconds of the boot clock.
     penalty_ms: AtomicU64,
-    /// Where its files are, once it has said so on the present streams.
+    /// Where its chunk files are, once it has reported that on the current streams.
     files: Mutex<Locality>,
 }
 
@@ -84,7 +84,7 @@ impl Peer {
         match &*link {
             Some(link) if !link.is_down() => Arc::clone(link),
             _ => {
-                // It may be another process by now, with other directories.
+                // The daemon may have restarted with other directories.
                 self.set_files(Locality::Unknown);
                 Arc::clone(link.insert(Arc::new(ReadLink::open(env, handle, &self.address))))
             }
@@ -104,7 +104,7 @@ impl Peer {
         }
     }
 
-    /// How long to wait for an answer before another replica is asked too.
+    /// How long to wait for a response before hedging to another replica.
     pub(crate) fn hedge_after(&self) -> Duration {
         let p95 = self.latencies.lock().unwrap_or_else(PoisonError::into_inner).p95;
         HEDGE_MIN.max(p95 * 4)
@@ -118,14 +118,14 @@ impl Peer {
         self.files.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What asking it now will cost, roughly: requests before ours times what one takes.
+    /// The estimated cost of a read: the queue length times the median latency.
     fn cost(&self) -> u128 {
         let p50 = self.latencies.lock().unwrap_or_else(PoisonError::into_inner).p50;
         (self.outstanding.load(Ordering::Relaxed) as u128 + 1) * p50.as_micros().max(1)
     }
 }
 
-/// What speaks against asking a replica, the gravest first.
+/// Reasons to avoid a replica, the most serious first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rating {
     bad: bool,
@@ -133,18 +133,18 @@ struct Rating {
     remote: bool,
 }
 
-/// All chunk daemons that were asked so far; as many as the cluster has.
+/// All chunk daemons contacted so far. The size of the cluster bounds them.
 pub(crate) struct Peers {
     env: Env,
     handle: Handle,
     peers: Mutex<HashMap<String, Arc<Peer>>>,
-    /// Replicas that sent damaged bytes or none, and until when they are avoided.
+    /// Corrupt or missing replicas, and until when they are avoided.
     damaged: Mutex<lru::LruCache<(ChunkId, String), Duration>>,
-    /// Reads files of daemons on this machine without them. None: this is not wanted.
+    /// The short-circuit reader. None: short-circuit reads are disabled.
     pub(crate) here: Option<ShortCircuit>,
     /// The host that this client runs on; empty: unknown.
     host: Mutex<String>,
-    /// What all of them send comes over this client's own link.
+    /// The bandwidth of this client's link, which all daemons share.
     pub(crate) pace: Bandwidth,
 }
 
@@ -177,15 +177,15 @@ impl Peers {
         peer
     }
 
-    /// The replicas in the order in which to ask them: sound before damaged, local before remote, idle before busy.
+    /// The replicas in order of preference: healthy before corrupt, local before remote, idle before busy.
     pub(crate) fn order(&self, chunk: ChunkId, replicas: &[Replica]) -> Vec<Arc<Peer>> {
         let mut rated = self.rated(chunk, replicas);
         rated.sort_by_key(|(rating, peer)| (*rating, peer.cost()));
         rated.into_iter().map(|(_, peer)| peer).collect()
     }
 
-    /// A daemon on this machine that has a sound replica, and where its files are. Always the same one of a chunk, so that its bytes are
-    /// in the machine's memory once.
+    /// A local daemon with a healthy replica, and where its files are. A chunk always maps to the same daemon, so that
+    /// the page cache holds its data only once.
     pub(crate) fn nearest(&self, chunk: ChunkId, replicas: &[Replica]) -> Option<(Arc<Peer>, Arc<Files>)> {
         let sound = self.rated(chunk, replicas).into_iter().filter(|(rating, _)| !rating.bad && !rating.late);
         let mut here: Vec<_> = sound
@@ -214,7 +214,7 @@ impl Peers {
         replicas.iter().map(rate).collect()
     }
 
-    /// Asks one daemon.
+    /// Sends a read to one daemon.
     pub(crate) async fn ask(&self, peer: &Peer, request: ReadRequest) -> FsResult<ReadReply> {
         let began = self.env.clock.boot();
         peer.outstanding.fetch_add(1, Ordering::Relaxed);
@@ -232,13 +232,13 @@ impl Peers {
         Ok(reply)
     }
 
-    /// The daemon did not answer, or not in time.
+    /// Penalizes a daemon that failed to respond in time.
     pub(crate) fn blame(&self, peer: &Peer) {
         let until = self.env.clock.boot() + PENALTY;
         peer.penalty_ms.store(millis(until), Ordering::Relaxed);
     }
 
-    /// The daemon's replica of a chunk is missing, short or damaged.
+    /// Records that the daemon's replica of a chunk is missing, short or corrupt.
     pub(crate) fn note_damage(&self, peer: &Peer, chunk: ChunkId) {
         let until = self.env.clock.boot() + DAMAGE;
         let mut damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);

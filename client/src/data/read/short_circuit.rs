@@ -21,34 +21,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 
-/// Entries of indexes kept in memory, 24 bytes each.
+/// Limit on cached index entries, 24 bytes each.
 const ENTRIES_MAX: usize = 1 << 19;
-/// The most reads at a time: a disk that hangs holds on to the thread of each.
+/// Limit on concurrent reads, because a hung disk blocks one thread for each.
 const READS_MAX: usize = 32;
 
 /// Where a daemon's files are on this machine.
 #[derive(Debug)]
 pub(crate) struct Files {
-    /// As the headers of the files name it.
+    /// The cluster id, as it appears in the file headers.
     cluster: bytes::Bytes,
     directories: Vec<PathBuf>,
-    /// Tells the files of one daemon from those of another.
+    /// Distinguishes one daemon's files from another's.
     number: u64,
 }
 
 /// Whether a daemon's files are on this machine.
 #[derive(Clone, Debug)]
 pub(crate) enum Locality {
-    /// It has not been asked.
+    /// The daemon has not been asked yet.
     Unknown,
     Elsewhere,
     Here(Arc<Files>),
 }
 
-/// A chunk, and the number of the daemon's files among which it is.
+/// A chunk, and the number of the daemon's file set that holds it.
 type FileId = (ChunkId, u64);
 
-/// Verified bytes that cover `[from, from + len)`. None: the chunk ends before.
+/// Verified bytes that cover `[from, from + len)`. None: the chunk is too short.
 fn read_run(records: ChunkFile<'_>, index: &[Entry], from: u64, len: usize) -> FsResult<Option<Run>> {
     let end = from + len as u64;
     if chunk_length(index) < end {
@@ -60,9 +60,9 @@ fn read_run(records: ChunkFile<'_>, index: &[Entry], from: u64, len: usize) -> F
 
 impl Files {
     fn open_sealed(&self, disk: &dyn Disk, chunk: ChunkId, mode: OpenMode) -> Option<Arc<dyn DiskFile>> {
-        // Opened for each read: a file that is kept open takes room on the disk after it was deleted.
+        // Open the file for each read: an open file keeps its disk space after it is deleted.
         let file = self.directories.iter().find_map(|data| disk.open(&path_in(data, chunk), mode).ok())?;
-        // Always: the directory may have been given to another cluster, which has a chunk of this number, too.
+        // Always check: the directory may now belong to another cluster that has a chunk with the same number.
         let header = ChunkFile { file: &*file, chunk }.file_header().ok()?.ok()?;
         (header.sealed && header.cluster[..] == self.cluster[..]).then_some(file)
     }
@@ -95,16 +95,16 @@ impl Files {
 /// How many reads were served from local chunk files, without a daemon.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShortCircuitReads {
-    /// From its disks or its memory.
+    /// All short-circuit reads, from disk or the page cache.
     pub all: u64,
-    /// From its memory, on the thread that asked.
+    /// Those served from the page cache on the calling thread.
     pub at_once: u64,
 }
 
 /// Reads chunk files from this machine's disks.
 pub(crate) struct ShortCircuit {
     env: Env,
-    /// Tells this machine from others.
+    /// Identifies this machine.
     machine: String,
     indexes: Arc<Indexes<FileId>>,
     places: Arc<Semaphore>,
@@ -112,9 +112,9 @@ pub(crate) struct ShortCircuit {
     /// One file is prefetched at a time.
     prefetcher: Arc<Semaphore>,
     reads: AtomicU64,
-    /// Those of them that waited for nothing.
+    /// The reads that did not block.
     reads_at_once: AtomicU64,
-    /// How many daemons have told where their files are.
+    /// How many times daemons have reported where their files are.
     told: AtomicU64,
 }
 
@@ -133,7 +133,7 @@ impl ShortCircuit {
         }
     }
 
-    /// What a daemon's word about its files means on this machine.
+    /// Decides from a daemon's report whether its files are on this machine.
     pub(crate) fn find(&self, told: v1::Files) -> Locality {
         if told.machine.is_empty() || told.machine != self.machine {
             return Locality::Elsewhere;
@@ -153,11 +153,11 @@ impl ShortCircuit {
         }
     }
 
-    /// Verified bytes that cover `[from, from + len)` of a chunk. None: its daemon is to be asked. Whether and when a disk answers is
-    /// not bounded.
+    /// Verified bytes that cover `[from, from + len)` of a chunk. None: read from the daemon instead. The wait for the
+    /// disk is unbounded.
     ///
     /// # Errors
-    /// ErrorCorrupt: the file is damaged. ErrorIo: the disk fails.
+    /// ErrorCorrupt: the file is corrupt. ErrorIo: the disk failed.
     pub(crate) async fn read(
         &self,
         files: Arc<Files>,
@@ -170,7 +170,7 @@ impl ShortCircuit {
             (Arc::clone(&self.env.disk), Arc::clone(&self.indexes), Arc::clone(&files));
         let read = self.env.blocking(move || {
             let read = its.read(&*disk, &indexes, chunk, from, len);
-            // Not before: whoever waits for this may have gone.
+            // Release the permit only now: the caller may have stopped waiting earlier.
             drop(place);
             Ok(read)
         });
@@ -186,8 +186,8 @@ impl ShortCircuit {
         Ok(Some(run))
     }
 
-    /// The same of a few bytes of a file that was prefetched, on this thread and without waiting for a disk. None: they are not in memory;
-    /// or something is wrong, which [`ShortCircuit::read`] finds again and tells.
+    /// A short, non-blocking read of a prefetched file on this thread. None: the data is not in the page cache, or
+    /// there is an error, which [`ShortCircuit::read`] will hit again and report.
     pub(crate) fn read_at_once(&self, files: &Files, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
         let id = (chunk, files.number);
         if len > SHORT || !self.prefetches.has(&id) {
@@ -201,7 +201,7 @@ impl ShortCircuit {
         Some(run)
     }
 
-    /// Has a chunk's file brought into memory, unless another one is being brought: then the next read asks again.
+    /// Prefetches a chunk file into the page cache. If another prefetch is running, the next read tries again.
     fn prefetch(&self, files: Arc<Files>, chunk: ChunkId) {
         let Ok(turn) = Arc::clone(&self.prefetcher).try_acquire_owned() else { return };
         self.prefetches.begun((chunk, files.number), self.env.clock.boot());

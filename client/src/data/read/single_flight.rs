@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// Bytes under way beyond which nothing more is read ahead.
+/// Readahead stops when this many bytes are in flight.
 const AHEAD_MAX: usize = 64 << 20;
 
 type Landing = watch::Receiver<Option<FsResult<Run>>>;
@@ -23,7 +23,7 @@ struct Entry {
 
 #[derive(Default)]
 struct FetchTable {
-    /// By chunk and beginning.
+    /// By chunk and start offset.
     entries: BTreeMap<(ChunkId, u64), Entry>,
     bytes: usize,
     next: u64,
@@ -33,7 +33,7 @@ struct FetchTable {
 #[derive(Default)]
 pub(crate) struct SingleFlight(Mutex<FetchTable>);
 
-/// Bytes that are here, or on their way.
+/// Data that is available, or being fetched.
 pub(crate) enum Ticket {
     Here(Bytes),
     Flight(Flight),
@@ -42,7 +42,7 @@ pub(crate) enum Ticket {
 pub(crate) struct Flight(Landing);
 
 impl Flight {
-    /// Waits for what the fetch brings. Bounded by the fetch.
+    /// Waits for the result. The fetch's time-outs bound the wait.
     pub(crate) async fn land(mut self) -> FsResult<Run> {
         let gone = || FsError::new(ErrorCode::ErrorIo, "a fetch ended without a result");
         let landed = self.0.wait_for(Option::is_some).await.map_err(|_| gone())?;
@@ -50,7 +50,7 @@ impl Flight {
     }
 }
 
-/// Takes its flight off the board when the fetch has ended, however it ended.
+/// Removes the fetch from the table when it ends, however it ends.
 struct FlightGuard {
     flights: Arc<SingleFlight>,
     key: (ChunkId, u64),
@@ -73,12 +73,12 @@ impl SingleFlight {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether so much is under way that nothing more should be read ahead.
+    /// Whether so much is in flight that readahead should stop.
     pub(crate) fn is_full(&self) -> bool {
         self.lock().bytes >= AHEAD_MAX
     }
 
-    /// Joins a fetch under way that brings `covers` (beginning and length), or starts one of `range`, which has them.
+    /// Joins an in-flight fetch that includes `covers` (offset and length), or starts a fetch of `range`, which includes it.
     pub(crate) fn join<F>(
         self: &Arc<Self>,
         handle: &Handle,
@@ -102,7 +102,7 @@ impl SingleFlight {
         inner.bytes += range.1;
         let (key, number) = ((chunk, range.0), inner.next);
         let entry = Entry { end: range.0 + range.1 as u64, number, landing: landing.clone() };
-        // A shorter flight from the same place keeps its passengers; who comes from now on takes this one.
+        // A shorter fetch at the same offset keeps its waiters. Later reads join this one.
         inner.entries.insert(key, entry);
         drop(inner);
         let airborne = FlightGuard { flights: Arc::clone(self), key, number, bytes: range.1 };

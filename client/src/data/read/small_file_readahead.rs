@@ -9,9 +9,9 @@ use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// Chunks are divided into regions of so many bytes.
+/// The size of the regions into which chunks are divided.
 const REGION: u64 = 256 << 10;
-/// Regions that are remembered. Few: who reads at random all over a chunk rarely meets one of them again.
+/// Number of regions tracked. It is small, so that random reads rarely hit a tracked region.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 
 /// What was fetched of a region.
@@ -21,16 +21,16 @@ enum Fetched {
     Whole,
 }
 
-/// What to fetch for a piece that is not here.
+/// What to fetch for a piece that is not cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wide {
-    /// The region that it lies in.
+    /// The region that contains the piece.
     pub(crate) now: Range<u64>,
-    /// The one that will be wanted next.
+    /// The region that will probably be read next.
     pub(crate) next: Option<Range<u64>>,
 }
 
-/// The regions in which something was fetched lately.
+/// The regions with recent fetches.
 pub(crate) struct SmallFileReadahead(Mutex<lru::LruCache<(ChunkId, u64), Fetched>>);
 
 impl Default for SmallFileReadahead {
@@ -40,7 +40,7 @@ impl Default for SmallFileReadahead {
 }
 
 impl SmallFileReadahead {
-    /// A piece `[from, from + len)` is to be fetched of a chunk that has `length` bytes. None: the piece alone.
+    /// Plans the fetch of `[from, from + len)` in a chunk of `length` bytes. None: fetch only that piece.
     pub(crate) fn wide(&self, chunk: ChunkId, from: u64, len: usize, length: u64) -> Option<Wide> {
         let end = from.checked_add(len as u64).filter(|end| len <= SHORT && *end <= length)?;
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -5,7 +5,7 @@ use super::RunNo;
 use dfs_proto::cred::{PRIVILEGED, SET_GID};
 use dfs_proto::v1::{Attr, Cred, SetAttr, Timestamp};
 
-/// What may be set together with bytes.
+/// The attributes that a commit can set along with its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AttrSet {
     pub mode: Option<u32>,
@@ -16,7 +16,7 @@ pub struct AttrSet {
 }
 
 impl AttrSet {
-    /// What a change sets at this time; None: it changes something that the bytes must not wait for.
+    /// The attributes that `change` sets at time `now`. None: it also changes something that cannot go with a commit.
     #[must_use]
     pub fn of(change: &SetAttr, now: Timestamp) -> Option<Self> {
         let SetAttr { mode, uid, gid, atime, mtime, atime_now, mtime_now, .. } = *change;
@@ -27,26 +27,26 @@ impl AttrSet {
         (rest == *change).then_some(Self { atime, mtime, ..only })
     }
 
-    /// As the master takes it.
+    /// Converts to the master's request type.
     #[must_use]
     pub fn change(self) -> SetAttr {
         let Self { mode, uid, gid, atime, mtime } = self;
         SetAttr { mode, uid, gid, atime, mtime, ..SetAttr::default() }
     }
 
-    /// Whether the master will certainly allow it, and what comes of it can be told here.
+    /// Whether the master is certain to allow the change, and the client can predict its result.
     #[must_use]
     pub fn is_certain(self, cred: &Cred, attr: &Attr) -> bool {
         let chowns = self.uid.is_some() || self.gid.is_some();
         let plain = attr.flags == 0 && !attr.has_acl && !attr.has_capability;
-        // An owner's change takes privileges away, one after the other: the order would matter.
+        // A chown clears suid and sgid, so the order of the merged changes would matter.
         let settled = !chowns || attr.mode & PRIVILEGED == 0;
         let allowed = cred.uid == 0
             || (cred.uid == attr.uid && !chowns && self.mode.is_none_or(|mode| mode & SET_GID == 0));
         plain && settled && allowed
     }
 
-    /// Takes over a later change.
+    /// Merges a later change into this one.
     pub fn then(&mut self, later: Self) {
         self.mode = later.mode.or(self.mode);
         self.uid = later.uid.or(self.uid);
@@ -55,7 +55,7 @@ impl AttrSet {
         self.mtime = later.mtime.or(self.mtime);
     }
 
-    /// Shows attributes as they will be.
+    /// Applies the change to `attr`.
     pub fn show(self, attr: &mut Attr) {
         attr.mode = self.mode.unwrap_or(attr.mode);
         attr.uid = self.uid.unwrap_or(attr.uid);
@@ -64,7 +64,7 @@ impl AttrSet {
         attr.mtime = self.mtime.or(attr.mtime);
     }
 
-    /// Bytes of somebody without privileges came: those set before are gone.
+    /// Clears the privileged mode bits that were set earlier, because an unprivileged user has written since.
     pub fn kill_priv(&mut self) {
         self.mode = self.mode.map(|mode| mode & !PRIVILEGED);
     }
@@ -73,9 +73,9 @@ impl AttrSet {
 /// Attributes that wait for a commit.
 #[derive(Clone, Debug)]
 pub struct PendingAttrs {
-    /// Its place among the inode's runs: bytes of earlier ones are committed before it or with it.
+    /// Its position among the inode's runs. Earlier runs are committed before it or with it.
     pub run: RunNo,
-    /// On whose behalf.
+    /// The credentials of the caller that set them.
     pub cred: Cred,
     pub set: AttrSet,
     /// When it was set last, in the master's time.
@@ -83,7 +83,7 @@ pub struct PendingAttrs {
 }
 
 impl PendingAttrs {
-    /// Takes over a later one, and its place.
+    /// Merges a later change into this one and takes its position.
     pub fn then(&mut self, later: &Self) {
         self.run = later.run;
         self.set.then(later.set);

@@ -19,23 +19,23 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::FULL_MS;
 use std::time::Duration;
 
-/// Bytes that are not committed take one in so many of those that daemons have left: others write there, too.
+/// Uncommitted data may use one part in this many of the daemons' free space, because other clients write there too.
 const SHARE: u64 = 8;
 
-/// The masters say that every daemon is full.
+/// A period in which the masters report that every daemon is full.
 #[derive(Debug)]
 pub struct Full {
-    /// They have said nothing else since.
+    /// The first report in the unbroken series.
     since: Duration,
-    /// When they said it last.
+    /// The latest report.
     until: Duration,
     error: FsError,
 }
 
 impl Pool {
-    /// The masters gave no chunks, for this reason.
+    /// Records that the masters refused an allocation with this error.
     pub(super) fn refused(&mut self, error: &FsError, now: Duration) {
-        // While nobody asked it may have been otherwise.
+        // After a long gap between requests, start a new period: there may have been space meanwhile.
         let lately = |full: &Full| now.saturating_sub(full.until) < Duration::from_millis(FULL_MS);
         let since = self.full.take().filter(lately).map_or(now, |full| full.since);
         if error.code == ErrorCode::ErrorNoSpace {
@@ -43,32 +43,31 @@ impl Pool {
         }
     }
 
-    /// Daemons take so many bytes more; what is not committed here is `memory` at most.
+    /// Adjusts the limit to the daemons' free space. Lifts it once that covers `memory`, the most that can be uncommitted.
     pub(super) fn ease(&mut self, free_bytes: u64, memory: u64) {
         self.tight = self.tight.filter(|_| free_bytes < memory).map(|_| free_bytes / SHARE);
     }
 }
 
 impl OpenChunk {
-    /// Whether a record may be sent while there is little room: no more than `most` bytes follow the oldest that are not
-    /// committed.
+    /// Whether a record may be sent while space is low: at most `most` bytes may follow the oldest uncommitted record.
     pub(super) fn may_follow(&self, len: usize, most: u64) -> bool {
         self.records.first_key_value().is_none_or(|(first, _)| self.end - first + len as u64 <= most)
     }
 }
 
 impl Core {
-    /// A daemon had no room for a record.
+    /// Starts backpressure after a daemon had no space for a record.
     pub(super) fn run_short(&mut self, policy: PoolPolicy) {
         let Some(pool) = self.pools.get_mut(&policy) else { return };
         pool.tight = Some(0);
-        // Nobody may have asked for what is in them to be stored, and whatever came next would wait for that.
+        // Retire the open chunks to sync them. Otherwise new records could wait for a sync that was never requested.
         for id in pool.open.clone() {
             self.retire(id);
         }
     }
 
-    /// Why there is no room for the bytes of an inode that wait for a chunk; None: there is, or there may be.
+    /// The out-of-space error for an inode whose data waits for a chunk. None: there is space, or there may be.
     pub(super) fn no_room(&self, inode: &Inode) -> Option<FsError> {
         let pool = self.pools.get(&inode.policy).filter(|_| !inode.queued.is_empty())?;
         let full = pool.full.as_ref().filter(|_| pool.open.is_empty() && pool.spares.is_empty())?;

@@ -18,20 +18,20 @@ pub const WINDOW_RECORDS: usize = 1024;
 pub const WINDOW_ALL: usize = 4096;
 /// Chunks that a pool appends to at the same time.
 pub const OPEN_MAX: usize = 3;
-/// So many of them one file may fill: others find one that is not busy with it.
+/// How many open chunks one file may fill, so that other files find one that is not busy.
 pub const STRIPES: usize = 2;
 /// Another chunk is opened when all have this many bytes in flight.
 pub const CONGESTED_BYTES: u64 = 4 << 20;
-/// Chunks that are not settled yet; with tiny chunks this bounds the bookkeeping.
+/// Limit on unsettled chunks. It bounds the bookkeeping when chunks are tiny.
 pub const CHUNKS_MAX: usize = 8192;
-/// Seals that the master has not answered.
+/// Limit on seal requests in flight.
 pub const SEALS_MAX: usize = 4096;
-/// A record up to this long is not torn in two to fill a chunk's last bytes.
+/// A record up to this length is not split to fill the end of a chunk.
 pub const KEEP_WHOLE: usize = 64 << 10;
-/// How fast a disk syncs at least, in bytes a second: what lengthens the bound on a sync.
+/// The assumed minimum sync rate of a disk, in bytes per second. It extends the time-out of a sync.
 const SYNC_RATE: u64 = 8 << 20;
 
-/// A chunk with records that are not all committed, or with room for more.
+/// A chunk that has uncommitted records or can take more records.
 #[derive(Debug)]
 pub struct OpenChunk {
     pub access: ChunkAccess,
@@ -42,22 +42,22 @@ pub struct OpenChunk {
     pub acked: u64,
     /// Every replica has it on disk up to here.
     pub synced: u64,
-    /// A sync up to here was asked of the daemons.
+    /// A sync up to here was requested from the daemons.
     pub sync_sent: u64,
     /// A sync up to here is needed.
     pub want_sync: u64,
     /// Ends of the records sent and not acknowledged, in order.
     pub unacked: VecDeque<u64>,
-    /// Whose records are not committed yet, by the records' ends.
+    /// The inode of each uncommitted record, by the record's end offset.
     pub records: BTreeMap<u64, InodeNo>,
-    /// Takes no more records: full, or its token grows old.
+    /// The chunk takes no more records, because it is full or its token is getting old.
     pub retired: bool,
     pub opened_at: Duration,
     /// When the last acknowledgement came, or the first append after everything was acknowledged went out.
     pub progress_at: Duration,
-    /// What is on its way, or was last, goes to every replica by itself. None: to the first one, who forwards it.
+    /// Set if the current or last appends use client fan-out. None: the first replica forwards them.
     pub burst: Option<FanOut>,
-    /// The first request that went this way.
+    /// The id of the first request that was sent in the current mode.
     pub since: u64,
 }
 
@@ -93,19 +93,19 @@ impl OpenChunk {
         Epoch(self.access.epoch)
     }
 
-    /// The replicas that owe answers.
+    /// The replicas from which a reply is outstanding.
     #[must_use]
     pub fn owing(&self) -> Vec<&Replica> {
         let replicas = &self.access.replicas;
         match &self.burst {
             _ if !self.is_waiting() => Vec::new(),
             Some(burst) => burst.behind(replicas, self.end, self.sync_sent),
-            // It reports those behind it.
+            // The first replica replies for the whole chain.
             None => replicas.first().into_iter().collect(),
         }
     }
 
-    /// Whether none of its replicas is on a daemon that has one of the other chunk.
+    /// Whether the two chunks have no daemon in common.
     #[must_use]
     pub fn is_apart(&self, other: &ChunkAccess) -> bool {
         let replicas = &self.access.replicas;
@@ -131,26 +131,26 @@ impl OpenChunk {
             && burst.is_none_or(|burst| burst.reaches(self.end + len as u64))
     }
 
-    /// This request is sent now. While nothing is owed it may go another way than those before.
+    /// Call this when a request is sent. If no reply is outstanding, the replication mode may change.
     pub fn begin(&mut self, request: u64, now: Duration) {
         if !self.is_waiting() {
             (self.progress_at, self.burst, self.since) = (now, None, request);
         }
     }
 
-    /// What was sent since [`Self::begin`] goes to every replica by itself if nothing but these bytes is owed, and they are few.
+    /// Uses fan-out for the appends since [`Self::begin`] if they are small and nothing else is outstanding.
     pub fn burst_if_small(&mut self, unsent: u64) {
         let alone = self.in_flight() == unsent && self.sync_sent <= self.synced;
-        // What was sent before is synced, too.
+        // The sync also covers earlier unsynced data, so count that too.
         if alone && self.end - self.synced <= BURST_BYTES && self.access.replicas.len() > 1 {
             self.burst = Some(FanOut::new(self.access.replicas.len(), self.acked, self.synced));
         }
     }
 
-    /// What every replica holds, after one has answered; None: no more than before that answer.
+    /// Handles one replica's reply and returns the progress of all replicas. None: the reply adds no progress.
     pub fn answered(&mut self, from: &str, reply: &AppendReply) -> Option<ReplicaProgress> {
         if reply.id < self.since {
-            // It was overtaken, and what it says was true on the way that appends went before.
+            // A late reply, which belongs to the previous replication mode.
             return None;
         }
         let Some(burst) = &mut self.burst else { return Some(ReplicaProgress::from(reply)) };
@@ -158,22 +158,22 @@ impl OpenChunk {
         burst.answered(nth, reply)
     }
 
-    /// Whether the daemons owe an answer.
+    /// Whether a reply is outstanding.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.acked < self.end || self.synced < self.sync_sent
     }
 
-    /// Whether it can be sealed: nothing comes any more, nothing is owed.
+    /// Whether it can be sealed: it is retired, all records are committed, and no reply is outstanding.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.retired && self.records.is_empty() && !self.is_waiting()
     }
 
-    /// How long it may make no progress. A sync takes as long as the disks need for what it covers.
+    /// How long the chunk may stall. A sync gets extra time in proportion to the data that it covers.
     #[must_use]
     pub fn patience(&self, append_progress: Duration, failures: u32) -> Duration {
-        // After failures in a row the cluster is slow rather than broken: giving up faster would only add load.
+        // After consecutive failures the cluster is slow rather than broken. Shorter time-outs would only add load.
         let base = append_progress * (1 << failures.min(2));
         if self.sync_sent <= self.synced {
             return base;
@@ -182,14 +182,14 @@ impl OpenChunk {
     }
 }
 
-/// A chunk that was allocated ahead.
+/// A preallocated chunk.
 #[derive(Debug)]
 pub struct Spare {
     pub access: ChunkAccess,
     pub since: Duration,
 }
 
-/// Whether a token of this age should not begin anything any more.
+/// Whether a token is too old to start new appends with.
 #[must_use]
 pub fn is_old(since: Duration, now: Duration) -> bool {
     now.saturating_sub(since) > Duration::from_millis(TOKEN_TTL_MS / 2)
@@ -200,44 +200,44 @@ pub fn is_old(since: Duration, now: Duration) -> bool {
 pub struct Pool {
     pub open: Vec<ChunkId>,
     pub spares: VecDeque<Spare>,
-    /// An allocation that is not answered.
+    /// An allocation is in flight.
     pub allocating: bool,
     /// Bytes in queued runs.
     pub queued: u64,
-    /// Chunks given up since the last commit that went through.
+    /// Chunks abandoned since the last successful commit.
     pub failures: u32,
     /// Allocations refused in a row.
     pub refusals: u32,
-    /// No record is sent and no chunk asked for before.
+    /// Back-off: no record is sent and no chunk is requested before this time.
     pub hold_until: Duration,
     /// Why the last chunk or allocation failed.
     pub error: Option<FsError>,
-    /// When bytes last came to be on all of their disks.
+    /// When data was last synced on all replicas of a chunk.
     pub stored_at: Duration,
-    /// When daemons last said that all of them have plenty of room; None: one of them had not.
+    /// When a reply last showed plenty of free space on all replicas. None: one of them was low on space.
     pub roomy_at: Option<Duration>,
-    /// A daemon had no room lately: so many bytes may follow those of a chunk that are not committed.
+    /// Set after a daemon ran out of space: how many bytes may follow a chunk's oldest uncommitted record.
     pub tight: Option<u64>,
-    /// The masters say that every daemon is full.
+    /// Set while the masters report that every daemon is full.
     pub full: Option<Full>,
 }
 
 impl Pool {
-    /// How many chunks to ask for: what the queue needs, and one ahead.
+    /// How many chunks to request: enough for the queue, plus one spare.
     #[must_use]
     pub fn wanted(&self, policy: impl Into<PoolPolicy>, most: u32) -> u32 {
         let needed = self.queued.div_ceil(policy.into().chunk_size.max(1)) + 1;
         u32::try_from(needed).unwrap_or(u32::MAX).clamp(2, most)
     }
 
-    /// Whether there is too little ahead.
+    /// Whether there are too few preallocated chunks.
     #[must_use]
     pub fn is_short(&self, policy: impl Into<PoolPolicy>) -> bool {
         let spares = self.spares.len() as u64;
         spares == 0 || (self.queued > spares.saturating_mul(policy.into().chunk_size) && spares < 64)
     }
 
-    /// Waits longer after each failure in a row, up to a second; the first one costs nothing.
+    /// Exponential back-off on consecutive failures, up to a second. The first failure causes no delay.
     pub fn back_off(&mut self, now: Duration, error: FsError) {
         self.error = Some(error);
         let in_a_row = self.failures + self.refusals;

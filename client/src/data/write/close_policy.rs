@@ -11,9 +11,9 @@ use dfs_proto::InodeNo;
 use dfs_proto::limits::ROOMY_BYTES;
 use std::time::Duration;
 
-/// Bytes of a file for which close does not wait.
+/// Close always waits for a file with more buffered bytes than this.
 pub(super) const SMALL: u64 = 4 << 20;
-/// Within which both the master and the daemons must have answered, and a daemon that owes an answer must have given one.
+/// The master and the daemons must have replied within this time, and so must any daemon with a reply outstanding.
 const RECENT: Duration = Duration::from_millis(200);
 /// For how long a failure is remembered.
 const REMEMBERED: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const REMEMBERED: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct RecentHealth {
     failed_at: Option<Duration>,
-    /// When the master last took a commit.
+    /// When the master last accepted a commit.
     committed_at: Option<Duration>,
 }
 
@@ -45,14 +45,14 @@ fn within(at: Option<Duration>, bound: Duration, now: Duration) -> bool {
 }
 
 impl Core {
-    /// The daemons that hold a chunk said how many bytes all of them take besides.
+    /// Records the lowest free space among the daemons that hold a chunk.
     pub(super) fn learn_room(&mut self, policy: PoolPolicy, free_bytes: u64, now: Duration) {
         let pool = self.pools.entry(policy).or_default();
         pool.roomy_at = (free_bytes >= ROOMY_BYTES).then_some(now);
         pool.ease(free_bytes, self.settings.memory);
     }
 
-    /// Whether nobody needs to wait until an inode's bytes are stored.
+    /// Whether a caller may return before the inode's data is stored.
     #[must_use]
     pub fn may_be_left(&self, ino: InodeNo, now: Duration) -> bool {
         let Some(inode) = self.inodes.get(&ino).filter(|inode| !inode.is_clean()) else { return true };

@@ -17,26 +17,26 @@ use dfs_proto::{ChunkId, FsError, FsResult, InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-/// Records in one commit. Where they overlap one may fall into two slices, so this many always fit.
+/// Limit on records per commit. An overlap can split a record into two slices, so this many always fit.
 pub(super) const COMMIT_RECORDS: usize = COMMIT_SLICES_MAX / 2;
-/// Committed records up to this long are worth keeping for reads: small files are often read soon after.
+/// Committed records up to this length go into the read cache, because small files are often read soon after.
 const KEEP_MAX: usize = 128 << 10;
 
-/// How many time-outs bytes may make no progress while others do that go the same way.
+/// How many operation time-outs an inode may stall while other data of the same pool makes progress.
 const SLOW: u32 = 10;
-/// Files that are gathered for one sync, at most.
+/// Limit on the files batched into one sync.
 const GATHERED_MAX: usize = 64;
 
-/// What of an inode is not committed, as its attributes show it.
+/// How an inode's uncommitted changes affect its attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dirty {
     /// Where the last dirty byte ends: the file is at least this long.
     pub end: u64,
-    /// They are few, and nothing is left out from the beginning of the file to there.
+    /// The dirty data is small and covers the file from offset 0 to `end` without a gap.
     pub whole: bool,
     /// When it was last written, in the master's time.
     pub mtime: Timestamp,
-    /// What was set since, and when.
+    /// Buffered attribute changes, and their ctime.
     pub set: Option<(AttrSet, Timestamp)>,
 }
 
@@ -46,43 +46,43 @@ pub struct Dirty {
 pub struct Core {
     pub(super) settings: Settings,
     pub(super) default_policy: PoolPolicy,
-    /// Policies of inodes that have one of their own; a bounded memory, the default serves when it has forgotten.
+    /// Policies that differ from the default. The cache is bounded, and an evicted inode uses the default.
     policies: lru::LruCache<InodeNo, PoolPolicy>,
-    /// Inodes with something that is not committed or not reported. Ordered, so that a run repeats from its seed.
+    /// Inodes with uncommitted changes or unreported errors. Ordered, so that a test run is reproducible from its seed.
     pub(super) inodes: BTreeMap<InodeNo, Inode>,
     pub(super) chunks: HashMap<ChunkId, OpenChunk>,
     pub(super) pools: BTreeMap<PoolPolicy, Pool>,
-    /// Inodes with queued runs: each sends a record in turn.
+    /// Inodes with queued runs. They send one record each, round robin.
     pub(super) line: VecDeque<InodeNo>,
-    /// Inodes that nobody waits for in a hurry. All are synced and committed together: when somebody wants a sync, when they are
-    /// many, at the next tick at the latest.
+    /// Inodes whose write-back is not urgent. They are synced and committed as one batch: when a caller syncs, when the
+    /// batch is full, or at the next tick.
     gathered: BTreeSet<InodeNo>,
-    /// Inodes of which a commit may go beside the bytes, as soon as these are sent.
+    /// Inodes that may use a prepared commit as soon as their data is sent.
     pub(super) hasty: Vec<InodeNo>,
-    /// Commits that the masters have noted before their bytes were known to be on the disks.
+    /// Counts the prepared commits that the masters have logged.
     pub(super) noted: u64,
-    /// Chunks of which a sync is wanted that is not asked for.
+    /// Chunks that need a sync that has not been requested yet.
     pub(super) sync_wanted: BTreeSet<ChunkId>,
     /// When a daemon, by its address, last acknowledged anything.
     pub(super) heard: HashMap<String, Duration>,
-    /// No burst begins before.
+    /// No fan-out starts before this time.
     pub(super) bursts_from: Duration,
     /// Records that are sent and not acknowledged.
     pub(super) unacked: usize,
-    /// Seals that the master has not answered.
+    /// Seal requests in flight.
     pub(super) seals: usize,
     pub(super) weather: RecentHealth,
     /// Bytes in memory: unsent, queued, sent, committing.
     used: u64,
-    /// Bytes written since everything was last asked to be committed.
+    /// Bytes written since the last write-back of all inodes.
     since_relief: u64,
     next_id: u64,
-    /// The one that is open.
+    /// The current session.
     pub(super) session: SessionId,
     pub(super) actions: Vec<Action>,
 }
 
-/// The error of bytes that could not be stored for this reason, if one is known.
+/// The error for data that could not be stored, derived from `cause` if there is one.
 fn not_stored(cause: Option<&FsError>, otherwise: &str) -> FsError {
     let Some(cause) = cause else { return FsError::new(ErrorCode::ErrorIo, otherwise) };
     let code = match cause.code {
@@ -121,7 +121,7 @@ impl Core {
         }
     }
 
-    /// Takes out what is to be done, in order.
+    /// Takes the pending actions, in order.
     pub fn take_actions(&mut self) -> Vec<Action> {
         let mut actions = Vec::with_capacity(self.actions.len());
         let chunks = &self.chunks;
@@ -139,19 +139,19 @@ impl Core {
         actions
     }
 
-    /// Bytes that wait in memory.
+    /// Bytes buffered in memory.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.used
     }
 
-    /// How many commits went to the masters beside their bytes.
+    /// The number of prepared commits, which go to the masters in parallel with their data.
     #[must_use]
     pub fn noted(&self) -> u64 {
         self.noted
     }
 
-    /// Whether time alone changes nothing.
+    /// Whether there is no work for the timer.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let asked = self.gathered.is_empty() && self.sync_wanted.is_empty();
@@ -183,7 +183,7 @@ impl Core {
         self.inodes.entry(ino).or_insert_with(|| Inode::new(policy, now))
     }
 
-    /// An error that no writer was told of, for whoever writes or flushes next. `told_sync`: a sync of everything was.
+    /// Keeps an unreported error for the next write or flush. `told_sync`: a sync of all files has already reported it.
     pub fn keep_error(&mut self, ino: InodeNo, error: FsError, told_sync: bool, now: Duration) {
         let inode = self.inode(ino, now);
         inode.error.get_or_insert(error);
@@ -198,27 +198,27 @@ impl Core {
         error
     }
 
-    /// The error for whoever writes. Its program may not hear it: when a write(2) is sent in several requests and a later one fails, the kernel
-    /// answers how much was written before; and who was killed hears nothing. So it stays for whoever syncs or closes.
+    /// Takes the error for a write, and keeps a copy for the next sync or close. The program may miss the first report:
+    /// it may have been killed, and if a later request of a split write(2) fails, the kernel returns a short count.
     fn take_error_to_write(&mut self, ino: InodeNo, now: Duration) -> Option<FsError> {
         let error = self.take_error(ino)?;
         self.inode(ino, now).told_write = Some(error.clone());
         Some(error)
     }
 
-    /// A write that waited for the disks was answered this error. With its bytes others may be lost that somebody else wrote: whoever syncs or
-    /// closes is to hear of it, too.
+    /// Keeps the error of a synchronous write for the next sync or close, because other writers' data may have been
+    /// lost with it.
     pub fn write_was_told(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
         self.inode(ino, now).told_write.get_or_insert_with(|| error.clone());
     }
 
-    /// The error for whoever syncs or closes.
+    /// Takes the error for a sync or close.
     pub(super) fn take_error_to_sync(&mut self, ino: InodeNo) -> Option<FsError> {
         let told = self.inodes.get_mut(&ino)?.told_write.take();
         self.take_error(ino).or(told)
     }
 
-    /// Whether whoever syncs or closes an inode now would be told of nothing but what a write was answered.
+    /// Whether the inode's only pending error is one that a write has already returned.
     #[must_use]
     pub fn is_told(&self, ino: InodeNo) -> bool {
         self.inodes.get(&ino).is_some_and(|inode| inode.error.is_none() && inode.told_write.is_some())
@@ -230,7 +230,7 @@ impl Core {
         }
     }
 
-    /// Buffers bytes. None: there is no memory for them now.
+    /// Buffers data. None: the buffer is full.
     pub fn write(
         &mut self,
         ino: InodeNo,
@@ -261,7 +261,7 @@ impl Core {
         inode.forget_set_mtime();
         let before = inode.extents.unsent();
         inode.extents.write(offset, data, now);
-        // Never less than before: what the write covers is unsent now.
+        // Cannot underflow: the whole written range is unsent now.
         let added = inode.extents.unsent() - before;
         inode.cut_full();
         let cut = !inode.queued.is_empty();
@@ -276,8 +276,7 @@ impl Core {
         Some(Ok(()))
     }
 
-    /// Asks for everything to be synced and committed, so that its memory comes free; `cut`: what is not a full run
-    /// too.
+    /// Starts write-back of all inodes to free memory. `cut`: include data that does not fill a run.
     fn relieve(&mut self, cut: bool, now: Duration) {
         self.since_relief = 0;
         let inos: Vec<InodeNo> = self.inodes.keys().copied().collect();
@@ -287,7 +286,7 @@ impl Core {
         self.dispatch(now);
     }
 
-    /// Asks for an inode's runs to be synced and committed.
+    /// Requests a sync and commit of an inode's runs.
     fn push(&mut self, ino: InodeNo, cut: bool, now: Duration) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         if cut {
@@ -299,7 +298,7 @@ impl Core {
         self.try_commit(ino, now);
     }
 
-    /// Asks for everything of an inode to be synced and committed soon, together with others.
+    /// Adds an inode to the next write-back batch.
     fn gather(&mut self, ino: InodeNo, now: Duration) {
         self.gathered.insert(ino);
         if self.gathered.len() >= GATHERED_MAX {
@@ -323,7 +322,7 @@ impl Core {
         }
     }
 
-    /// Nobody can write the inode any more. If there are no bytes, the write that was to clear suid, sgid and capabilities was given up.
+    /// Handles the inode's last close. If it is clean, the write that was to clear suid, sgid and capabilities was abandoned.
     pub fn keep_priv(&mut self, ino: InodeNo) {
         if let Some(inode) = self.inodes.get_mut(&ino).filter(|inode| inode.is_clean()) {
             inode.kill_priv = None;
@@ -331,8 +330,8 @@ impl Core {
         }
     }
 
-    /// Keeps attributes that a program sets, to be committed soon, with the bytes it wrote before. False: there are none;
-    /// somebody else's attributes wait already; or somebody waits for them.
+    /// Buffers an attribute change, to be committed soon with the data written before it. False: there is no such data,
+    /// another user's change is buffered, or a caller waits for the buffered change.
     pub fn set_attrs(
         &mut self,
         ino: InodeNo,
@@ -345,12 +344,12 @@ impl Core {
         if inode.attrs_unsettled().any(|attrs| attrs.cred != *cred) {
             return false;
         }
-        // Whoever waits for what was set before would wait for this and for the bytes in between, and so on for ever.
+        // A waiter for the earlier change would also have to wait for this one and the data in between, and could starve.
         let run = inode.attrs.as_ref().map(|attrs| attrs.run);
         if run.is_some_and(|run| inode.waiters.iter().any(|(target, _)| *target >= run)) {
             return false;
         }
-        // Bytes written so far come before.
+        // Data written so far is ordered before the change.
         inode.cut_all();
         inode.last_run.0 += 1;
         let attrs = PendingAttrs { run: inode.last_run, cred: cred.clone(), set, ctime };
@@ -363,7 +362,7 @@ impl Core {
         true
     }
 
-    /// Asks for everything of an inode to be synced and committed. The waiter is woken when it is; None: it is.
+    /// Requests a sync and commit of all of an inode's data. Returns the waiter to wake then, or None if it is clean.
     ///
     /// # Errors
     /// An earlier error of the inode, once.
@@ -375,7 +374,7 @@ impl Core {
         Ok(waiter)
     }
 
-    /// Somebody waits for everything of an inode, and for what is gathered. None: there is nothing to wait for.
+    /// Registers a waiter for all of an inode's data, and also starts the current batch. None: there is nothing to wait for.
     pub(super) fn await_all(
         &mut self,
         ino: InodeNo,
@@ -399,11 +398,11 @@ impl Core {
         Ok(Some(waiter))
     }
 
-    /// A change of names comes after everything that was written to an inode so far, which is synced and committed soon, together with
-    /// others. It is woken then; None: everything is committed.
+    /// Orders a name change after all writes to an inode so far, and adds the inode to the next batch. Returns the
+    /// waiter to wake after the commit, or None if the inode is clean.
     ///
     /// # Errors
-    /// Why bytes were lost, which is still to be told.
+    /// The inode's unreported write-back error, which stays pending.
     pub fn follow(&mut self, ino: InodeNo, place: QueuePosition, now: Duration) -> FsResult<Option<Waiter>> {
         let Some(inode) = self.inodes.get_mut(&ino) else { return Ok(None) };
         if let Some(error) = &inode.error {
@@ -420,28 +419,28 @@ impl Core {
         Ok(Some(waiter))
     }
 
-    /// Whether nobody needs to wait until an inode's bytes are stored before something else is done that comes after them: that is
-    /// certain, and one commit.
+    /// Whether an operation that is ordered after the inode's data may return before that is stored. Storing it must be
+    /// certain, and take only one commit.
     #[must_use]
     pub fn may_be_followed(&self, ino: InodeNo, now: Duration) -> bool {
         self.inodes.get(&ino).is_none_or(|inode| inode.error.is_none() && inode.is_one_commit())
             && self.may_be_left(ino, now)
     }
 
-    /// Whether a change of names comes after bytes of an inode.
+    /// Whether a name change waits for the inode's data.
     #[must_use]
     pub fn is_followed(&self, ino: InodeNo) -> bool {
         self.inodes.get(&ino).is_some_and(Inode::is_followed)
     }
 
-    /// Everything that is gathered is synced and committed now: somebody waits for it.
+    /// Starts write-back of the current batch now, because a caller waits for it.
     pub fn hurry(&mut self, now: Duration) {
         self.push_gathered(now);
         self.dispatch(now);
     }
 
-    /// Asks for everything of an inode to be synced and committed soon. True: nobody needs to wait for it. `size`: up to where the
-    /// file is known to have no holes; None: it may have some.
+    /// Applies the close policy. True: the inode joins the next batch, and the caller need not wait. `size`: the file
+    /// is known to have no holes up to this offset. None: it may have holes.
     ///
     /// # Errors
     /// An earlier error of the inode, once.
@@ -449,7 +448,7 @@ impl Core {
         if let Some(error) = self.take_error_to_sync(ino) {
             return Err(error);
         }
-        // How much of a sparse file is allocated only the master knows, and programs ask for that.
+        // Only the master knows the allocated size of a sparse file, and programs ask for it.
         let dense = |inode: &Inode| size.is_some_and(|size| !inode.extents.has_gap_beyond(size));
         let left = self.inodes.get(&ino).is_none_or(dense) && self.may_be_left(ino, now);
         if left {
@@ -458,7 +457,7 @@ impl Core {
         Ok(left)
     }
 
-    /// The inodes with something that is not committed, and those with an error that is not reported.
+    /// The inodes with uncommitted changes or an unreported error.
     #[must_use]
     pub fn dirty_inodes(&self) -> Vec<InodeNo> {
         let untold = |inode: &Inode| inode.error.is_some() && !inode.told_sync;
@@ -466,7 +465,7 @@ impl Core {
         dirty.map(|(ino, _)| *ino).collect()
     }
 
-    /// Whether everything is committed, and every error told to whoever writes or renames the file next.
+    /// Whether everything is committed, and no error is pending for the next write or rename of a file.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.inodes.values().all(|inode| inode.is_clean() && inode.error.is_none())
@@ -477,19 +476,19 @@ impl Core {
         let inode = self.inodes.get(&ino)?;
         let (end, set) = (inode.extents.end(), inode.attrs_shown());
         let unsettled = end.is_some() || set.is_some() || inode.is_undecided();
-        // Of many bytes nobody asks for that: a close waits for them anyhow.
+        // Skip the gap check for large files: close waits for them anyway.
         let whole = end.is_some_and(|end| end <= SMALL) && !inode.extents.has_gap_beyond(0);
         unsettled.then(|| Dirty { end: end.unwrap_or(0), whole, mtime: inode.mtime, set })
     }
 
-    /// Whether bytes of a file wait that leave holes, or fill some: `dense` is how long it is if it is known to have none.
+    /// Whether uncommitted writes may create or fill holes. `dense`: the file's size, if it is known to have no holes.
     #[must_use]
     pub fn moves_holes(&self, ino: InodeNo, dense: Option<u64>) -> bool {
         let written = self.inodes.get(&ino).filter(|inode| !inode.extents.is_empty());
         written.is_some_and(|inode| dense.is_none_or(|size| inode.extents.has_gap_beyond(size)))
     }
 
-    /// Whether the masters have refused the last request for chunks that an inode's bytes wait for.
+    /// Whether the masters refused the last allocation for the inode's pool, and data is waiting for a chunk.
     #[must_use]
     pub fn lacks_room(&self, ino: InodeNo) -> bool {
         let pool = self.inodes.get(&ino).and_then(|inode| self.pools.get(&inode.policy));
@@ -502,7 +501,7 @@ impl Core {
         self.inodes.get(&ino).map_or_else(Vec::new, |inode| inode.extents.read(offset, len))
     }
 
-    /// The inode is gone: its bytes need not be written.
+    /// Discards the data of an inode that is gone.
     pub fn discard(&mut self, ino: InodeNo, now: Duration) {
         self.policies.pop(&ino);
         if let Some(mut inode) = self.drop_bytes(ino) {
@@ -515,8 +514,8 @@ impl Core {
         self.dispatch(now);
     }
 
-    /// Takes an inode out with everything that it has in memory and in chunks. What the masters have noted stays: they are to hear what
-    /// becomes of it, and if it is durable it is no loss.
+    /// Removes an inode with its data in memory and in open chunks. A prepared commit stays: the masters must receive
+    /// its outcome, and if it is durable its data is not lost.
     fn drop_bytes(&mut self, ino: InodeNo) -> Option<Inode> {
         let mut inode = self.inodes.remove(&ino)?;
         self.used -= inode.extents.unsent() + inode.queued_bytes;
@@ -539,7 +538,7 @@ impl Core {
         Some(inode)
     }
 
-    /// Records that nobody needs any more.
+    /// Frees records that are no longer needed.
     fn drop_records(&mut self, records: Vec<Record>) {
         for record in records {
             self.used -= record.len();
@@ -547,7 +546,7 @@ impl Core {
         }
     }
 
-    /// Drops an inode's bytes for an error that whoever waits for them, or else the next caller, gets to see.
+    /// Drops an inode's data and reports the error to its waiters, or else to the next caller.
     pub(super) fn fail_inode(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
         let Some(inode) = self.drop_bytes(ino) else { return };
         self.weather.failed(now);
@@ -564,13 +563,13 @@ impl Core {
         self.actions.extend(woken);
     }
 
-    /// Commits an inode's oldest records if they are wanted and on disk, and attributes that were set after all others;
-    /// no other commit of it may be in flight.
+    /// Commits an inode's oldest records if they are requested and synced, and buffered attributes once no earlier data
+    /// is left. Does nothing while another commit of the inode is in flight.
     pub(super) fn try_commit(&mut self, ino: InodeNo, now: Duration) {
         self.commit(ino, false, now);
     }
 
-    /// The same. `hasty`: records that are on their way to the disks may be named, in a commit that is only noted.
+    /// The same. `hasty`: records that are not synced yet may go in a prepared commit.
     pub(super) fn commit(&mut self, ino: InodeNo, hasty: bool, now: Duration) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         if inode.committing.is_some() || !inode.may_confirm() {
@@ -623,7 +622,7 @@ impl Core {
         self.actions.push(Action::Commit { ino, id, cred, commit, last_for, made });
     }
 
-    /// The master answered a commit in this session.
+    /// Handles the master's response to a commit in this session.
     pub fn committed(
         &mut self,
         (ino, id): (InodeNo, CommitId),
@@ -652,10 +651,11 @@ impl Core {
             Err(error)
                 if matches!(error.code, ErrorCode::ErrorStaleEpoch | ErrorCode::ErrorSessionExpired) =>
             {
-                // The answer does not say which chunk was fenced, so all that the commit named are given up.
+                // The response does not say which chunk was fenced, so abandon all chunks that the commit named.
                 let chunks: BTreeSet<ChunkId> = commit.records.iter().map(|record| record.chunk).collect();
                 let tell = error.code == ErrorCode::ErrorStaleEpoch;
-                // If somebody else has changed the inode meanwhile, the next commit is refused as a whole (`vfs/commit_observer.rs`).
+                // If another client has changed the inode meanwhile, the whole next commit is refused
+                // (`vfs/commit_observer.rs`).
                 self.take_back(ino, commit);
                 for chunk in chunks {
                     self.give_up(chunk, &[], &error, tell, now);
@@ -665,10 +665,10 @@ impl Core {
                 self.try_commit(ino, now);
                 self.wake_satisfied(ino);
             }
-            // Its bytes are stored all the same, and the next commit of them waits for that.
+            // The data is still being stored, and an ordinary commit follows when it is synced.
             Err(error) if commit.ahead.is_some() && error.code != ErrorCode::ErrorConflict => {
                 tracing::debug!(%ino, %error, "a commit could not be prepared");
-                // Perhaps it was, and only the answer is lost: then it is to be dropped.
+                // The prepare may have succeeded with only its response lost, so it must be dropped.
                 inode.prepared.get_or_insert_with(|| Prepared::lost(session, now));
                 self.take_back(ino, commit);
                 self.line_up(ino);
@@ -676,7 +676,7 @@ impl Core {
                 self.try_commit(ino, now);
                 self.wake_satisfied(ino);
             }
-            // The file is gone, or its session, with what was prepared for it; or the masters hear of it later.
+            // A confirmation failed. Either the file or session is gone with its prepared commit, or it is retried later.
             Err(error) if commit.records.is_empty() && commit.attrs.is_none() => {
                 if matches!(error.code, ErrorCode::ErrorStale | ErrorCode::ErrorConflict) {
                     let before = inode.prepared.take().map_or_else(Vec::new, |before| before.records);
@@ -690,13 +690,13 @@ impl Core {
                 self.wake_satisfied(ino);
                 self.forget_if_done(ino);
             }
-            // Somebody else has changed the file since its lease was lost: nothing of it may come back.
+            // Another client has changed the file since the lease was lost, so none of this data may be committed.
             Err(error) if error.code == ErrorCode::ErrorConflict => {
                 self.drop_records(commit.records);
                 self.fail_inode(ino, &FsError { code: ErrorCode::ErrorIo, ..error }, now);
             }
             Err(error) if commit.attrs.is_some() => {
-                // Perhaps because of the attributes: the bytes get another chance without them.
+                // The attributes may be the cause, so retry the data without them.
                 self.tell_error(ino, &error);
                 self.take_back(ino, Committing { attrs: None, ..commit });
                 self.line_up(ino);
@@ -713,7 +713,7 @@ impl Core {
         self.dispatch(now);
     }
 
-    /// Tells whoever waits for an inode of an error that has cost no bytes, or else keeps it for the next caller.
+    /// Reports an error that lost no data to the inode's waiters, or else keeps it for the next caller.
     fn tell_error(&mut self, ino: InodeNo, error: &FsError) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         if !inode.tells() {
@@ -725,7 +725,7 @@ impl Core {
         self.wake_all(ino, told, &Err(error.clone()));
     }
 
-    /// A commit did not happen: what it held waits again, older than everything else.
+    /// Puts the contents of a failed commit back, ahead of everything newer.
     fn take_back(&mut self, ino: InodeNo, commit: Committing) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let written_since = inode.kill_priv.is_some();
@@ -737,7 +737,7 @@ impl Core {
             let later = inode.attrs.take();
             inode.set(attrs, later);
         }
-        // In front again, they are requeued first.
+        // Put the records back at the front, so that they are requeued first.
         for record in commit.records.into_iter().rev() {
             if self.chunks.contains_key(&record.chunk) {
                 inode.sent.push_front(record);
@@ -748,7 +748,7 @@ impl Core {
         }
     }
 
-    /// Records of an inode are committed.
+    /// Removes an inode's committed records.
     pub(super) fn take_out(&mut self, ino: InodeNo, records: Vec<Record>) {
         if let Some(inode) = self.inodes.get_mut(&ino) {
             for record in &records {
@@ -760,7 +760,7 @@ impl Core {
         }
     }
 
-    /// A record's bytes are committed: they leave memory.
+    /// Frees the memory of a committed record.
     fn settle(&mut self, record: Record) {
         self.used -= record.len();
         if let Some(chunk) = self.chunks.get(&record.chunk)
@@ -788,7 +788,7 @@ impl Core {
         self.actions.extend(woken.into_iter().map(|waiter| Action::Wake { ino, waiter, result: Ok(attr) }));
     }
 
-    /// Takes a given-up chunk's records of an inode back into its queue.
+    /// Requeues an inode's records from an abandoned chunk.
     pub(super) fn requeue(&mut self, ino: InodeNo, chunk: ChunkId, now: Duration) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let (failed, sent): (VecDeque<Record>, VecDeque<Record>) =
@@ -796,13 +796,13 @@ impl Core {
         inode.sent = sent;
         let prepared = inode.gave_up(chunk);
         if inode.prepared.as_ref().is_some_and(|prepared| prepared.records.is_empty()) {
-            // Perhaps nothing else is to be committed.
+            // The prepared commit must be dropped even if there is nothing else to commit.
             self.gathered.insert(ino);
         }
         self.send_again(ino, prepared.into_iter().chain(failed).collect(), now);
     }
 
-    /// Takes records that their chunk has lost back into their inode's queue.
+    /// Requeues records that were lost with their chunk.
     pub(super) fn send_again(&mut self, ino: InodeNo, failed: Vec<Record>, now: Duration) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         for record in failed {
@@ -810,14 +810,14 @@ impl Core {
             self.used += inode.requeue(&record);
         }
         self.line_up(ino);
-        // A flush may wait for later records now, which nobody has asked to be synced; or which are synced already, and
-        // waited for these, of which a later write may have left nothing.
+        // A flush may now wait for later records whose sync was never requested. Or later records are already synced
+        // and were waiting for these, which a newer write may have overwritten entirely.
         self.mark_syncs(ino);
         self.try_commit(ino, now);
         self.wake_satisfied(ino);
     }
 
-    /// Time has passed: gives up what makes no progress, sends and commits what has grown old.
+    /// Runs the timers: abandons stalled chunks and inodes, and writes back old data.
     pub fn tick(&mut self, now: Duration) {
         self.check_chunks(now);
         let mut due = Vec::new();
@@ -830,7 +830,7 @@ impl Core {
             if inode.must_confirm(now) {
                 lonely.push(*ino);
             }
-            // A commit in flight is bounded by the session; dropping its bytes now could reorder commits.
+            // The session bounds a commit in flight. Dropping its data now could reorder commits.
             let bytes = inode.oldest_uncommitted().is_some() || inode.extents.unsent() > 0;
             if bytes
                 && inode.committing.is_none()
@@ -861,8 +861,8 @@ impl Core {
         self.dispatch(now);
     }
 
-    /// Why an inode's bytes have made no progress, if that is so for too long. While others get to the disks these may only be
-    /// slow, and its turn is to come.
+    /// The error for an inode that has stalled for too long. While other data reaches the disks, the inode may only be
+    /// waiting for its turn, so it gets more time.
     fn stall_error(&self, inode: &Inode, now: Duration) -> Option<FsError> {
         let timeout = self.settings.operation_timeout;
         let waited = now.saturating_sub(inode.progress_at);
@@ -874,14 +874,14 @@ impl Core {
         is_stalled.then(|| not_stored(cause, "no chunk daemon accepted the data in time"))
     }
 
-    /// Why memory does not come free.
+    /// The error for a write that timed out waiting for buffer memory.
     #[must_use]
     pub fn full_error(&self) -> FsError {
         let cause = self.pools.values().find_map(|pool| pool.error.as_ref());
         not_stored(cause, "timed out waiting for write buffer memory")
     }
 
-    /// The memory in use, counted anew: must equal [`Core::used`].
+    /// Checks the invariants. Recounts the memory in use, which must equal [`Core::used`].
     #[cfg(test)]
     pub(super) fn validate(&self) {
         let mut used = 0;

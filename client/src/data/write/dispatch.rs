@@ -16,15 +16,15 @@ use dfs_proto::{ChunkId, FsError, FsResult, InodeNo, NodeId, PROTOCOL_VERSION, S
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-/// How many times longer a chunk may wait while its first replica answers for others.
+/// The factor by which a chunk's time-out grows while its first replica replies for other chunks.
 const BUSY: u32 = 4;
-/// How long everything is forwarded by first replicas after a daemon failed that was written to beside one.
+/// How long fan-out stays disabled after a failure during a fan-out.
 const NO_BURSTS: Duration = Duration::from_secs(60);
-/// How many inodes in a row may find no room before the others wait for the next event.
+/// Dispatch stops until the next event after this many inodes in a row find no chunk to send to.
 const BLOCKED_MAX: usize = 16;
 
 impl Core {
-    /// Puts an inode with queued runs into the line, and lets its pool know how much that is.
+    /// Adds an inode with queued runs to the send queue, and updates its pool's count of queued bytes.
     pub(super) fn line_up(&mut self, ino: InodeNo) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let pool = self.pools.entry(inode.policy).or_default();
@@ -36,7 +36,7 @@ impl Core {
         }
     }
 
-    /// Sends records while chunks have room, asks for syncs and for chunks.
+    /// Sends records while chunks can take them, then requests syncs and chunks.
     pub(super) fn dispatch(&mut self, now: Duration) {
         let (mut blocked, first) = (0, self.actions.len());
         while blocked < BLOCKED_MAX.min(self.line.len()) && self.unacked < WINDOW_ALL {
@@ -49,7 +49,7 @@ impl Core {
             }
             blocked = if sent { 0 } else { blocked + usize::from(inode.in_line) };
         }
-        // Inodes that were dropped leave their place in the line behind.
+        // Dropped inodes leave stale entries in the send queue.
         if self.line.len() > 2 * self.inodes.len() {
             let inodes = &self.inodes;
             self.line.retain(|ino| inodes.contains_key(ino));
@@ -60,13 +60,13 @@ impl Core {
         self.request_chunks(now);
     }
 
-    /// Sends the front of an inode's queue as one record. False: no chunk has room for it now.
+    /// Sends the front of an inode's queue as one record. False: no chunk can take it now.
     fn send_one(&mut self, ino: InodeNo, now: Duration) -> bool {
         let Some(inode) = self.inodes.get(&ino) else { return false };
         let Some(front) = inode.queued.front() else { return false };
         let (policy, len, last) = (inode.policy, front.bytes.len(), inode.chunk);
         let tight = self.pools.get(&policy).and_then(|pool| pool.tight);
-        // Commits of bytes that were sent before may wait for a name that comes after these.
+        // Exempt from backpressure: commits of earlier data may wait for a name change that waits for this data.
         let most = tight.filter(|_| !inode.is_followed());
         let Some(id) = self.pick(policy, last, len, most, now) else { return false };
         let request_id = self.id();
@@ -92,7 +92,7 @@ impl Core {
         self.actions.push(append(chunk, request_id, Some((ino, &record)), false));
         let full = chunk.room() == 0;
         if tight.is_some() {
-            // What comes next may have to wait until this is committed.
+            // Under backpressure, later records may have to wait until this one is committed.
             inode.target = inode.target.max(record.run);
             chunk.want_sync = chunk.end;
             self.sync_wanted.insert(id);
@@ -111,8 +111,8 @@ impl Core {
         true
     }
 
-    /// The chunk that takes the next record of an inode whose last one went into `last`. `most`: so many bytes may follow those
-    /// that are not committed, if there is little room.
+    /// Picks the chunk for an inode's next record. `last`: the chunk of its previous record. `most`: under
+    /// backpressure, how many bytes may follow the oldest uncommitted record.
     fn pick(
         &mut self,
         policy: PoolPolicy,
@@ -169,10 +169,10 @@ impl Core {
         usable
     }
 
-    /// Another chunk for what follows in a file, on other disks than this one. One that is nearly idle, so that long pieces go there.
+    /// Picks a second chunk to stripe a file over, on other daemons. It must be nearly idle, so that the stripes are long.
     fn beside(&mut self, busy: ChunkId, len: usize, policy: PoolPolicy, now: Duration) -> Option<ChunkId> {
         let (busy, pool) = (self.chunks.get(&busy)?, self.pools.get_mut(&policy)?);
-        // What was opened beyond these is for small files, which would wait behind the stream again.
+        // Further open chunks are for small files, which would otherwise queue behind the stream again.
         let mut open = pool.open.iter().take(STRIPES).filter_map(|id| self.chunks.get(id));
         let idle = open.find(|chunk| {
             chunk.is_apart(&busy.access) && chunk.in_flight() < CONGESTED_BYTES / 2 && chunk.has_window(len)
@@ -186,7 +186,7 @@ impl Core {
         self.open_spare(policy, now)
     }
 
-    /// Begins a chunk that was allocated ahead.
+    /// Opens a preallocated chunk.
     fn open_spare(&mut self, policy: PoolPolicy, now: Duration) -> Option<ChunkId> {
         if self.chunks.len() >= CHUNKS_MAX || self.seals >= SEALS_MAX {
             return None;
@@ -210,8 +210,8 @@ impl Core {
         self.actions.push(Action::Seal { chunk, failed, suspects: suspects.to_vec() });
     }
 
-    /// The master has taken note that a chunk is to be sealed, or could not be told (it finds out by itself when the
-    /// session ends).
+    /// Handles the end of a seal request, successful or not. After a failure the master seals the chunk when the
+    /// session ends.
     pub fn sealed(&mut self, now: Duration) {
         self.seals = self.seals.saturating_sub(1);
         if self.seals == SEALS_MAX - 1 {
@@ -219,7 +219,7 @@ impl Core {
         }
     }
 
-    /// A chunk takes no more records. It is sealed when everything in it is committed.
+    /// Closes a chunk to new records. It is sealed when all of its records are committed.
     pub(super) fn retire(&mut self, id: ChunkId) {
         let Some(chunk) = self.chunks.get_mut(&id) else { return };
         chunk.retired = true;
@@ -241,7 +241,7 @@ impl Core {
         }
     }
 
-    /// A record is committed or no longer needed.
+    /// Removes a committed or dropped record from its chunk.
     pub(super) fn release(&mut self, record: &Record) {
         if let Some(chunk) = self.chunks.get_mut(&record.chunk) {
             chunk.records.remove(&record.chunk_end());
@@ -249,10 +249,10 @@ impl Core {
         }
     }
 
-    /// Wants the records of an inode that are to be committed on disk.
+    /// Marks for sync the chunks that hold an inode's records up to its commit target.
     pub(super) fn mark_syncs(&mut self, ino: InodeNo) {
         let Some(inode) = self.inodes.get(&ino) else { return };
-        // With runs of the target still to come, the last of them will ask, once for all.
+        // If runs up to the target are still queued, the last of them requests one sync for all.
         if !inode.target_is_sent() {
             return;
         }
@@ -266,7 +266,7 @@ impl Core {
         }
     }
 
-    /// Asks for the syncs that are wanted: on the last append if it is still here, else by one of their own.
+    /// Requests the marked syncs: on the chunk's last append if that is still unsent, or else in a separate request.
     fn request_syncs(&mut self, now: Duration) {
         if self.sync_wanted.is_empty() {
             return;
@@ -274,7 +274,7 @@ impl Core {
         if defect::has(Defect::CommittedUnsynced) {
             return self.sync_wanted.clear();
         }
-        // The last append to each chunk that is still here, and the bytes of all of them.
+        // For each chunk, the index of its last unsent append and the total bytes of its unsent appends.
         let mut appends: HashMap<u64, (usize, u64)> = HashMap::new();
         for (at, action) in self.actions.iter().enumerate() {
             if let Action::Append { request, .. } = action {
@@ -301,7 +301,7 @@ impl Core {
         }
     }
 
-    /// Asks for chunks where the queue needs them.
+    /// Requests chunks for the pools whose queues need them.
     fn request_chunks(&mut self, now: Duration) {
         for (policy, pool) in &mut self.pools {
             let busy = pool.queued > 0 && !pool.allocating && pool.hold_until <= now;
@@ -313,7 +313,7 @@ impl Core {
         }
     }
 
-    /// The master answered a request for chunks.
+    /// Handles the master's response to an allocation.
     pub fn allocated(
         &mut self,
         policy: impl Into<PoolPolicy>,
@@ -336,7 +336,7 @@ impl Core {
             }
             Err(error) => {
                 tracing::warn!(%error, "no chunks to write to");
-                // Also the first refusal waits: the next answer would be the same.
+                // Back off after the first refusal too: an immediate retry would get the same response.
                 pool.refusals += if pool.refusals == 0 { 2 } else { 1 };
                 pool.refused(&error, now);
                 pool.back_off(now, error);
@@ -346,18 +346,18 @@ impl Core {
         self.dispatch(now);
     }
 
-    /// The daemon at this address answered an append.
+    /// Handles an append reply from the daemon at this address.
     pub fn append_replied(&mut self, from: &str, reply: v1::AppendReply, now: Duration) {
         let id = ChunkId(reply.chunk);
         let Some(chunk) = self.chunks.get_mut(&id) else { return };
         if let Some(failure) = reply.failure {
             let error = FsError::from(failure);
-            // A refused epoch or token is nobody's fault.
+            // A rejected epoch or token is not a daemon's fault.
             let suspects: Vec<NodeId> = match error.code {
                 ErrorCode::ErrorStaleEpoch | ErrorCode::ErrorBadToken => Vec::new(),
                 _ if reply.failed_node != 0 => vec![NodeId(reply.failed_node)],
                 _ => {
-                    // A daemon that did not answer did not tell its number.
+                    // A daemon that did not respond is known only by its address.
                     let replicas = &chunk.access.replicas;
                     let named = replicas.iter().find(|replica| replica.address == reply.failed_address);
                     named.or(replicas.first()).map(|replica| NodeId(replica.node)).into_iter().collect()
@@ -377,7 +377,7 @@ impl Core {
         }
         let Some(held) = chunk.answered(from, &reply) else { return };
         let before = chunk.synced;
-        // A daemon that claims more than was sent is not believed.
+        // Ignore any length beyond what was sent.
         let acked = held.length.min(chunk.end).max(chunk.acked);
         let on_disk = if defect::has(Defect::CommittedUnsynced) { acked } else { held.synced };
         let synced = on_disk.min(chunk.end).max(before);
@@ -406,7 +406,7 @@ impl Core {
         self.dispatch(now);
     }
 
-    /// The stream to a replica broke: what it owed will not come.
+    /// Handles a broken stream to a replica: its outstanding replies will never arrive.
     pub fn link_down(&mut self, address: &str, error: &FsError, now: Duration) {
         self.weather.failed(now);
         let suspect = |chunk: &OpenChunk| {
@@ -439,8 +439,8 @@ impl Core {
         self.dispatch(now);
     }
 
-    /// Gives up a chunk: the master seals it, what it holds uncommitted goes back into the queues. `tell`: the master
-    /// does not know yet.
+    /// Abandons a chunk: the master seals it, and its uncommitted records are requeued. `tell`: the master does not
+    /// know yet, so request the seal.
     pub(super) fn give_up(
         &mut self,
         id: ChunkId,
@@ -453,7 +453,7 @@ impl Core {
         tracing::warn!(chunk = %id, %error, ?suspects, "chunk abandoned; resending its uncommitted data");
         self.weather.failed(now);
         if chunk.burst.is_some() {
-            // Perhaps other daemons reach one that this client does not.
+            // Other daemons may be able to reach a replica that this client cannot.
             self.bursts_from = now + NO_BURSTS;
         }
         self.unacked -= chunk.unacked.len();
@@ -496,8 +496,8 @@ impl Core {
         }
     }
 
-    /// Gives up chunks that make no progress. A daemon that answers for other chunks is alive and busy: it reports
-    /// by itself what does not move, so it gets more time, but not for ever.
+    /// Abandons stalled chunks. A daemon that replies for other chunks is alive but busy, and reports stalls itself. It
+    /// gets a longer, but still bounded, time-out.
     pub(super) fn check_chunks(&mut self, now: Duration) {
         let mut late = Vec::new();
         for (id, chunk) in self.chunks.iter().filter(|(_, chunk)| chunk.is_waiting()) {
@@ -514,7 +514,7 @@ impl Core {
         late.sort_unstable();
         let error = FsError::new(ErrorCode::ErrorTimedOut, "an append makes no progress");
         for (id, suspects) in late {
-            // Whoever is late behind the first replica, the first one reports; its silence speaks against itself.
+            // The first replica reports slow replicas down the chain. If it is silent, it is the suspect.
             self.give_up(id, &suspects, &error, true, now);
         }
     }

@@ -23,37 +23,37 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-/// How often time is looked at while there is something to do.
+/// The timer interval while there is work.
 const TICK: Duration = Duration::from_millis(50);
-/// How often whoever waits for memory looks whether his time is up.
+/// How often a writer that waits for memory checks its time-out.
 const LOOK: Duration = Duration::from_millis(500);
-/// Seals asked of the master at the same time.
+/// Limit on concurrent seal requests to the master.
 const SEALS_AT_ONCE: usize = 64;
 /// Flushes of `flush_all` that run at the same time.
 const FLUSHES_AT_ONCE: usize = 256;
 
-/// Whoever must know of commits and of bytes that are worth keeping.
+/// Callbacks for commits and for data that is worth caching.
 pub(crate) trait Hooks: Send + Sync + 'static {
-    /// The master has made slices part of an inode. Called before their bytes leave the write side, so that a reader
-    /// finds them in one place or the other.
+    /// Reports committed slices. Called before their data leaves the write path, so that a reader finds it in one place
+    /// or the other.
     fn committed(&self, ino: InodeNo, slices: &[v1::CommitSlice], attr: Option<&Attr>);
-    /// Bytes of a chunk that were written here.
+    /// Offers chunk data that this client wrote for caching.
     fn keep(&self, chunk: ChunkId, offset: u64, bytes: Bytes);
 }
 
 struct WriterState {
     core: Core,
     awake: RunningClock,
-    /// By address of a replica; numbered, so that the end of an old stream is not taken for a newer one's.
+    /// Append streams by address. They are numbered, so that the end of an old stream is not mistaken for a newer one's.
     links: HashMap<String, (u64, AppendLink)>,
     next_link: u64,
     flushes: HashMap<Waiter, oneshot::Sender<Result<Option<Attr>, WriteBackError>>>,
-    /// Changes of names whose inodes' bytes are committed, or lost. The master is to hear of it.
+    /// Name changes whose data is committed or lost, still to be reported to the session.
     followed: Vec<(InodeNo, QueuePosition, FsResult<Option<Attr>>)>,
 }
 
 impl WriterState {
-    /// What all deadlines of the write side are reckoned by.
+    /// The clock for all deadlines of the write path.
     fn now(&mut self, env: &Env) -> Duration {
         let core = &self.core;
         self.awake.now(env.clock.boot(), || !core.is_idle())
@@ -70,11 +70,11 @@ pub(crate) struct Writer {
     /// Taken before the read cache's locks, never after one; nothing is awaited under it.
     state: Mutex<WriterState>,
     unheard: UnreportedErrors,
-    /// Held while the master is told what has followed. Taken before the state.
+    /// Held while `followed` is reported to the session. Taken before `state`.
     telling: Mutex<()>,
-    /// Memory came free, or an inode failed.
+    /// Notified when memory is freed or an inode fails.
     freed: Notify,
-    /// There is something to look after.
+    /// Wakes the timer task.
     work: Arc<Notify>,
     seals: Arc<Semaphore>,
     tasks: Mutex<Vec<Task>>,
@@ -86,7 +86,7 @@ fn policy_of(defaults: Defaults) -> PoolPolicy {
 }
 
 impl Writer {
-    /// Must be called within a runtime: its tasks run there, whoever calls later.
+    /// Must be called within a runtime. Its tasks run there, whichever thread makes later calls.
     pub(crate) fn new(
         env: Env,
         master: Arc<dyn Master>,
@@ -120,7 +120,7 @@ impl Writer {
         });
         let (this, work) = (writer.this.clone(), Arc::clone(&writer.work));
         let looks = move || {
-            // There may be something to look after from before.
+            // Work may be left from before the task (re)started.
             work.notify_one();
             ticks(this.clone(), Arc::clone(&work))
         };
@@ -139,7 +139,7 @@ impl Writer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The state with all errors that nobody has heard of, and the time.
+    /// Locks the state and moves unreported errors back into it. Also returns the time.
     fn enter(&self) -> (MutexGuard<'_, WriterState>, Duration) {
         let mut state = self.lock();
         let now = state.now(&self.env);
@@ -149,7 +149,7 @@ impl Writer {
         (state, now)
     }
 
-    /// Lets the core see an event, and carries out what it decides.
+    /// Feeds an event to the core and executes the resulting actions.
     fn with<T>(&self, event: impl FnOnce(&mut Core, Duration) -> T) -> T {
         let (mut state, now) = self.enter();
         let before = state.core.used();
@@ -164,16 +164,16 @@ impl Writer {
         result
     }
 
-    /// Appends are handed to their streams under the lock: that is what keeps their order.
+    /// Executes the core's actions. Appends go to their streams under the lock, which keeps them in order.
     fn act(&self, state: &mut WriterState) {
-        // Whoever waits for the same bytes hears of the same loss.
+        // All waiters of an inode share one error.
         let mut losses: HashMap<InodeNo, WriteBackError> = HashMap::new();
         loop {
             let mut actions = state.core.take_actions();
             if actions.is_empty() {
                 break;
             }
-            // A commit that is sent beside its bytes has the longer way: masters first write their log, then make it.
+            // Send commits first. A prepared commit takes longer than its data: the masters log it and then apply it.
             actions.sort_by_key(|action| !matches!(action, Action::Commit { .. }));
             for action in actions {
                 match action {
@@ -190,7 +190,7 @@ impl Writer {
                         if let Some(flush) = state.flushes.remove(&waiter) {
                             let loss =
                                 |error| losses.entry(ino).or_insert_with(|| self.loss(ino, error)).clone();
-                            // Whoever waited may have given up.
+                            // The waiter may have given up.
                             drop(flush.send(result.map_err(loss)));
                         }
                     }
@@ -207,8 +207,9 @@ impl Writer {
         WriteBackError::new(ino, error, &self.unheard)
     }
 
-    /// An earlier error, for whoever syncs or closes an inode. If a write was `told` of it, it does not come back when nobody hears it now: a
-    /// program that ends by it, so that its files are closed for it, would find it again at every start.
+    /// Wraps an earlier error for a sync or close. `told`: a write has already returned it, so it is not kept again if
+    /// this caller misses it. Otherwise a program that exits on the error, and has its files closed implicitly, would
+    /// get it again at every start.
     fn earlier_loss(&self, ino: InodeNo, error: FsError, told: bool) -> WriteBackError {
         let loss = self.loss(ino, error);
         if told {
@@ -242,8 +243,8 @@ impl Writer {
         })
     }
 
-    /// An append stream has ended. Removed and reported under one lock: what was handed to it the core waits for, and
-    /// whatever comes later goes to a new stream.
+    /// Handles the end of an append stream. One lock covers removing and reporting it, so the core accounts for every
+    /// append sent to it, and later appends go to a new stream.
     fn link_down(&self, address: &str, number: u64, error: &FsError) {
         let mut state = self.lock();
         if state.links.get(address).is_some_and(|(current, _)| *current == number) {
@@ -261,7 +262,8 @@ impl Writer {
         }
     }
 
-    /// Not done where it is found out, as the session's lock is taken before the write side's. Any commit that comes later waits for it.
+    /// Reports `followed` to the session. This is deferred because the session's lock is taken before the write path's.
+    /// Every later commit waits for it.
     fn tell_followed(&self) {
         let _in_order = self.telling.lock().unwrap_or_else(PoisonError::into_inner);
         let followed = std::mem::take(&mut self.lock().followed);
@@ -288,7 +290,7 @@ impl Writer {
             if let Ok(attr) = &result {
                 this.hooks.committed(ino, &made, attr.as_ref());
             }
-            // If another one has begun since, nothing is found there to be confirmed, which does no harm.
+            // If a new session has begun since, the confirmation finds nothing there, which is harmless.
             let session = this.master.session();
             this.with(|core, now| core.committed((ino, id), session, result, now));
         });
@@ -326,14 +328,14 @@ impl Writer {
         });
     }
 
-    /// Buffers bytes. None: there is no memory for them now.
+    /// Buffers data. None: the buffer is full.
     pub(crate) fn try_write(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
         let mtime = self.master.now();
         self.with(|core, now| core.write(ino, offset, data, mtime, now))
     }
 
-    /// Buffers bytes, waits for memory where there is none. Answers how many it took: all, or as many as it could `under` the
-    /// lease before that ended.
+    /// Buffers data, and waits for memory if necessary. Returns the number of bytes accepted: all, or fewer if the
+    /// lease in `under` ended.
     pub(crate) async fn write(
         &self,
         ino: InodeNo,
@@ -356,7 +358,7 @@ impl Writer {
         }
     }
 
-    /// False: there is no such lease.
+    /// Returns false if the client does not hold the lease.
     async fn write_piece(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<bool> {
         let began = self.time();
         loop {
@@ -391,7 +393,7 @@ impl Writer {
         }
     }
 
-    /// Waits a moment for memory. False: none came free. An error: whoever has waited since `began` has done so for too long.
+    /// Waits briefly for memory. False: none was freed. Fails if the wait since `began` exceeds the operation time-out.
     async fn comes_free(&self, freed: impl Future<Output = ()>, began: Duration) -> FsResult<bool> {
         let waited = self.time().saturating_sub(began);
         if !self.operation_timeout.is_zero() && waited > self.operation_timeout {
@@ -400,7 +402,7 @@ impl Writer {
         Ok(tokio::time::timeout(LOOK, freed).await.is_ok())
     }
 
-    /// Syncs and commits everything of an inode. The attributes after the last commit, if there was one.
+    /// Syncs and commits all of an inode's data. Returns the attributes after the last commit, if there was one.
     pub(crate) async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
         self.wait_for(ino, |core, now| core.flush(ino, now)).await.map_err(WriteBackError::heard)
     }
@@ -410,7 +412,8 @@ impl Writer {
         self.wait_for(ino, |core, now| core.sync(ino, plain, now)).await.map(drop)
     }
 
-    /// Returns when what a write has written is durable, or committed if it `commits`. What earlier writes were answered is not for this one.
+    /// Waits until a write's data is durable, or committed with `commits`. Errors that earlier writes returned do not
+    /// fail it.
     pub(crate) async fn settle_write(&self, ino: InodeNo, commits: bool, plain: Option<u64>) -> FsResult<()> {
         let ask = |core: &mut Core, now: Duration| {
             if commits { core.flush(ino, now) } else { core.sync_with_others(ino, plain, now) }
@@ -442,12 +445,12 @@ impl Writer {
             answer
         };
         let Some(answer) = answer else { return Ok(None) };
-        // Bounded by the core: it fails the inode when nothing has moved for the operation time-out.
+        // The core bounds this wait: it fails the inode after a stall of the operation time-out.
         let shut_down = || self.loss(ino, FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
         answer.await.unwrap_or_else(|_| Err(shut_down()))
     }
 
-    /// Starts to sync and commit everything of an inode. True: nobody needs to wait for it.
+    /// Applies the close policy. True: write-back starts soon, and the caller need not wait.
     pub(crate) fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, WriteBackError> {
         let (mut state, now) = self.enter();
         let told = state.core.is_told(ino);
@@ -457,7 +460,7 @@ impl Writer {
         left.map_err(|error| self.earlier_loss(ino, error, told))
     }
 
-    /// A change that a program was told of comes after everything that was written to an inode so far.
+    /// Orders an asynchronous metadata operation after all writes to an inode so far.
     pub(crate) fn follow(&self, ino: InodeNo, place: QueuePosition) {
         let (mut state, now) = self.enter();
         let follows = state.core.follow(ino, place, now);
@@ -474,8 +477,7 @@ impl Writer {
         state.core.may_be_followed(ino, now)
     }
 
-    /// The inode has no name any more and nobody has it open: what was written need not be stored, unless a change comes after it that is
-    /// not made yet.
+    /// Discards the data of an unlinked and closed inode, unless a pending change is ordered after it.
     pub(crate) fn abandon(&self, ino: InodeNo) {
         if !self.lock().core.is_followed(ino) {
             self.discard(ino);
@@ -490,10 +492,10 @@ impl Writer {
         self.with(Core::hurry);
     }
 
-    /// Syncs and commits everything; the first error.
+    /// Syncs and commits everything. Returns the first error.
     pub(crate) async fn flush_all(&self) -> FsResult<()> {
         self.of_all(|ino| async move {
-            // If the masters cannot be told to make what they have noted, sealing does it.
+            // If a prepared commit cannot be confirmed, sealing applies it.
             let durable = self.is_durable(ino);
             let flushed = self.flush(ino).await;
             if durable { Ok(()) } else { flushed.map(drop) }
@@ -501,7 +503,7 @@ impl Writer {
         .await
     }
 
-    /// Returns when everything is durable; the first error.
+    /// Waits until everything is durable. Returns the first error.
     pub(crate) async fn sync_all(&self) -> FsResult<()> {
         self.of_all(|ino| async move {
             let synced = self.wait_for(ino, |core, now| core.sync_with_others(ino, None, now)).await;
@@ -520,7 +522,7 @@ impl Writer {
         let mut first = Ok(());
         while let Some((ino, flushed)) = flushes.next().await {
             if let Err(error) = flushed {
-                // Whoever wrote must be told, too.
+                // The program that wrote the data must get the error too.
                 self.keep_error(ino, error.clone(), true);
                 first = first.and(Err(error));
             }
@@ -587,7 +589,7 @@ fn unexpected(body: &Body) -> FsError {
     FsError::new(ErrorCode::ErrorIo, format!("unexpected response from the master: {body:?}"))
 }
 
-/// Shows the core how time passes, while there is something that time changes.
+/// Ticks the core while it is not idle.
 async fn ticks(writer: Weak<Writer>, work: Arc<Notify>) {
     loop {
         work.notified().await;
@@ -602,7 +604,7 @@ async fn ticks(writer: Weak<Writer>, work: Arc<Notify>) {
     }
 }
 
-/// Gives up the chunks of sessions that expired.
+/// Abandons the chunks of expired sessions.
 async fn sessions(writer: Weak<Writer>, mut session: tokio::sync::watch::Receiver<dfs_proto::SessionId>) {
     while session.changed().await.is_ok() {
         let Some(writer) = writer.upgrade() else { return };

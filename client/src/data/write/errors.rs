@@ -43,14 +43,14 @@ impl WriteBackError {
         Self(Arc::new(Source { ino, error, heard: AtomicBool::new(false), back: back.clone() }))
     }
 
-    /// Who asked is there, and hears it.
+    /// Marks the error as reported and returns it.
     #[must_use]
     pub fn heard(self) -> FsError {
         self.0.heard.store(true, Ordering::Relaxed);
         self.0.error.clone()
     }
 
-    /// Tells whoever asked; `tell` says whether he was there to hear it, as does the answer.
+    /// Passes the error to `tell`, which returns whether the caller received it. Returns that result.
     pub fn tell(self, tell: impl FnOnce(FsError) -> bool) -> bool {
         let heard = tell(self.0.error.clone());
         if heard {

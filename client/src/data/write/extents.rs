@@ -6,10 +6,10 @@ use dfs_proto::limits::RECORD_MAX;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An unsent piece of this length that still grows gets the memory of a whole record.
+/// An unsent piece that grows beyond this length reserves the memory of a whole record.
 const GROWING: usize = 128 << 10;
 
-/// A piece of a file that was cut off to be sent: its bytes never change again.
+/// A piece of a file that was cut off to be sent. Its data is immutable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
     pub no: RunNo,
@@ -46,12 +46,12 @@ impl Piece {
 }
 
 /// A map from file ranges to dirty bytes. Pieces never overlap and are never empty; an unsent piece is at most
-/// `RECORD_MAX` long. A newer write hides older bytes whatever has become of them.
+/// `RECORD_MAX` long. A newer write hides older data in any state.
 #[derive(Debug, Default)]
 pub struct Extents {
     pieces: BTreeMap<u64, Piece>,
     unsent: u64,
-    /// Beginnings of unsent pieces that have reached `RECORD_MAX`.
+    /// Start offsets of unsent pieces that have reached `RECORD_MAX`.
     full: Vec<u64>,
     /// When the oldest unsent byte was written.
     oldest: Option<Duration>,
@@ -85,12 +85,12 @@ impl Extents {
         self.pieces.last_key_value().map(|(start, piece)| start + piece.len() as u64)
     }
 
-    /// Whether dirty bytes beyond `size` leave out any between there and the last of them.
+    /// Whether there is a gap in the dirty data between `size` and the last dirty byte.
     #[must_use]
     pub fn has_gap_beyond(&self, size: u64) -> bool {
         let before = self.pieces.range(..size).next_back();
         let mut covered = before.map_or(size, |(start, piece)| size.max(start + piece.len() as u64));
-        // Every look at the file's attributes asks: the first gap is enough.
+        // Stop at the first gap, because every getattr calls this.
         self.pieces.range(size..).any(|(start, piece)| {
             let gap = *start > covered;
             covered = start + piece.len() as u64;
@@ -144,7 +144,7 @@ impl Extents {
         taken
     }
 
-    /// Forgets the bytes of a range, so that pieces on both of its sides stay.
+    /// Removes a range, and keeps the data on both sides of it.
     fn clear(&mut self, from: u64, to: u64) {
         if let Some((&start, piece)) = self.pieces.range_mut(..from).next_back()
             && start + piece.len() as u64 > from
@@ -158,7 +158,7 @@ impl Extents {
         }
     }
 
-    /// Forgets the part of a piece (already taken out of the map) that lies below `to`; the rest goes back.
+    /// Drops the part below `to` of a piece that is already out of the map, and reinserts the rest.
     fn drop_front(&mut self, start: u64, mut piece: Piece, to: u64) {
         let end = start + piece.len() as u64;
         if matches!(piece, Piece::Unsent { .. }) {
@@ -170,7 +170,7 @@ impl Extents {
         }
     }
 
-    /// Cuts the unsent pieces that are as long as a record may be.
+    /// Cuts the unsent pieces that have reached the maximum record length.
     pub fn cut_full(&mut self, next: &mut RunNo) -> Vec<Run> {
         if self.full.is_empty() {
             return Vec::new();
@@ -195,7 +195,7 @@ impl Extents {
         runs
     }
 
-    /// Cuts everything that is unsent; neighbours become one run as far as a record holds them.
+    /// Cuts all unsent data. Adjacent pieces merge into one run, up to the maximum record length.
     pub fn cut_all(&mut self, next: &mut RunNo) -> Vec<Run> {
         self.full.clear();
         self.oldest = None;
@@ -236,7 +236,7 @@ impl Extents {
         Run { no: *next, offset, bytes, since }
     }
 
-    /// Takes out what is still visible of a run within a range: it is committed, or about to be cut anew.
+    /// Removes and returns a run's still visible data within a range, because it is committed or about to be recut.
     pub fn take(&mut self, run: RunNo, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         let mut taken = Vec::new();
         let before = self.pieces.range(..from).next_back();
@@ -265,13 +265,13 @@ impl Extents {
         taken
     }
 
-    /// Shows bytes of a run again, over whatever is there.
+    /// Makes a run's data visible again, over whatever is there.
     pub fn show(&mut self, run: RunNo, offset: u64, bytes: &Bytes) {
         self.clear(offset, offset + bytes.len() as u64);
         self.pieces.insert(offset, Piece::Cut { run, bytes: bytes.clone() });
     }
 
-    /// Cuts anew what is still visible of a run within a range: the record that carried it failed.
+    /// Cuts a run's still visible data within a range into new runs, because the record that carried it failed.
     pub fn recut(&mut self, run: RunNo, from: u64, to: u64, since: Duration, next: &mut RunNo) -> Vec<Run> {
         let mut runs = Vec::new();
         for (offset, bytes) in self.take(run, from, to) {
@@ -320,7 +320,7 @@ mod tests {
         },
         CutAll,
         CutFull,
-        /// What the nth oldest run's middle part had is committed.
+        /// Commits the middle part of the nth oldest run.
         Settle(usize),
         /// The nth oldest run's first half failed.
         Recut(usize),
@@ -339,7 +339,7 @@ mod tests {
 
     const SPACE: usize = 5_600_000;
 
-    /// What a file shows: bytes, and which of them are dirty.
+    /// The expected file contents, and which bytes are dirty.
     struct Model {
         bytes: Vec<u8>,
         dirty: Vec<u8>,
@@ -378,7 +378,7 @@ mod tests {
         fn shows_what_a_byte_array_shows(ops in proptest::collection::vec(op(), 1..24)) {
             let mut extents = Extents::default();
             let mut model = Model { bytes: vec![0; SPACE], dirty: vec![0; SPACE] };
-            // Whose byte each is: the number of the run, or none.
+            // The run that owns each byte, or 0 for none.
             let mut owner: Vec<RunNo> = vec![RunNo(0); SPACE];
             let (mut runs, mut next): (Vec<Run>, RunNo) = (Vec::new(), RunNo(0));
             for op in ops {

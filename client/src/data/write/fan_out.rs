@@ -7,7 +7,7 @@
 
 use dfs_proto::v1::{AppendReply, Replica};
 
-/// Bytes of a burst.
+/// Limit on the bytes of one burst.
 pub const BURST_BYTES: u64 = 64 << 10;
 
 /// What a replica has acknowledged.
@@ -15,7 +15,7 @@ pub const BURST_BYTES: u64 = 64 << 10;
 pub struct ReplicaProgress {
     pub length: u64,
     pub synced: u64,
-    /// What its daemon takes besides.
+    /// The free space on its daemon.
     pub free_bytes: u64,
 }
 
@@ -31,7 +31,7 @@ impl ReplicaProgress {
 
 impl From<&AppendReply> for ReplicaProgress {
     fn from(reply: &AppendReply) -> Self {
-        // What is on disk is there.
+        // Synced data has also been received.
         let length = reply.length.max(reply.synced);
         Self { length, synced: reply.synced, free_bytes: reply.free_bytes }
     }
@@ -40,7 +40,7 @@ impl From<&AppendReply> for ReplicaProgress {
 /// The progress of each replica during one fan-out.
 #[derive(Debug)]
 pub struct FanOut {
-    /// Up to where the chunk was there before.
+    /// The chunk's acknowledged length when the fan-out began.
     begun: u64,
     /// In the order of the replicas.
     held: Vec<ReplicaProgress>,
@@ -56,23 +56,24 @@ impl FanOut {
         Self { begun: acked, held: vec![held; replicas], over: false }
     }
 
-    /// Whether the chunk may become this long meanwhile.
+    /// Whether the chunk may grow to this length within the burst.
     #[must_use]
     pub fn reaches(&self, end: u64) -> bool {
         !self.over && end - self.begun <= BURST_BYTES
     }
 
-    /// Somebody would like the chunk to become this long. If that is too much he waits until nothing is owed, and nobody overtakes him.
+    /// Records that a writer wants to extend the chunk to `end`. If that exceeds the burst, the burst closes: the
+    /// writer waits for the outstanding replies, and no other record overtakes it.
     pub fn wanted(&mut self, end: u64) {
         self.over = !self.reaches(end);
     }
 
-    /// A replica has answered: what all of them hold, if that is more than before.
+    /// Handles one replica's reply. Returns the progress of all replicas, if that has advanced.
     pub fn answered(&mut self, nth: usize, reply: &AppendReply) -> Option<ReplicaProgress> {
         let before = self.least();
         let held = self.held.get_mut(nth)?;
         let new = ReplicaProgress::from(reply);
-        // An answer may have been overtaken by a later one.
+        // Replies may arrive out of order.
         *held = ReplicaProgress {
             length: held.length.max(new.length),
             synced: held.synced.max(new.synced),
@@ -87,7 +88,7 @@ impl FanOut {
         self.held.iter().copied().fold(all, ReplicaProgress::least)
     }
 
-    /// Those of the replicas that do not hold all up to `end`, or not on disk up to `synced`.
+    /// The replicas that have not acknowledged up to `end`, or not synced up to `synced`.
     pub fn behind<'r>(&self, replicas: &'r [Replica], end: u64, synced: u64) -> Vec<&'r Replica> {
         let owes = |held: &ReplicaProgress| held.length < end || held.synced < synced;
         replicas.iter().zip(&self.held).filter(|(_, held)| owes(held)).map(|(replica, _)| replica).collect()

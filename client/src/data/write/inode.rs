@@ -11,7 +11,7 @@ use dfs_proto::{ChunkId, Epoch, FsError};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A part of a run that stands in a chunk. It is committed, or its chunk is given up and it is sent again.
+/// A part of a run that was sent to a chunk. It is either committed, or resent if its chunk is abandoned.
 #[derive(Clone, Debug)]
 pub struct Record {
     pub run: RunNo,
@@ -24,7 +24,7 @@ pub struct Record {
     pub epoch: Epoch,
     /// Where it begins in the chunk.
     pub chunk_offset: u64,
-    /// Where in the chunk the daemons' record ends that has it: behind its own end if it is a piece of a pack.
+    /// The chunk offset at which the daemons' record ends. For a piece of a pack, that is the end of the pack.
     pub record_end: u64,
 }
 
@@ -34,7 +34,7 @@ impl Record {
         self.bytes.len() as u64
     }
 
-    /// Never: a record without bytes is not made.
+    /// Always false: empty records are never created.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
@@ -51,7 +51,7 @@ impl Record {
     }
 }
 
-/// A commit that the master has not answered.
+/// A commit in flight.
 #[derive(Debug)]
 pub struct Committing {
     pub id: CommitId,
@@ -59,12 +59,12 @@ pub struct Committing {
     pub records: Vec<Record>,
     /// Attributes that it sets.
     pub attrs: Option<PendingAttrs>,
-    /// It is only to be noted, as its bytes are on their way.
+    /// Set for a prepared commit, which is sent while its data is still in flight.
     pub ahead: Option<PreparedSlices>,
 }
 
 impl Committing {
-    /// Takes out its records. Its answer will find that they are lost.
+    /// Removes its records. The response handler then treats them as lost.
     pub fn drop_bytes(&mut self) -> Vec<Record> {
         (self.kill_priv, self.attrs) = (None, None);
         if let Some(ahead) = &mut self.ahead {
@@ -74,48 +74,48 @@ impl Committing {
     }
 }
 
-/// Everything about an inode with bytes that are not committed.
+/// The write-back state of an inode with uncommitted data.
 #[derive(Debug)]
 pub struct Inode {
     pub policy: PoolPolicy,
-    /// What the file shows beyond what is committed.
+    /// The dirty data that reads overlay on the committed data.
     pub extents: Extents,
     /// The last run cut.
     pub last_run: RunNo,
-    /// Runs that wait for room in a chunk, oldest first.
+    /// Runs that wait for a chunk, oldest first.
     pub queued: VecDeque<Run>,
-    /// Bytes in them.
+    /// Total bytes in `queued`.
     pub queued_bytes: u64,
-    /// As many of these as the pool knows of.
+    /// How many of those bytes the pool has counted.
     pub counted_bytes: u64,
     /// Records in chunks, oldest first; all older than `queued`.
     pub sent: VecDeque<Record>,
     /// All older than `sent`.
     pub committing: Option<Committing>,
-    /// All older than `committing`, which tells what becomes of it.
+    /// Older than `committing`, which carries its outcome.
     pub prepared: Option<Prepared>,
-    /// Runs up to here shall be synced and committed now.
+    /// The commit target: runs up to this one are to be synced and committed now.
     pub target: RunNo,
-    /// Who waits until everything up to a run is committed.
+    /// Waiters, each with the last run that it waits for.
     pub waiters: Vec<(RunNo, Waiter)>,
-    /// The chunk that took the last record: neighbours in a file become one slice.
+    /// The chunk that took the last record. Reusing it lets adjacent file ranges become one slice.
     pub chunk: Option<ChunkId>,
-    /// Whether it stands in the line of inodes with queued runs.
+    /// Whether the inode is in the send queue.
     pub in_line: bool,
     pub mtime: Timestamp,
-    /// Attributes that were set since; what is in `committing` is older.
+    /// Buffered attribute changes, newer than those in `committing`.
     pub attrs: Option<PendingAttrs>,
     /// The next commit clears suid, sgid and capabilities.
     pub kill_priv: Option<v1::Cred>,
     /// The answer to the last commit.
     pub attr: Option<Attr>,
-    /// Why bytes were dropped; not reported yet.
+    /// The unreported error for which data was dropped.
     pub error: Option<FsError>,
-    /// Reported to a sync of everything, but not to who wrote them.
+    /// The error was reported to a sync of all files, but not to the writer.
     pub told_sync: bool,
-    /// What a write was answered: the next sync or close tells of it, too.
+    /// An error that a write returned. The next sync or close reports it too.
     pub told_write: Option<FsError>,
-    /// When it last made progress: its first byte came, or a commit.
+    /// When it last made progress: its first write, or a commit.
     pub progress_at: Duration,
 }
 
@@ -148,7 +148,7 @@ impl Inode {
         }
     }
 
-    /// What is left of it when its bytes are dropped: a commit in flight, and one that the masters have noted.
+    /// The state that remains after its data is dropped: a commit in flight, and a prepared commit.
     #[must_use]
     pub fn without_bytes(&self, committing: Option<Committing>, prepared: Option<Prepared>) -> Self {
         let mut rest = Self::new(self.policy, self.progress_at);
@@ -169,7 +169,7 @@ impl Inode {
             && self.prepared.is_none()
     }
 
-    /// Nothing was written that is not on the disks.
+    /// Whether all written data is durable.
     #[must_use]
     pub fn is_durable(&self) -> bool {
         self.oldest_volatile().is_none() && self.extents.unsent() == 0
@@ -182,27 +182,27 @@ impl Inode {
         self.extents.unsent() + self.queued_bytes + records.map(Record::len).sum::<u64>()
     }
 
-    /// The records that commits name which the masters have not made, or not said so.
+    /// The records of the prepared commit and of the commit in flight.
     pub fn in_commits(&self) -> impl Iterator<Item = &Record> {
         let prepared = self.prepared.iter().flat_map(|prepared| &prepared.records);
         prepared.chain(self.committing.iter().flat_map(|commit| &commit.records))
     }
 
-    /// Nothing is left to know about it.
+    /// Whether no state is left, so that the entry can be removed.
     #[must_use]
     pub fn is_forgettable(&self) -> bool {
         let told = self.error.is_none() && self.told_write.is_none();
         self.is_clean() && self.waiters.is_empty() && told && self.kill_priv.is_none()
     }
 
-    /// The oldest run of which something is not committed, bytes or attributes.
+    /// The oldest run with uncommitted data or attributes.
     #[must_use]
     pub fn oldest_run(&self) -> Option<RunNo> {
         let prepared = self.prepared.as_ref().and_then(|prepared| prepared.records.first());
         prepared.map(|record| record.run).or_else(|| self.oldest_uncommitted())
     }
 
-    /// The same without what the masters have noted.
+    /// The same, ignoring the prepared commit.
     #[must_use]
     pub fn oldest_uncommitted(&self) -> Option<RunNo> {
         let committing = self.committing.as_ref().and_then(|commit| commit.records.first());
@@ -223,19 +223,19 @@ impl Inode {
         self.sent.front().map(|record| record.run).or_else(|| self.queued.front().map(|run| run.no))
     }
 
-    /// Whether a program hears of an error through one of those who wait.
+    /// Whether some waiter would report an error to a program.
     #[must_use]
     pub fn tells(&self) -> bool {
         self.waiters.iter().any(|(_, waiter)| matches!(waiter, Waiter::Flush(_) | Waiter::Sync(_)))
     }
 
-    /// Whether a change of names comes after the bytes.
+    /// Whether a name change waits for the data.
     #[must_use]
     pub fn is_followed(&self) -> bool {
         self.waiters.iter().any(|(_, waiter)| matches!(waiter, Waiter::Change(_)))
     }
 
-    /// Whether what is not committed is one commit, or will be: nothing is, or is about to be, beside the one in flight.
+    /// Whether at most one commit is needed to make the inode clean, counting the one in flight.
     pub fn is_one_commit(&self) -> bool {
         let rest = self.oldest_bytes().is_some() || self.attrs.is_some() || self.extents.unsent() > 0;
         match (&self.prepared, &self.committing) {
@@ -245,14 +245,14 @@ impl Inode {
         }
     }
 
-    /// Whether nothing that was written before the attributes were set is left but in a commit.
+    /// Whether all data written before the buffered attribute change is already in a commit.
     #[must_use]
     pub fn attrs_are_next(&self) -> bool {
         let Some(attrs) = &self.attrs else { return false };
         self.oldest_bytes().is_none_or(|run| run > attrs.run)
     }
 
-    /// What programs set and is not committed.
+    /// The uncommitted attribute changes, merged, and their ctime.
     #[must_use]
     pub fn attrs_shown(&self) -> Option<(AttrSet, Timestamp)> {
         let all = self.attrs_unsettled().map(|attrs| (attrs.set, attrs.ctime));
@@ -262,7 +262,7 @@ impl Inode {
         })
     }
 
-    /// When the oldest run that nobody has asked to be committed yet was written.
+    /// The write time of the oldest run beyond the commit target.
     #[must_use]
     pub fn oldest_unasked(&self) -> Option<Duration> {
         let sent = self.sent.get(self.sent.partition_point(|record| record.run <= self.target));
@@ -276,7 +276,7 @@ impl Inode {
         self.queue(runs);
     }
 
-    /// Queues what is as long as a record may be.
+    /// Queues the pieces that have reached the maximum record length.
     pub fn cut_full(&mut self) {
         let runs = self.extents.cut_full(&mut self.last_run);
         self.queue(runs);
@@ -310,7 +310,7 @@ impl Inode {
         self.queued.front().is_none_or(|run| run.no > self.target)
     }
 
-    /// Takes a failed record's visible bytes into new runs. Answers how many bytes that are.
+    /// Requeues a failed record's visible data as new runs. Returns their total length.
     pub fn requeue(&mut self, record: &Record) -> u64 {
         let again = self.extents.recut(
             record.run,
@@ -321,12 +321,12 @@ impl Inode {
         );
         let bytes = self.queue(again);
         if let Some(attrs) = self.attrs.as_mut().filter(|attrs| attrs.run > record.run) {
-            // Set after these bytes were written, so still committed after them.
+            // The attributes were set after this data was written, so they must still be committed after it.
             self.last_run.0 += 1;
             attrs.run = self.last_run;
         }
-        // What hid the record's other bytes may not be cut yet. Whoever waits for the record must wait for that instead: else
-        // the file could show, after a crash, what was there before both.
+        // The write that hid the record's other bytes may not be cut yet. The record's waiters must wait for that write
+        // instead. Otherwise, after a crash, the file could show data older than both.
         let awaited = |(target, _): &(RunNo, Waiter)| *target >= record.run;
         if record.run <= self.target || self.waiters.iter().any(awaited) {
             self.cut_all();
@@ -340,7 +340,7 @@ impl Inode {
         bytes
     }
 
-    /// Bytes were written: a time that was set before does not count any more.
+    /// Drops a buffered mtime, because a later write supersedes it.
     pub fn forget_set_mtime(&mut self) {
         let setting = self.committing.as_mut().and_then(|commit| commit.attrs.as_mut());
         for attrs in setting.into_iter().chain(self.attrs.as_mut()) {
@@ -348,10 +348,10 @@ impl Inode {
         }
     }
 
-    /// Attributes wait, after everything that was written before they were set last.
+    /// Buffers attribute changes, ordered after all data written before the last of them.
     pub fn set(&mut self, mut attrs: PendingAttrs, later: Option<PendingAttrs>) {
         if let Some(later) = later {
-            // Whoever waits for the earlier ones waits for both.
+            // Waiters for the earlier change now wait for both.
             for (target, _) in &mut self.waiters {
                 if *target >= attrs.run {
                     *target = later.run.max(*target);
@@ -362,7 +362,7 @@ impl Inode {
         self.attrs = Some(attrs);
     }
 
-    /// The changes that nothing more is in the way of once everything is committed that is not here any more.
+    /// The name changes that wait only for data and attributes that are already in a commit.
     pub fn last_for(&self) -> Vec<QueuePosition> {
         let attrs = self.attrs.as_ref().map(|attrs| attrs.run);
         let oldest = self.oldest_bytes().into_iter().chain(attrs).min();
@@ -374,7 +374,7 @@ impl Inode {
         waiters.filter_map(place).collect()
     }
 
-    /// Takes out the waiters whose bytes are all committed, or durable if they want no more.
+    /// Removes and returns the waiters whose data is committed, or durable if that is all they need.
     pub fn satisfied(&mut self) -> Vec<Waiter> {
         let (durable, committed) = (self.oldest_volatile(), self.oldest_run());
         let undecided = self.is_undecided();

@@ -8,7 +8,7 @@
 //!                      (merged, overwritten           (never changes                           │
 //!                       in place)                      again)  ▲                               │ acknowledged by all,
 //!                                                              │ requeued: its chunk           │ synced on all
-//!                                                              │ was given up                  ▼
+//!                                                              │ was abandoned                 ▼
 //!                      dropped from memory ◀────────────── committed ◀──── commit in flight (one an inode)
 //! ```
 //!
@@ -49,22 +49,22 @@ use std::time::Duration;
 /// The lease that allows a write to be buffered.
 #[derive(Clone, Copy)]
 pub enum Under<'l> {
-    /// A write lease that is not being given up.
+    /// A write lease that is not being returned.
     WriteLease(&'l Leases),
-    /// Any lease, also one that is being given up: for what the kernel writes back of a shared mapping.
+    /// Any lease, even one that is being returned. Used when the kernel writes back a shared mapping.
     AnyLease(&'l Leases),
     #[cfg(test)]
     Nothing,
 }
 
-/// Numbers the runs of an inode in the order in which they were cut. 0 stands before the first.
+/// Numbers the runs of an inode in the order in which they were cut, starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunNo(pub u64);
 
 /// Which chunks an inode's bytes go into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Policy {
-    /// Replicas a chunk shall have.
+    /// The replication factor.
     pub replicas: u32,
     /// Payload bytes a chunk holds.
     pub chunk_size: u64,
@@ -74,11 +74,11 @@ pub struct Policy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct PoolPolicy {
-    /// Replicas a chunk shall have.
+    /// The replication factor.
     pub replicas: u32,
     /// Payload bytes a chunk holds.
     pub chunk_size: u64,
-    /// Replicas a chunk must have; 0: as the cluster's settings say.
+    /// The minimum number of replicas. 0: the cluster's setting.
     pub min_replicas: u32,
 }
 
@@ -93,36 +93,37 @@ impl From<Policy> for PoolPolicy {
 pub enum Waiter {
     /// A flush, which tells its caller of errors.
     Flush(u64),
-    /// The same, for who only wants to know that the bytes are durable: the masters may still have to make the commit.
+    /// The same, but waits only until the data is durable. The commit may be only prepared.
     Sync(u64),
-    /// A change of names that a program was told of, and that comes after the bytes.
+    /// An asynchronous name change that is ordered after the data.
     Change(QueuePosition),
 }
 
-/// One commit in flight: its answer names it.
+/// Identifies a commit in flight, to match it with its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CommitId(pub u64);
 
-/// The write side's settings.
+/// The write path's settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Bytes that may wait in memory.
+    /// Limit on buffered bytes.
     pub memory: u64,
-    /// How long an append may make no progress before its chunk is given up.
+    /// How long an append may stall before its chunk is abandoned.
     pub append_progress: Duration,
-    /// How long bytes may make no progress before they are dropped and the error is kept. Zero: for ever.
+    /// How long data may stall before it is dropped and an error is recorded. Zero: forever.
     pub operation_timeout: Duration,
-    /// How old uncommitted bytes grow before they are sent, synced and committed without being asked.
+    /// The maximum age of uncommitted data before it is sent, synced and committed in the background.
     pub write_behind: Duration,
 }
 
 /// I/O that the state machine requests from the driver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Send an append to a replica of its chunk, in this order. The checksums are still to be filled in.
+    /// Send an append to a replica of its chunk, in action order. The driver fills in the checksums.
     Append { address: String, request: v1::AppendRequest },
-    /// Ask the master to commit, on somebody's behalf; answer with [`core::Core::committed`]. `last_for`: changes that come after it, and for
-    /// which nothing else of the inode is to be committed. `made`: the slices that are part of the file when it is answered.
+    /// Send a commit to the master as `cred`; answer with [`core::Core::committed`]. `last_for`: name changes that wait
+    /// for this commit and for no later one of the inode. `made`: the slices that are part of the file once it
+    /// succeeds.
     Commit {
         ino: InodeNo,
         id: CommitId,
@@ -135,8 +136,8 @@ pub enum Action {
     Alloc { policy: PoolPolicy, count: u32 },
     /// Tell the master that nothing more is appended to a chunk; answer with [`core::Core::sealed`].
     Seal { chunk: ChunkId, failed: bool, suspects: Vec<NodeId> },
-    /// What somebody waits for is committed, or lost.
+    /// Wake a waiter: its data is committed, or lost.
     Wake { ino: InodeNo, waiter: Waiter, result: FsResult<Option<v1::Attr>> },
-    /// Small committed bytes, worth keeping for reads.
+    /// Offer a small committed record to the read cache.
     Keep { chunk: ChunkId, offset: u64, bytes: bytes::Bytes },
 }

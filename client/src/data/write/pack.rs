@@ -12,22 +12,23 @@ use dfs_proto::{ChunkId, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The longest piece that is packed: the copy of a longer one costs more than its record.
+/// The longest piece that is packed. Copying a longer one costs more than a record of its own.
 const PIECE_MAX: usize = 32 << 10;
-/// The longest pack. All of it is lost to a replica in which its header is damaged, and daemons take longer records for parts of a stream,
-/// which they do not keep in memory.
+/// The longest pack. A corrupt header costs a replica the whole pack. Daemons also treat longer records as part of a
+/// stream, and do not keep them in memory.
 const PACK_MAX: usize = 64 << 10;
 
-/// Appends that follow each other in a chunk.
+/// Consecutive appends to one chunk.
 struct Pack {
-    /// Where the first one stands among the actions.
+    /// The index of the first append among the actions.
     at: usize,
     others: Vec<AppendRequest>,
     len: usize,
 }
 
 impl Core {
-    /// Joins the short appends among the actions from `first` on. No commit has named their records yet, and none of them asks for a sync.
+    /// Packs the short appends among the actions from `first` on. No commit names their records yet, and none requests
+    /// a sync.
     pub(super) fn pack(&mut self, first: usize) {
         if self.actions.len() < first + 2 {
             return;
@@ -58,13 +59,13 @@ impl Core {
         }
     }
 
-    /// A daemon that is nearly full would refuse a pack of which it could take some pieces.
+    /// No packing under backpressure: a nearly full daemon would refuse a whole pack even if some pieces fit.
     fn has_room_for_packs(&self, chunk: ChunkId) -> bool {
         let pool = self.chunks.get(&chunk).and_then(|chunk| self.pools.get(&chunk.policy));
         pool.is_some_and(|pool| pool.tight.is_none())
     }
 
-    /// Makes one request of a pack's.
+    /// Merges a pack's appends into one request.
     fn join(&mut self, pack: &Pack) {
         if pack.others.is_empty() {
             return;
@@ -73,7 +74,7 @@ impl Core {
         let pieces = || std::iter::once(&*request).chain(&pack.others);
         let owners: BTreeSet<InodeNo> = pieces().map(|piece| InodeNo(piece.ino)).collect();
         let payload = pieces().map(|piece| &piece.payload[..]).collect::<Vec<_>>().concat();
-        // It is no range of one file.
+        // A pack does not correspond to one range of one file.
         (request.ino, request.file_offset, request.payload) = (0, 0, payload.into());
         let (chunk, range) = (ChunkId(request.chunk), request.offset..request.offset + pack.len as u64);
         for ino in owners {
@@ -81,7 +82,7 @@ impl Core {
         }
     }
 
-    /// What an inode has sent to this range of a chunk is in one record.
+    /// Marks an inode's records in this chunk range as parts of one pack.
     fn note_pack(&mut self, ino: InodeNo, chunk: ChunkId, range: &Range<u64>) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let latest_first = inode.sent.iter_mut().rev().filter(|record| record.chunk == chunk);

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-/// While there is something to look after, time is looked at many times a second. So each look lets no more pass than this.
+/// The most that one reading advances the clock while there is work. The clock is then read many times a second, so a
+/// longer gap is a pause.
 const MOST: Duration = Duration::from_secs(1);
 
 /// The boot clock, minus the time during which the process did not run.
 #[derive(Debug)]
 pub(super) struct RunningClock {
-    /// On the boot clock.
+    /// The last reading of the boot clock.
     looked_at: Duration,
     /// For how long the process did not run.
     away: Duration,
@@ -20,7 +21,7 @@ impl RunningClock {
         Self { looked_at: boot, away: Duration::ZERO }
     }
 
-    /// It is `boot` on the boot clock. `busy`: since the last look there was something to look after.
+    /// The running time when the boot clock shows `boot`. `busy`: whether there was work since the last reading.
     pub fn now(&mut self, boot: Duration, busy: impl FnOnce() -> bool) -> Duration {
         let passed = boot.saturating_sub(self.looked_at);
         self.looked_at = boot;

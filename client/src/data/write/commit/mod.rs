@@ -6,7 +6,7 @@ use super::inode::Record;
 use dfs_proto::v1::CommitSlice;
 use std::collections::BTreeMap;
 
-/// A piece of a record that a commit will show.
+/// A piece of a record that a commit will make visible.
 #[derive(Clone, Copy)]
 struct Part {
     length: u64,
@@ -25,8 +25,8 @@ impl Part {
     }
 }
 
-/// The slices of records given oldest first: where two overlap, the later one's bytes count; neighbours in file and
-/// chunk become one slice. Slices never overlap and stand in file order.
+/// Builds the slices for records given oldest first. Where two overlap, the later one wins. Pieces that are adjacent in
+/// both file and chunk are merged. The slices are disjoint and in file order.
 #[must_use]
 pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
     let mut parts: BTreeMap<u64, Part> = BTreeMap::new();
@@ -67,7 +67,7 @@ pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
     slices
 }
 
-/// Takes a file range away from the parts.
+/// Removes a file range from the parts.
 fn clear(parts: &mut BTreeMap<u64, Part>, from: u64, to: u64) {
     if let Some((&start, part)) = parts.range_mut(..from).next_back()
         && start + part.length > from

@@ -22,21 +22,21 @@ use dfs_proto::{ChunkId, FsResult, InodeNo, SessionId};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// A prepared commit that nothing follows is confirmed when it is this old.
+/// A prepared commit is confirmed at this age if no other commit follows it.
 const LONELY: Duration = Duration::from_millis(20);
 
-/// What became of the bytes of a prepared commit.
+/// The state of a prepared commit's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Not every replica has said that they are on its disk.
+    /// Some replica has not yet acknowledged the sync.
     Awaited,
-    /// They are: the commit is to be made.
+    /// The data is on disk on every replica, so the commit must be confirmed.
     Stored,
-    /// Their chunk was given up: it is to be dropped.
+    /// The chunk was abandoned, so the commit must be dropped.
     Lost,
 }
 
-/// What is known of a commit that is prepared.
+/// The slices of a prepared commit and the state of their data.
 #[derive(Debug)]
 pub struct PreparedSlices {
     pub slices: Vec<CommitSlice>,
@@ -44,26 +44,26 @@ pub struct PreparedSlices {
 }
 
 impl PreparedSlices {
-    /// How the masters are told what becomes of it.
+    /// The outcome to send to the masters: confirm or drop.
     #[must_use]
     pub fn outcome(&self) -> v1::Confirmed {
         if self.fate == Fate::Stored { v1::Confirmed::of(&self.slices) } else { v1::Confirmed::default() }
     }
 }
 
-/// A commit that the masters have noted.
+/// A prepared commit that the masters have logged.
 #[derive(Debug)]
 pub struct Prepared {
-    /// None when they are lost: then they are sent again.
+    /// Empty if the data was lost and is being resent.
     pub records: Vec<Record>,
     pub ahead: PreparedSlices,
     pub since: Duration,
-    /// When that has ended, sealing decides.
+    /// The session that prepared it. Once that session ends, sealing decides the outcome.
     pub session: SessionId,
 }
 
 impl Prepared {
-    /// One that may be there, and is to be dropped.
+    /// A placeholder for a commit that may have been prepared and must be dropped.
     #[must_use]
     pub const fn lost(session: SessionId, now: Duration) -> Self {
         let ahead = PreparedSlices { slices: Vec::new(), fate: Fate::Lost };
@@ -72,13 +72,13 @@ impl Prepared {
 }
 
 impl Inode {
-    /// Whether the next commit can tell what becomes of the one that is prepared.
+    /// Whether the outcome of the prepared commit, if any, is known, so that the next commit can carry it.
     #[must_use]
     pub fn may_confirm(&self) -> bool {
         self.prepared.as_ref().is_none_or(|prepared| prepared.ahead.fate != Fate::Awaited)
     }
 
-    /// Whether the masters are to be told what becomes of the prepared commit although nothing else is to be committed.
+    /// Whether the prepared commit's outcome must be sent even though there is nothing else to commit.
     pub(in crate::data::write) fn must_confirm(&self, now: Duration) -> bool {
         let Some(prepared) = &self.prepared else { return false };
         let waited_for = self.waiters.iter().any(|(_, waiter)| !matches!(waiter, Waiter::Sync(_)));
@@ -89,13 +89,13 @@ impl Inode {
         }
     }
 
-    /// Whether the masters have noted something, or may, of which they are still to hear what becomes of it.
+    /// Whether the masters have, or may have, a prepared commit whose outcome they have not received.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
         self.prepared.is_some() || self.committing.as_ref().is_some_and(|commit| commit.ahead.is_some())
     }
 
-    /// The oldest run of which a crash of everything may lose something.
+    /// The oldest run that is not yet durable.
     #[must_use]
     pub fn oldest_volatile(&self) -> Option<RunNo> {
         let prepared = self.prepared.as_ref().filter(|prepared| prepared.ahead.fate == Fate::Awaited);
@@ -103,8 +103,8 @@ impl Inode {
         prepared.or_else(|| self.oldest_uncommitted())
     }
 
-    /// How many of the oldest records may be prepared: all that somebody waits for, when they are on their way to every replica of one
-    /// chunk, and nobody waits for more than that they are durable.
+    /// How many of the oldest records can go in a prepared commit. That is all awaited records, if they are being
+    /// fanned out to one chunk and every waiter needs only durability. Otherwise it is 0.
     #[must_use]
     pub fn preparable(&self, chunks: &HashMap<ChunkId, OpenChunk>) -> usize {
         let only_synced = self.waiters.iter().all(|(_, waiter)| matches!(waiter, Waiter::Sync(_)));
@@ -121,8 +121,7 @@ impl Inode {
         if count <= COMMIT_RECORDS && self.sent.iter().take(count).all(goes) { count } else { 0 }
     }
 
-    /// What has become of prepared commits of this chunk's bytes, up to `synced` of which are on every disk. True: something is durable
-    /// that was not.
+    /// Updates the prepared commits after a chunk is synced up to `synced` on every replica. True: one became durable.
     pub(in crate::data::write) fn synced(&mut self, chunk: ChunkId, synced: u64) -> bool {
         let committing = self.committing.as_mut().and_then(|commit| commit.ahead.as_mut());
         let mut more = false;
@@ -137,7 +136,7 @@ impl Inode {
         more
     }
 
-    /// A chunk was given up. The records of the prepared commit that are to be sent again.
+    /// Handles an abandoned chunk. Returns the records of the prepared commit that must be resent.
     pub(in crate::data::write) fn gave_up(&mut self, chunk: ChunkId) -> Vec<Record> {
         let lost = |ahead: &PreparedSlices| {
             ahead.fate == Fate::Awaited && ahead.slices.iter().any(|slice| slice.chunk == chunk.get())
@@ -158,8 +157,9 @@ impl Inode {
 }
 
 impl Core {
-    /// Asks for everything of an inode to be durable. The waiter is woken when it is; None: it is. `plain`: the masters know the file up to
-    /// there, it has no holes, and nobody else looks at it before this client allows it. None: its commits are made at once.
+    /// Requests that all of an inode's data become durable. Returns the waiter to wake then, or None if it already is.
+    /// `plain`: the file's size at the masters, if it has no holes and no other client can see it until this one allows
+    /// it. None: use no prepared commit.
     ///
     /// # Errors
     /// An earlier error of the inode, once.
@@ -170,10 +170,11 @@ impl Core {
         self.sync_with_others(ino, plain, now)
     }
 
-    /// The same for who syncs everything: of what a write was answered he is not told. That is for whoever syncs or closes the file itself.
+    /// The same for a sync of all files. An error that a write has already returned is left for a sync or close of the
+    /// file itself.
     ///
     /// # Errors
-    /// An earlier error of the inode that nobody was told of, once.
+    /// An earlier unreported error of the inode, once.
     pub fn sync_with_others(
         &mut self,
         ino: InodeNo,
@@ -192,23 +193,23 @@ impl Core {
         Ok(waiter)
     }
 
-    /// Whether the masters are still to hear what becomes of something that they have noted.
+    /// Whether the inode has a prepared commit whose outcome the masters have not received.
     #[must_use]
     pub fn is_undecided(&self, ino: InodeNo) -> bool {
         self.inodes.get(&ino).is_some_and(Inode::is_undecided)
     }
 
-    /// Whether nothing was written to an inode that is not on the disks, nor lost.
+    /// Whether all data written to an inode is durable and none was lost.
     #[must_use]
     pub fn is_durable(&self, ino: InodeNo) -> bool {
         self.inodes.get(&ino).is_none_or(|inode| inode.is_durable() && inode.error.is_none())
     }
 
-    /// Prepares the commits that somebody waits for, as far as their bytes are sent.
+    /// Prepares the commits that callers wait for, if their data has been sent.
     pub(in crate::data::write) fn prepare_commits(&mut self, now: Duration) {
         for ino in std::mem::take(&mut self.hasty) {
             if self.inodes.get(&ino).is_some_and(|inode| !inode.target_is_sent()) {
-                // They wait for a chunk.
+                // The data still waits for a chunk.
                 self.hasty.push(ino);
             } else {
                 self.commit(ino, true, now);
@@ -216,7 +217,7 @@ impl Core {
         }
     }
 
-    /// The masters have noted a commit in this session.
+    /// Records that the masters logged a prepared commit in this session.
     pub(in crate::data::write) fn prepared(
         &mut self,
         ino: InodeNo,
@@ -237,7 +238,8 @@ impl Core {
         self.send_again(ino, again, now);
     }
 
-    /// Another session has begun: sealing decides what becomes of what was prepared before. What is on every disk is made.
+    /// Handles a new session. Sealing decides the old session's prepared commits, and applies those whose data is on
+    /// every replica.
     pub(in crate::data::write) fn leave_to_sealing(&mut self, session: SessionId) {
         self.session = session;
         let old = |inode: &Inode| inode.prepared.as_ref().is_some_and(|prepared| prepared.session < session);

@@ -21,12 +21,12 @@ enum Event {
     },
     Flush(u64),
     Sync(u64),
-    /// Writes and syncs in a row, the last of them on its way.
+    /// Several writes and syncs in a row. The last sync is left in flight.
     Syncs(u64, u64),
     Follow(u64),
     Leave(u64),
     Append(usize),
-    /// One of the replicas that it goes to gets it.
+    /// Delivers an append to one of its target replicas.
     Copy(usize),
     Commit(usize),
     Alloc,
@@ -102,7 +102,7 @@ proptest! {
                     world.core.session_changed(world.session, world.now);
                     world.decide();
                     world.act();
-                    // Of those without bytes the session says that they were not made.
+                    // The session fails the commits that carry no data.
                     let bare = world.commits.extract_if(.., |(_, _, commit)| commit.slices.is_empty()).collect::<Vec<_>>();
                     for (ino, id, _) in bare {
                         world.core.committed((ino, id), world.session, Err(ErrorCode::ErrorSessionExpired.into()), world.now);
@@ -145,19 +145,19 @@ fn a_small_write_that_is_synced_has_its_commit_beside_the_bytes() {
     assert_eq!(world.flushes.len(), 1, "one disk has it");
     world.deliver_append(0);
     assert!(world.flushes.is_empty() && world.core.dirty(ino).is_some());
-    // The other way round, and it makes the one before.
+    // The replies arrive in the opposite order, and this commit confirms the previous one.
     assert_eq!(sync(&mut world, 3), (1, 1));
     assert!(world.commits[0].2.prepare && world.commits[0].2.confirms.is_some());
     world.deliver_append(0);
     assert_eq!(world.flushes.len(), 1, "the masters do not know");
     world.deliver_commit(0);
     assert!(world.flushes.is_empty());
-    // Nothing follows.
+    // No commit follows, so the timer confirms it.
     world.tick(50);
     assert!(world.commits[0].2.only_decides());
     world.deliver_commit(0);
     assert_eq!((world.core.dirty(ino), world.committed[&ino].len()), (None, 13));
-    // Others may look at the file.
+    // Other clients may see the file, so no commit is prepared.
     world.core.sync(ino, None, world.now).unwrap();
     world.write(1, 4, 10);
     assert!(world.core.sync(ino, None, world.now).unwrap().is_some());
@@ -187,14 +187,14 @@ fn what_is_set_after_a_write_goes_with_its_bytes() {
     world.deliver_append(0);
     assert_eq!(world.commits.len(), 1);
     assert_eq!(world.commits[0].2.set, Some(shown.change()));
-    // Set while that is on its way: a commit without bytes follows it.
+    // Attributes that are set while the commit is in flight follow in a commit without data.
     assert!(world.set_times(1));
     world.flush(1);
     world.deliver_commit(0);
     assert!(world.commits[0].2.slices.is_empty() && !world.flushes.is_empty());
     world.deliver_commit(0);
     assert!(world.flushes.is_empty() && world.core.dirty(ino).is_none());
-    // Written again: the time that was set before does not count.
+    // A later write supersedes the mtime that was set.
     world.write(1, 0, 10);
     world.set_times(1);
     world.write(1, 0, 10);
@@ -224,12 +224,12 @@ fn attributes_that_are_refused_are_reported_and_the_bytes_go_without_them() {
         assert_eq!(world.core.flush(ino, world.now).is_err(), !waits);
         world.lost.clear();
     }
-    // Reported to somebody who could tell nobody.
+    // An error that its receiver could not pass on to a program.
     world.core.keep_error(InodeNo(1), ErrorCode::ErrorIo.into(), false, world.now);
     assert_eq!(world.core.dirty_inodes(), [InodeNo(1)]);
     assert!(world.core.flush(InodeNo(1), world.now).is_err());
     assert!(world.core.flush(InodeNo(1), world.now).is_ok() && world.core.dirty_inodes().is_empty());
-    // A sync of everything was told of it: not again, but the writer is.
+    // A sync of all files has reported it. Another such sync does not, but the writer still gets it.
     world.core.keep_error(InodeNo(1), ErrorCode::ErrorIo.into(), true, world.now);
     assert!(world.core.dirty_inodes().is_empty() && world.core.flush(InodeNo(1), world.now).is_err());
 }
@@ -304,7 +304,7 @@ fn a_small_record_that_is_waited_for_goes_to_every_replica_and_a_stream_to_the_f
     let (chunk, to) = (world.appends[0].chunk, world.appends[0].to.clone());
     world.deliver_to(chunk, &to[1]);
     assert!(world.commits.is_empty(), "one of them has not answered");
-    // More of the kind goes the same way, a stream waits for the end of that.
+    // More small records join the fan-out. A stream waits until it ends.
     world.write(2, 0, 100);
     world.flush(2);
     assert_eq!(way(&world, 1), (2, 0));
@@ -316,7 +316,7 @@ fn a_small_record_that_is_waited_for_goes_to_every_replica_and_a_stream_to_the_f
     assert_eq!((world.commits.len(), world.appends.len()), (1, 1));
     world.deliver_append(0);
     assert_eq!((world.commits.len(), way(&world, 0)), (2, (1, 1)));
-    // Whatever comes now follows the stream.
+    // Later records follow the stream through the chain.
     world.write(1, 0, 100);
     world.flush(1);
     assert!((0..world.appends.len()).all(|nth| way(&world, nth) == (1, 1)));
@@ -325,7 +325,7 @@ fn a_small_record_that_is_waited_for_goes_to_every_replica_and_a_stream_to_the_f
     world.flush(1);
     assert_eq!(way(&world, 0), (2, 0));
     world.store();
-    // A sync that takes long: others would wait for the end of that.
+    // A long sync does not use fan-out, because other writes would have to wait for it.
     world.write(1, 0, 1 << 20);
     world.deliver_append(0);
     world.flush(1);
@@ -333,7 +333,7 @@ fn a_small_record_that_is_waited_for_goes_to_every_replica_and_a_stream_to_the_f
     world.store();
     world.write(1, 0, 100);
     world.flush(1);
-    // One of them cannot be reached from here: that costs a chunk, and those after it are forwarded.
+    // The client cannot reach one replica. It abandons the chunk, and later chunks use chain replication.
     world.link_down(world.appends[0].to[1].as_bytes()[4] as usize - b'1' as usize);
     world.store();
     world.write(1, 0, 100);
@@ -381,7 +381,7 @@ fn a_close_waits_for_what_might_not_be_stored_and_for_nothing_else() {
     world.store();
     assert!(written(&mut world, 100));
 
-    // An answer that does not come: of a daemon, then of the master.
+    // A missing reply: first from a daemon, then from the master.
     world.now += Duration::from_millis(190);
     world.write(2, 0, 100);
     world.flush(2);
@@ -441,7 +441,7 @@ fn files_that_nobody_waits_for_are_stored_with_one_sync() {
         |world: &World| world.appends.iter().map(|sent| (sent.payload.len(), sent.sync)).collect::<Vec<_>>();
     assert_eq!(sent(&world), [(30, true)]);
     world.store();
-    // Whoever cannot wait takes the others along; too many do not wait for a tick.
+    // A flush takes the batch along, and a full batch does not wait for a tick.
     close(&mut world, 1);
     world.write(2, 0, 10);
     world.flush(2);
@@ -693,7 +693,7 @@ fn without_daemons_the_error_comes_after_the_bound_and_once() {
     assert_eq!(world.lost[0].code, ErrorCode::ErrorNoSpace);
     assert_eq!(world.core.full_error().code, ErrorCode::ErrorNoSpace, "who waits for memory hears the same");
     assert_eq!(world.core.used(), 0);
-    // Nobody waits for this one: the next call hears of it, once.
+    // This write has no waiter, so the next call reports the error, once.
     world.write(1, 0, 10);
     for _ in 0..1300 {
         world.deliver_alloc();
@@ -725,12 +725,12 @@ fn when_every_daemon_is_full_the_error_comes_soon_but_only_when_that_is_certain(
     assert_eq!(world.lost.len(), 1);
     assert_eq!(world.lost[0].code, ErrorCode::ErrorNoSpace);
     assert_eq!(world.core.used(), 0);
-    // Meanwhile somebody may have room: from then on it counts anew.
+    // A daemon may have space for a while, which restarts the period.
     world.write(1, 0, 10);
     world.flush(1);
     wait(&mut world, 2000);
     world.refusal = ErrorCode::ErrorNoNodes;
-    // They are asked once a second by now.
+    // By now the client retries once a second.
     wait(&mut world, 1100);
     world.refusal = ErrorCode::ErrorNoSpace;
     wait(&mut world, 3000);
@@ -762,7 +762,7 @@ fn bytes_that_a_name_waits_for_do_not_wait_for_the_commits_of_others_though_ther
     world.fail_append(0);
     world.deliver_append(0);
     assert_eq!((world.appends.len(), world.commits.len()), (0, 1));
-    // This commit may be one that is sent after the name.
+    // This commit may be ordered after the name change.
     world.write(2, 0, 5000);
     world.follow(2);
     world.tick(50);
@@ -847,7 +847,7 @@ fn a_busy_daemon_gets_more_time_than_a_silent_one() {
     world.deliver_append(0);
     world.tick(1500);
     assert!(!world.chunks[&last].fenced, "its daemon has just answered");
-    // The other daemon's chunks were given up meanwhile, so there is more patience now; it ends all the same.
+    // The other daemon's chunks were abandoned meanwhile, so the time-out is longer now, but still bounded.
     world.tick(20_000);
     assert!(world.chunks[&last].fenced);
     world.settle();

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct ModelChunk {
-    /// The replicas, the first one first.
+    /// The replicas, in chain order.
     pub replicas: Vec<(String, Vec<u8>)>,
     /// Where its records end.
     pub ends: BTreeSet<u64>,
     /// Up to where files use it.
     pub committed: u64,
-    /// Something that was sent was lost.
+    /// An append was lost.
     pub broken: bool,
     pub fenced: bool,
     pub sealed: bool,
@@ -35,7 +35,7 @@ impl ModelChunk {
     }
 }
 
-/// An append on its way to one replica, who forwards it, or to each.
+/// An append in flight to one replica, which forwards it, or to each replica.
 pub struct Sent {
     pub request: v1::AppendRequest,
     pub to: Vec<String>,
@@ -56,11 +56,11 @@ pub struct World {
     pub chunks: BTreeMap<u64, ModelChunk>,
     pub appends: Vec<Sent>,
     pub commits: Vec<(InodeNo, CommitId, v1::Commit)>,
-    /// Commits that are noted and not made, and how many there were.
+    /// Prepared commits that are not yet decided, and the total number prepared.
     pub prepared: BTreeMap<InodeNo, v1::Commit>,
     pub prepares: usize,
     pub answers: usize,
-    /// Answers may be lost.
+    /// Whether commit responses may be lost.
     pub forgets: bool,
     pub session: SessionId,
     pub next_place: u64,
@@ -69,27 +69,27 @@ pub struct World {
     /// What programs wrote and what is committed; the bytes are the numbers of the writes.
     pub written: HashMap<InodeNo, Vec<u8>>,
     pub committed: HashMap<InodeNo, Vec<u8>>,
-    /// What a flush must have brought to the master when it returns.
+    /// The data that must be committed when each flush returns.
     pub flushes: HashMap<Waiter, (InodeNo, Vec<u8>)>,
     pub lost: Vec<FsError>,
-    /// The time that each file has at the master, and the one that it must have when everything is committed: seconds,
-    /// positive when it is a write's.
+    /// Each file's mtime at the master, and its expected mtime once everything is committed. In seconds; positive if a
+    /// write set it.
     pub times: HashMap<InodeNo, i64>,
     pub due_times: HashMap<InodeNo, i64>,
     pub next_time: i64,
     pub capacity: u64,
     pub refuse: bool,
-    /// Why the masters refuse, and daemons fail.
+    /// The errors with which the masters refuse and the daemons fail.
     pub refusal: ErrorCode,
     pub failure: ErrorCode,
     /// How many daemons there are.
     pub nodes: u64,
-    /// Bytes that each daemon's disk holds; None: there is no end of it.
+    /// The disk capacity of each daemon. None: unlimited.
     pub disk: Option<u64>,
     pub next_write: u8,
-    /// What the daemons say that they take besides.
+    /// The free space that the daemons report.
     pub room: u64,
-    /// Up to where files have no holes.
+    /// Files have no holes up to this offset.
     pub dense: Option<u64>,
 }
 
@@ -180,7 +180,7 @@ impl World {
         self.core.validate();
     }
 
-    /// Every byte is what it was at the flush, or newer.
+    /// Checks that every committed byte is at least as new as it was at the flush.
     pub fn check_flushed(&self, ino: InodeNo, wanted: &[u8]) {
         let committed = &self.committed[&ino];
         assert!(committed.len() >= wanted.len());
@@ -190,7 +190,7 @@ impl World {
         );
     }
 
-    /// The same when the client is lost now: of what is prepared every replica has the bytes.
+    /// The same check if the client crashed now. Every replica must have the prepared commit's data.
     fn check_durable(&mut self, ino: InodeNo, wanted: &[u8]) {
         let before = self.committed.get(&ino).cloned();
         if let Some(commit) = self.prepared.get(&ino).cloned() {
@@ -200,7 +200,7 @@ impl World {
         self.committed.extend(before.map(|before| (ino, before)));
     }
 
-    /// Fenced chunks are sealed: what is prepared of their bytes is made if a replica has them.
+    /// Seals fenced chunks, and applies their prepared commits if a replica has the data.
     pub fn decide(&mut self) {
         for (ino, commit) in std::mem::take(&mut self.prepared) {
             let chunk = self.chunks.get_mut(&commit.slices[0].chunk).unwrap();
@@ -234,7 +234,7 @@ impl World {
         }
     }
 
-    /// How long a chunk may become before the disks are full. Of those that were given up what is not committed has been cut off.
+    /// How long a chunk may grow before the disks are full. Abandoned chunks are truncated to their committed length.
     pub fn left_for(&self, id: u64) -> u64 {
         let Some(disk) = self.disk else { return u64::MAX };
         let length = |chunk: &ModelChunk| {
@@ -264,7 +264,7 @@ impl World {
         self.check_read(ino);
     }
 
-    /// Committed bytes with the dirty ones over them are what was written.
+    /// Checks that the committed data, overlaid with the dirty data, equals what was written.
     pub fn check_read(&self, ino: InodeNo) {
         let Some(written) = self.written.get(&ino) else { return };
         let mut shown = self.committed.get(&ino).cloned().unwrap_or_default();
@@ -280,7 +280,7 @@ impl World {
         self.awaits(InodeNo(ino), asked, |world, ino, wanted| world.check_flushed(ino, wanted));
     }
 
-    /// A program wants everything of a file to be durable.
+    /// A program syncs a file.
     pub fn sync(&mut self, ino: u64) {
         let asked = self.core.sync(InodeNo(ino), Some(u64::MAX), self.now);
         self.awaits(InodeNo(ino), asked, Self::check_durable);
@@ -304,7 +304,7 @@ impl World {
         self.act();
     }
 
-    /// Something is to come after what was written so far.
+    /// Orders a name change after the writes so far.
     pub fn follow(&mut self, ino: u64) {
         let ino = InodeNo(ino);
         let wanted = self.written.get(&ino).cloned().unwrap_or_default();
@@ -334,7 +334,7 @@ impl World {
         left
     }
 
-    /// Stores everything, which takes no time.
+    /// Stores everything without advancing the clock.
     pub fn store(&mut self) {
         self.tick(0);
         while !self.appends.is_empty() || !self.commits.is_empty() || !self.allocs.is_empty() {
@@ -344,7 +344,7 @@ impl World {
         }
     }
 
-    /// A program sets a file's times. False: only the master can.
+    /// A program sets a file's times. False: the change was not buffered and must go to the master.
     pub fn set_times(&mut self, ino: u64) -> bool {
         let ino = InodeNo(ino);
         let time = Timestamp { seconds: self.next_time - 1, nanos: 0 };
@@ -369,10 +369,10 @@ impl World {
         }
     }
 
-    /// A replica gets the next append that was sent to it: those of one chunk keep their order.
+    /// Delivers a replica's next append. Appends to one chunk keep their order.
     pub fn deliver_to(&mut self, id: u64, address: &str) {
         let goes = |sent: &Sent| sent.chunk == id && sent.to.iter().any(|to| to == address);
-        // The chunk may have been given up.
+        // The chunk may have been abandoned.
         let Some(at) = self.appends.iter().position(goes) else { return };
         self.appends[at].to.retain(|to| to != address);
         let request = self.appends[at].request.clone();
@@ -430,7 +430,7 @@ impl World {
                 self.make(ino, &commit.slices);
             }
             let file = self.committed.entry(ino).or_default();
-            // Now and then an answer is late. Whoever waits for other commits is told that they failed.
+            // Some responses time out, but only harmless ones: for other commits the waiters would get an error.
             self.answers += 1;
             if self.forgets && self.answers.is_multiple_of(5) && harmless {
                 Err(ErrorCode::ErrorTimedOut.into())
