@@ -60,15 +60,15 @@ fn no_quorum(
     )
 }
 
-/// Why there is no chunk. ERROR_NO_SPACE says that waiting does not help, and programs are told soon: so no daemon is away that
-/// may have room, and none is about to delete what files have given up. Of those that were removed before an election that is
-/// known once it is settled who has them open.
+/// The error for a failed allocation. `ERROR_NO_SPACE` means that waiting does not help, and applications get it soon. So it
+/// requires that no absent daemon may have space, and that garbage collection is not about to free any. For files removed before
+/// an election, that is known only once all sessions have reclaimed their opens.
 fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
     let are_full = manager.nodes.are_full(least_room(capacity), quorum);
     if are_full && manager.sessions.is_reclaimed() && !manager.coming.is_near(manager.now()) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
-        // Whoever waits in vain is told that there was no room only if somebody said so.
+        // A client that waits in vain reports lack of space only if the daemons reported it.
         let code = match error {
             NoPlace::NoNodes => ErrorCode::ErrorIo,
             NoPlace::Full => ErrorCode::ErrorNoNodes,
@@ -77,8 +77,8 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
     }
 }
 
-/// The daemons to choose from. Right after an election they are only coming back: a chunk should not be born with too
-/// few replicas because of that.
+/// The candidate daemons. Right after an election they are still reconnecting, so this waits for them: otherwise a new chunk
+/// would start with too few replicas.
 async fn arrived(manager: &ChunkManager, replicas: usize, capacity: ByteLen) -> Vec<Candidate> {
     let mut links = manager.nodes.links();
     loop {

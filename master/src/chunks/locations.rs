@@ -12,17 +12,17 @@ use dfs_proto::{ChunkId, SessionId};
 /// What `statfs` shows while no daemon has reported yet: some programs divide by it.
 const LEAST_TOTAL: u64 = 1 << 20;
 
-/// Whose append rights an answer gives.
+/// Which chunks of a response the session may append to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Appends {
     /// Every chunk in it was allocated to the session just now.
     All,
-    /// None: it is about reading.
+    /// None: the response is for reading.
     None,
 }
 
 impl ChunkManager {
-    /// Fills in what the state machine left open.
+    /// Adds the fields that the state machine leaves empty.
     pub fn complete(&self, session: SessionId, answer: &mut v1::Answer, appends: Appends) {
         match &mut answer.body {
             Some(Body::Chunks(chunks)) => self.complete_all(session, &mut chunks.chunks, appends),

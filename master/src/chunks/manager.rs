@@ -106,7 +106,7 @@ impl ChunkManager {
         self.leader.now()
     }
 
-    /// A chunk somebody left unsealed: sealing goes on if it had begun, and begins if its session is gone.
+    /// Handles a chunk that was left unsealed: resumes a seal that had begun, or starts one if the chunk's session has ended.
     pub fn resume_seal(&self, session: SessionId, chunk: ChunkId) {
         let fenced = match state::chunk_state(&*self.kv(), chunk) {
             Ok(state) => state.is_some_and(|state| state.phase() != v1::chunk_state::Phase::Open),
@@ -125,7 +125,7 @@ impl ChunkManager {
         self.fragmented.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Somebody is told where a file's bytes are.
+    /// Queues a file for defragmentation if the layout sent to a client looks fragmented.
     pub fn notice(&self, layout: &v1::Layout) {
         if let Some(attr) = layout.attr.filter(|_| defragment::plan::looks_fragmented(&layout.slices)) {
             let now = self.now();

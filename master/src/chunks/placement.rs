@@ -15,7 +15,7 @@ pub struct Holder {
     pub domain: Domain,
     pub health: Health,
     pub draining: bool,
-    /// Since it is there it has told everything it has.
+    /// It has sent a full chunk report since it attached.
     pub reported: bool,
     /// How full it is, in thousandths.
     pub fill: u64,
@@ -25,18 +25,18 @@ pub struct Holder {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Health {
     Up,
-    /// It lives, but a client could not append to it lately.
+    /// It is alive, but a client recently failed to append to it.
     Doubted,
-    /// It lives, but clients could not append to it again and again.
+    /// It is alive, but clients repeatedly failed to append to it.
     Distrusted,
     Suspect,
     Dead,
 }
 
-/// What the longest record takes on a disk, with all that stands before it.
+/// The disk space of the longest record, including the headers before it.
 const RECORD_ROOM: u64 = RECORD_MAX as u64 + 4096;
 
-/// Fewer copies than this are worse than a daemon that may fail again.
+/// Below this many replicas, placement also uses distrusted daemons.
 const COPIES_MIN: usize = 2;
 
 impl Health {
@@ -51,11 +51,11 @@ impl Health {
     }
 }
 
-/// What may fail together.
+/// A failure domain.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Domain {
     pub host: String,
-    /// Empty: of no rack in particular.
+    /// Empty: no rack is set.
     pub rack: String,
 }
 
@@ -94,14 +94,14 @@ pub fn fill(free: ByteLen, total: ByteLen) -> u64 {
     1000 - u64::try_from(free).unwrap_or(1000)
 }
 
-/// The room that a daemon must have to get a chunk. Few chunks are ever filled, so space for a record is enough; the weights keep
-/// nearly full daemons rare.
+/// The free space that a daemon needs to get a chunk. Few chunks are ever filled, so space for one record is enough. The weights
+/// make nearly full daemons a rare choice.
 #[must_use]
 pub fn least_room(capacity: ByteLen) -> ByteLen {
     capacity.min(ByteLen(RECORD_ROOM))
 }
 
-/// Why there is no place.
+/// Why placement failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NoPlace {
     #[error("no chunk daemon is up")]
@@ -112,8 +112,8 @@ pub enum NoPlace {
 
 /// Chooses daemons.
 pub trait Placement: Send + Sync + 'static {
-    /// Distinct daemons for `replicas` more replicas of one chunk: at least one, the first to be written first. `beside`:
-    /// where it has replicas that stay; their daemons are no candidates. `random` is asked for each choice.
+    /// Chooses distinct daemons for `replicas` more replicas of one chunk: at least one, in write order. `beside`: the failure
+    /// domains of the replicas that stay, whose daemons are not candidates. `random` is called for each choice.
     ///
     /// # Errors
     /// When no daemon is up, or none has space.

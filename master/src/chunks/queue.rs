@@ -15,22 +15,22 @@ pub(super) enum After {
     Another(Job),
 }
 
-/// The most jobs that wait in a lane. A seal that does not fit is found again by the census, what is to be done with a replica when its
-/// daemon reports again.
+/// The most queued jobs in a lane. The chunk scanner finds a seal that did not fit. A replica job that did not fit is found by
+/// the daemon's next chunk report.
 const JOBS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
-/// Something to do with a chunk.
+/// A job for one chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Job {
     /// Seal it.
     Seal(ChunkId),
-    /// A daemon has a replica of a sealed chunk that is not closed yet, or that does not count; or it has none and should.
+    /// Check a daemon's replica of a sealed chunk: it is not closed yet, is not listed, or is listed but missing.
     Mend { node: NodeId, chunk: ChunkId },
-    /// A daemon may delete its replica, if it still does not count by then.
+    /// Delete a daemon's replica, if it is still not listed by then.
     Delete { node: NodeId, chunk: ChunkId },
 }
 
-/// Jobs of one kind, worked through side by side with the others.
+/// A queue for one kind of job. The lanes run concurrently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
     Seals,
@@ -58,11 +58,11 @@ pub struct Jobs {
 struct JobQueues {
     /// For each lane.
     queues: [VecDeque<Job>; 2],
-    /// Everything that waits or is being done, for each lane.
+    /// The queued and running jobs of each lane.
     known: [BTreeSet<Job>; 2],
-    /// Fenced chunks of which no replica that was found is long enough, those among them that are being tried again.
+    /// Fenced chunks for which no replica was long enough, including those being retried.
     parked: BTreeSet<ChunkId>,
-    /// Daemons with replicas for which there was no room in the queue.
+    /// Daemons with replica jobs that did not fit into the queue.
     unheard: BTreeSet<NodeId>,
     closed: bool,
 }
@@ -72,7 +72,7 @@ impl Jobs {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Seals a chunk, before others if a client waits for what follows.
+    /// Queues a seal. `urgent`: a client waits for it, so it goes first.
     pub fn seal(&self, chunk: ChunkId, urgent: bool) {
         self.add(Job::Seal(chunk), urgent);
     }
@@ -126,32 +126,33 @@ impl Jobs {
         self.inner().known[job.lane() as usize].remove(&job);
     }
 
-    /// Whether so much is to be done with replicas that nothing should be added which can wait.
+    /// Whether the replica lane is so full that callers should defer jobs that can wait.
     pub fn is_behind(&self) -> bool {
         self.inner().known[Lane::Replicas as usize].len() >= JOBS_MAX / 2
     }
 
-    /// Whether a daemon is to say again what it has: not all of it fitted into the queue, and there is room now. Says so once.
+    /// Whether a daemon must resend its chunk report: some of its jobs did not fit into the queue, which has space now. True only
+    /// once.
     pub fn wants_report(&self, node: NodeId) -> bool {
         !self.is_behind() && self.inner().unheard.remove(&node)
     }
 
-    /// A chunk waits for a daemon that has enough of it.
+    /// Parks a chunk until a daemon has a long enough replica.
     pub fn park(&self, chunk: ChunkId) {
         self.inner().parked.insert(chunk);
     }
 
-    /// A chunk waits for no daemon any more.
+    /// Removes a chunk from the parked set.
     pub fn leave(&self, chunk: ChunkId) {
         self.inner().parked.remove(&chunk);
     }
 
-    /// Whether a chunk waits for a daemon that has enough of it.
+    /// Whether a chunk waits for a daemon with a long enough replica.
     pub fn is_parked(&self, chunk: ChunkId) -> bool {
         self.inner().parked.contains(&chunk)
     }
 
-    /// Parked chunks are tried again.
+    /// Retries the parked chunks.
     pub fn unpark(&self) {
         let parked = self.inner().parked.clone();
         for chunk in parked {

@@ -18,10 +18,10 @@ use tokio::time::Instant;
 /// How long a job waits for a chunk that is being repaired before it goes to the end of the queue.
 const CLAIM_WAIT: Duration = Duration::from_secs(2);
 
-/// Closes a replica of a sealed chunk, and counts it again if it had been given up and is needed. What cannot be closed is
-/// missing or damaged.
+/// Closes a replica of a sealed chunk, and lists it again if it was dropped and is needed. A replica that cannot be closed is
+/// missing or corrupt.
 pub(super) async fn mend(manager: &ChunkManager, node: NodeId, id: ChunkId) -> Result<After, NotLeading> {
-    // One that is away reports when it is back.
+    // A detached daemon sends a chunk report when it returns.
     if !manager.nodes.is_attached(node) {
         return Ok(After::Done);
     }
@@ -32,16 +32,16 @@ pub(super) async fn mend(manager: &ChunkManager, node: NodeId, id: ChunkId) -> R
     let Some(chunk) = read(manager, id) else { return Ok(After::Done) };
     let listed = chunk.nodes.contains(&node.get());
     match chunk.phase() {
-        // Closed at the length that this state knows, it would lose what is kept.
+        // Closing it at the length in this state would cut off bytes that are kept for a newer backup.
         Phase::Sealed if chunk.live == 0 && replicas::is_kept(manager, id) => return Ok(After::Done),
         Phase::Sealed if listed && chunk.committed == 0 => {
-            // Nothing depends on the answer, and a daemon that hangs is not to keep the others from theirs.
+            // Nothing depends on the response, and a hung daemon must not block the jobs for the other replicas.
             drop(claim);
             discard(manager, node, &chunk).await;
             return Ok(After::Done);
         }
         Phase::Sealed => {}
-        // Only sealed chunks are repaired, and whoever appends to it may have nothing to append for days.
+        // Only sealed chunks are repaired, and the writer may keep this one open and idle for days.
         Phase::Open if listed && chunk.committed > 0 => {
             return Ok(seal_if_lacking(manager, node, &chunk).await);
         }
@@ -65,7 +65,7 @@ pub(super) async fn mend(manager: &ChunkManager, node: NodeId, id: ChunkId) -> R
             tracing::info!(chunk = %id, node = nodes::hex(node), %error, "cannot close an uncounted replica");
             return Ok(After::Another(Job::Delete { node, chunk: id }));
         }
-        // What is missing altogether is not reported again.
+        // Retry: the daemon does not report a missing replica again.
         Err(error @ (OrderError::Away | OrderError::TimedOut | OrderError::Slow(_))) => {
             tracing::info!(chunk = %id, node = nodes::hex(node), %error, "not closed");
             return Ok(again);
@@ -75,7 +75,7 @@ pub(super) async fn mend(manager: &ChunkManager, node: NodeId, id: ChunkId) -> R
     Ok(After::Done)
 }
 
-/// Has a daemon cut off what it was sent of a sealed chunk without bytes, if anything. It is told once: what stays goes when the chunk is dropped.
+/// Orders a daemon to truncate its replica of an empty sealed chunk. There is no retry: leftovers go when the chunk is dropped.
 async fn discard(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) {
     let id = ChunkId(chunk.chunk);
     match cut_one(manager, id, Epoch(chunk.epoch), ByteLen(0), node).await {
@@ -86,16 +86,16 @@ async fn discard(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) {
     }
 }
 
-/// An open chunk is to be sealed if a daemon lacks committed bytes of it, as it says now: what it reported may be older than the
+/// Has an open chunk sealed if a daemon lacks committed bytes of it. Asks the daemon again, because its report may predate the
 /// last commits.
 async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) -> After {
     let id = ChunkId(chunk.chunk);
     let again = After::Another(Job::Mend { node, chunk: id });
-    // At the epoch that it has anyway: whoever appends may go on.
+    // Fence at the current epoch, so that the writer can continue.
     let op = order::Op::Fence(v1::FenceOrder { chunk: chunk.chunk, epoch: chunk.epoch });
     match manager.nodes.order(manager.leader.number, node, &op, Instant::now() + ORDER_WAIT).await {
         Ok(done) if done.length >= chunk.committed => After::Done,
-        // It reports when it is back.
+        // The daemon sends a chunk report when it returns.
         Err(OrderError::Away) => After::Done,
         Err(OrderError::TimedOut | OrderError::Slow(_)) => again,
         // Refused: its disk fails, or the chunk was fenced meanwhile.
@@ -108,15 +108,15 @@ fn is_whole(manager: &ChunkManager, chunk: &v1::ChunkState) -> bool {
     Replicas::new(chunk, &holders, &flaws).is_whole()
 }
 
-/// Has a daemon delete a replica that does not count, judged by what is applied while nobody else may change that. One that
-/// is away has its replicas judged when it is back.
+/// Orders a daemon to delete an unlisted replica. The decision uses the applied state, under the chunk's claim. The replicas of a
+/// detached daemon are checked when it returns.
 pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) -> After {
     let again = After::Another(Job::Delete { node, chunk: id });
     let Some(_claim) = manager.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else { return again };
     if !manager.nodes.is_attached(node) || !is_garbage(manager, node, id) || replicas::is_kept(manager, id) {
         return After::Done;
     }
-    // A restored state may list daemons that have long handed the chunk on to this one.
+    // A restored state may list daemons whose replicas moved to this one long ago.
     if !others_have_it(manager, node, id).await {
         return After::Another(Job::Mend { node, chunk: id });
     }
@@ -131,7 +131,7 @@ pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) ->
     }
 }
 
-/// Whether those whose replicas of a chunk count say, now, that they have them; of a chunk that nobody needs nobody is asked.
+/// Whether the listed daemons confirm now that they have their replicas. True without asking if the chunk is not needed.
 async fn others_have_it(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
     let needed = read(manager, id).filter(|chunk| replicas::is_needed(manager, chunk));
     let Some(chunk) = needed else { return true };
@@ -141,11 +141,11 @@ async fn others_have_it(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bo
     !relied.is_empty() && !futures::future::join_all(asked).await.contains(&false)
 }
 
-/// Whether nobody needs a daemon's replica: its chunk was dropped, or is sealed, does not list it and is safe without it.
+/// Whether a daemon's replica is garbage: its chunk was dropped, or is sealed, does not list it and is safe without it.
 fn is_garbage(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
     let kv = manager.kv();
-    // In this order: a number that was not given then is none of ours; what is reserved may become a chunk at any moment, what
-    // is not never does.
+    // Read in this order. An id that was not yet allocated at the first read is not ours. A reserved id may become a chunk at any
+    // moment; an unreserved one never does.
     let read = state::cluster_row(&*kv)
         .and_then(|cluster| Ok((cluster, state::is_reserved(&*kv, id)?, state::chunk_state(&*kv, id)?)));
     match read {
@@ -155,7 +155,7 @@ fn is_garbage(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
                 || Replicas::new(&chunk, &holders, &flaws).is_safe_without(node);
             chunk.phase() == Phase::Sealed && !chunk.nodes.contains(&node.get()) && safe
         }
-        // Numbers are given once: one that was given and is not there any more was dropped.
+        // Ids are never reused: an allocated id without a chunk was dropped.
         Ok((Some(cluster), false, None)) => state::was_given(&cluster, id),
         Ok((_, true, _) | (None, false, None)) => false,
         Err(error) => {
@@ -169,15 +169,15 @@ fn is_garbage(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
 pub enum Report {
     Fine,
     Job(Job),
-    /// Of no chunk that there ever was: left alone.
+    /// The cluster never had this chunk. The replica is ignored.
     Unknown,
-    /// One that counts. If the chunk is not sealed, it is to be: only then it is repaired.
+    /// A listed replica is corrupt. An unsealed chunk must be sealed, because only sealed chunks are repaired.
     Damaged,
-    /// Sealed, of a chunk that this state has not sealed yet, by a daemon that it does not list.
+    /// A sealed replica on an unlisted daemon, of a chunk that this state has not sealed yet.
     Stray,
 }
 
-/// Judges one replica by what the daemon found and by what was applied.
+/// Compares one reported replica with the applied state.
 pub fn judge(
     node: NodeId,
     found: &v1::ChunkFound,
@@ -193,7 +193,7 @@ pub fn judge(
         };
     };
     let listed = chunk.nodes.contains(&node.get());
-    // What was short when the report began may have been filled since, and sealed: it is asked.
+    // A replica that was short when the report began may have been filled and sealed since, so the daemon is asked again.
     let short = found.length < chunk.committed;
     match chunk.phase() {
         Phase::Open | Phase::Fenced if listed && found.damaged => Report::Damaged,
@@ -203,7 +203,7 @@ pub fn judge(
         Phase::Fenced => Report::Job(Job::Seal(id)),
         Phase::Sealed => match (listed, found.damaged) {
             (true, true) => Report::Damaged,
-            // One that is longer was copied for a seal that came to less: it says so when it is asked.
+            // A longer replica was copied for a seal that ended shorter. The daemon says so when it is asked.
             (true, false) if found.sealed && found.length == chunk.committed => Report::Fine,
             (false, true) => Report::Job(Job::Delete { node, chunk: id }),
             (_, false) => Report::Job(Job::Mend { node, chunk: id }),

@@ -11,7 +11,7 @@ use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, NodeId};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a daemon may take over an order that nobody waits for.
+/// The timeout for an order that no client waits for.
 pub(super) const ORDER_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) async fn cut_one(
@@ -28,13 +28,13 @@ pub(super) async fn cut_one(
         .await
 }
 
-/// A daemon that should have a whole replica says why it has none.
+/// Records a fault from the error of a daemon that should have a complete replica.
 pub(super) fn note_flaw(manager: &ChunkManager, id: ChunkId, node: NodeId, error: &FsError) {
-    // While its disk hangs an error is no news, and says nothing about what is on it.
+    // An I/O error is expected while the disk hangs, and says nothing about the data.
     if error.code == v1::ErrorCode::ErrorIo && manager.repairs.is_away(id, node) {
         return;
     }
-    // It may count no more: then nothing is wrong.
+    // The replica may no longer be listed or needed. Then nothing is wrong.
     let listed = |chunk: &v1::ChunkState| {
         chunk.phase() == Phase::Sealed && is_needed(manager, chunk) && chunk.nodes.contains(&node.get())
     };
@@ -45,14 +45,14 @@ pub(super) fn note_flaw(manager: &ChunkManager, id: ChunkId, node: NodeId, error
     }
 }
 
-/// Whether a daemon has a whole replica of a sealed chunk; what it says against it is noted.
+/// Asks a daemon whether it has a complete replica of a sealed chunk, and records any fault.
 pub async fn is_there(manager: &ChunkManager, id: ChunkId, node: NodeId) -> bool {
     let Some(chunk) = read(manager, id).filter(|chunk| chunk.phase() == Phase::Sealed) else { return false };
     let asked = cut_one(manager, id, Epoch(chunk.epoch), ByteLen(chunk.committed), node).await;
     judge_answer(manager, id, node, asked.map(drop))
 }
 
-/// Whether a daemon says that its replica is whole; what it says against it is noted.
+/// Whether a daemon's response confirms a complete replica. Records any fault.
 pub fn judge_answer(
     manager: &ChunkManager,
     id: ChunkId,
@@ -83,7 +83,7 @@ pub fn read(manager: &ChunkManager, chunk: ChunkId) -> Option<v1::ChunkState> {
     }
 }
 
-/// Whether a replica counts as there.
+/// Whether a replica on a daemon with this health counts as present.
 pub fn is_alive(health: Health) -> bool {
     health != Health::Dead
 }
@@ -109,10 +109,10 @@ pub fn is_kept(manager: &ChunkManager, id: ChunkId) -> bool {
     }
 }
 
-/// Whether a chunk's replicas are to be made up for and moved: a file has bytes of it, or it is kept for a backup.
+/// Whether a chunk's replicas must be repaired and moved: a file has data in it, or it is kept for a backup.
 ///
-/// Not one that [`is_kept`] for a newer backup than the one that was restored: its replicas may be longer than
-/// this state knows. A copy would be too short, and closing them for it would cut them.
+/// This excludes a chunk that [`is_kept`] for a newer backup than the restored one: its replicas may be longer than this state
+/// knows. A copy would be too short, and closing the replicas for the copy would truncate them.
 pub fn is_needed(manager: &ChunkManager, chunk: &ChunkState) -> bool {
     let settings = &manager.leader.master.settings;
     let keeps = || settings.keep_deleted > settings.session_ttl || is_held(manager, ChunkId(chunk.chunk));

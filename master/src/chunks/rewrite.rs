@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// The description of a chunk to build.
 pub struct Rewrite<'w> {
-    /// The chunks that its pieces are of; it is made where the first one is, if that is possible.
+    /// The chunks that hold its pieces. It is built on the daemons of the first one if possible.
     pub sources: &'w [ChunkState],
     pub pieces: &'w [v1::GatherPiece],
     pub length: u64,
@@ -33,14 +33,14 @@ pub struct Rewrite<'w> {
 pub enum RewriteError {
     /// There are not enough daemons with space.
     NoPlace,
-    /// A daemon did not do it, or not in time.
+    /// A daemon failed or timed out.
     Failed,
-    /// A daemon found bytes that nobody has.
+    /// A daemon needed bytes that no replica holds.
     Lacking,
 }
 
-/// A new chunk that every one of its replicas has on its disk, and of which the state knows only the number: it is to be given up or
-/// to be settled. Until then it is not compacted itself.
+/// A new chunk that is durable on all its daemons, while the state has only reserved its id. The caller must give it up or settle
+/// it. Until then it is not compacted itself.
 pub struct RewrittenChunk<'t> {
     manager: &'t ChunkManager,
     pub id: ChunkId,
@@ -53,7 +53,7 @@ impl Drop for RewrittenChunk<'_> {
     }
 }
 
-/// Has a chunk made.
+/// Builds a chunk.
 pub async fn make<'t>(
     manager: &'t ChunkManager,
     what: &Rewrite<'_>,
@@ -95,7 +95,7 @@ pub async fn make<'t>(
 }
 
 impl RewrittenChunk<'_> {
-    /// The number never becomes a chunk; what was made is deleted. Only then: a daemon that is still at it has it reported.
+    /// Releases the id, and only then deletes the replicas. A daemon that is still building its replica reports it later.
     pub async fn give_up(self) -> Result<(), NotLeading> {
         let release = v1::ReleaseChunks { chunks: vec![self.id.get()] };
         if let Err(error) = self.manager.leader.master.system(system::Op::ReleaseChunks(release)).await? {
@@ -107,7 +107,8 @@ impl RewrittenChunk<'_> {
         Ok(())
     }
 
-    /// It is a chunk now, and files use it. What daemons said of it while it was nobody's was not listened to: they are asked.
+    /// Finishes the rewrite once files use the chunk. Reports about it were ignored while its id was only reserved, so this
+    /// rechecks the replicas.
     pub fn settle(self) {
         for node in self.nodes() {
             self.manager.jobs.add(Job::Mend { node, chunk: self.id }, false);
@@ -124,7 +125,7 @@ fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
     let first = what.sources.first().filter(|_| what.length > 0)?;
     let good = |chunk: &ChunkState| {
         let (holders, flaws) = (manager.nodes.holders(chunk), manager.repairs.flaws(ChunkId(chunk.chunk)));
-        // Those of drained daemons are as good as any until they are made up for.
+        // Replicas on draining daemons count as good until they are replaced.
         let is_good = |holder: &&Holder| holder.health != Health::Dead && !flaws.contains_key(&holder.node);
         // Replicas on absent daemons may come back, also those that the seal left out of the chunk's row. So the new chunk needs the
         // write quorum, however few replicas the source lists.
@@ -143,7 +144,7 @@ fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
     )
 }
 
-/// Every daemon makes its replica by itself. Well: all have it on their disks, and what they have is alike.
+/// Orders each daemon to build its own replica. Succeeds if all replicas are durable and identical.
 async fn gather(
     manager: &ChunkManager,
     id: ChunkId,

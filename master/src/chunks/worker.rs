@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Jobs carried out at once.
 const JOBS_AT_ONCE: usize = 32;
-/// How often chunks are tried again for which no replica was long enough.
+/// The retry interval for chunks that had no long enough replica.
 const PARKED_RETRY: Duration = Duration::from_secs(10);
 
 /// The job that works through one lane of the chunk queue.
@@ -55,7 +55,7 @@ async fn carry_out(manager: Arc<ChunkManager>, job: Job) -> Result<(), NotLeadin
     };
     manager.jobs.done(job);
     match after {
-        // Looked at when the job is done: whoever hides something from here on adds another one.
+        // Check after the job is marked done: a task that hides inodes from here on queues a new job.
         After::Done => match job {
             Job::Seal(chunk) if !show(&manager, chunk) => manager.jobs.park(chunk),
             Job::Seal(_) | Job::Mend { .. } | Job::Delete { .. } => {}

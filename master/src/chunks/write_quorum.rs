@@ -81,7 +81,7 @@ pub fn check_copy(manager: &ChunkManager, copy: &v1::CopyRange) -> FsResult<()> 
     Err(FsError::new(ErrorCode::ErrorNotSupported, text))
 }
 
-/// Of one session: for each file, how often its commits were refused for its quorum, and when last. Locked alone.
+/// For each file of one session: how often its commits were refused for its quorum, and when last. A leaf lock.
 #[derive(Default)]
 pub struct Retries(Mutex<BTreeMap<u64, (u32, Duration)>>);
 

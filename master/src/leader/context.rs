@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 /// How long a confirmation, or the close of a session that said goodbye, may take before its peer is sent elsewhere.
 pub(crate) const RAFT_WAIT: Duration = Duration::from_secs(10);
-/// How long a change of the cluster's own may take: a disk that stalls for a while ends no term.
+/// The timeout of a system command. It is long, so that a briefly stalled disk does not end the term.
 const SYSTEM_WAIT: Duration = Duration::from_secs(30);
 
 /// What one master process keeps across terms: its environment, Raft node, key and settings.
@@ -42,17 +42,17 @@ pub struct Settings {
     /// The highest feature level that a new cluster starts at.
     pub initial_level: FeatureLevel,
     pub session_ttl: Duration,
-    /// Networks of clients whose root is nobody.
+    /// Networks of clients whose root is mapped to `nobody`.
     pub root_squash: Vec<IpNet>,
     /// Bytes a second that each daemon copies at most to make replicas; 0: no limit.
     pub repair_bandwidth: u64,
-    /// After how long a silence a chunk daemon is dead.
+    /// How long a chunk daemon may be silent before it counts as dead.
     pub dead_after: Duration,
-    /// How long chunks that nobody uses are kept at least.
+    /// The minimum time that unused chunks are kept.
     pub keep_deleted: Duration,
     /// The write quorum of files that have none of their own; 0: the default of their replication factor.
     pub min_replicas: u32,
-    /// The same for compaction, and for how long nothing of a chunk may have been removed before it is compacted.
+    /// The bandwidth limit for compaction, and how long a chunk must have lost no bytes before it is compacted.
     pub compaction_bandwidth: u64,
     pub compact_after: Duration,
 }
@@ -72,10 +72,10 @@ impl MasterContext {
         Arc::new(Self { env, node, key, cluster_id, address, settings, stopping })
     }
 
-    /// Whether root is nobody on the client that calls from this address.
+    /// Whether root squashing applies to the client at this address.
     pub fn squashes_root_of(&self, peer: &str) -> bool {
         let networks = &self.settings.root_squash;
-        // An address that cannot be told is nobody's friend.
+        // An address that cannot be parsed is not trusted.
         !networks.is_empty()
             && peer.parse().map_or(true, |address: SocketAddr| {
                 let ip = address.ip().to_canonical();
@@ -94,24 +94,24 @@ impl MasterContext {
         self.cluster().map(|cluster| FeatureLevel::of(cluster.format))
     }
 
-    /// The process is about to end: streams end, nobody new is served.
+    /// Begins the shutdown: streams end, and no new peer is served.
     pub fn stop(&self) {
         self.stopping.send_replace(true);
     }
 
-    /// Who leads, as far as this master knows; empty when it does not, or when it is this one itself.
+    /// The leader as far as this master knows; empty if it is unknown or is this master.
     pub fn leader(&self) -> NotLeading {
         let leader = self.node.leadership().borrow().leader.clone().unwrap_or_default();
         NotLeading { leader: if leader == self.address { String::new() } else { leader } }
     }
 
-    /// Has a change applied.
+    /// Proposes a command and waits until it is applied.
     fn propose(&self, command: Command) -> impl Future<Output = Result<Applied, NotLeading>> {
         self.propose_in_turn(Box::new(command), ())
     }
 
-    /// Has a change applied; `turn` is dropped as soon as those that come later can only be applied after it. The change
-    /// is in a box: thousands may be on their way, and each step would have room for a copy.
+    /// Proposes a command and waits until it is applied. `turn` is dropped as soon as later commands can only be applied after
+    /// it. The command is boxed: thousands may be in flight, and each nested future would reserve space for a copy.
     pub async fn propose_in_turn<T>(&self, command: Box<Command>, turn: T) -> Result<Applied, NotLeading> {
         let lost = |error| {
             tracing::debug!(%error, "a proposal failed");
@@ -134,7 +134,7 @@ impl MasterContext {
         }
     }
 
-    /// Has a change of the cluster's own applied, and takes the refusal out of the answer.
+    /// Proposes a system command and waits until it is applied. A refusal becomes the inner error.
     pub async fn system(&self, op: v1::system::Op) -> Result<FsResult<system_answer::Body>, NotLeading> {
         use v1::command::Body;
         let command = Command { body: Some(Body::System(System { op: Some(op) })), ..Command::default() };

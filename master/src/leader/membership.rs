@@ -7,12 +7,12 @@ use dfs_proto::v1::MasterStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked whether a master that was added has caught up.
+/// How often the job checks whether an added master has caught up.
 const TEND: Duration = Duration::from_millis(250);
-/// The other masters are asked for their room in each of so many turns.
+/// The other masters are polled for their free space once in this many rounds.
 const ROOM_TURNS: u32 = 4;
 
-/// What a leader knows of the others' room ends with its term.
+/// Clears the cached free space of the other masters when the term ends.
 struct Forget(Arc<LeaderState>);
 
 impl Drop for Forget {
@@ -49,7 +49,7 @@ impl BackgroundJob for MembershipKeeper {
     }
 }
 
-/// What is to be said about the group.
+/// Warnings about the group of masters.
 pub fn warnings(masters: &[MasterStatus], is_silent: impl Fn(u64) -> bool) -> Vec<String> {
     let voters = masters.iter().filter(|master| master.voter).count();
     let mut warnings = Vec::new();

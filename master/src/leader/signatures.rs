@@ -11,31 +11,31 @@ use std::collections::BTreeSet;
 /// The request signatures that were used in a term.
 #[derive(Default)]
 pub struct UsedSignatures {
-    /// By the time that they name.
+    /// Ordered by timestamp.
     used: BTreeSet<(u64, Bytes)>,
-    /// Of this time and before, none is good.
+    /// Signatures with this timestamp or an earlier one are refused.
     floor_ms: u64,
 }
 
-/// Why a proof that is right is not good.
+/// Why an authentic signature is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bad {
-    /// It is older, or of a later time, than clocks differ.
+    /// Its timestamp is further from the leader's time than the allowed clock skew.
     OtherTime,
     /// It was used, or cannot be told from one that was.
     Used,
 }
 
 impl UsedSignatures {
-    /// Uses a proof of the time `at_ms`, up at the leader's time `now_ms`; both in milliseconds since 1970.
+    /// Consumes a signature with timestamp `at_ms` at the leader's time `now_ms`; both in milliseconds since 1970.
     ///
     /// # Errors
-    /// It is not good (any more).
+    /// The signature is outside its time window, or counts as used.
     pub fn take(&mut self, now_ms: u64, at_ms: u64, proof: Bytes) -> Result<(), Bad> {
         if now_ms.abs_diff(at_ms) > PROOF_MS {
             return Err(Bad::OtherTime);
         }
-        // Also when the clock is set back: what was forgotten never gets good again.
+        // The floor keeps evicted signatures invalid, even if the clock is set back.
         while let Some((oldest, _)) = self.used.first()
             && (oldest.saturating_add(PROOF_MS) < now_ms || self.used.len() >= PROOFS_MAX)
         {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// How long to wait before taking office is tried again.
+/// The delay before a failed start of a term is retried.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// A task that the leader runs for the whole of its term.
@@ -104,8 +104,8 @@ pub async fn run<T: Term>(supervisor: Arc<Supervisor<T>>) {
             _ = stopping.changed() => true,
             () = tokio::time::sleep(RETRY), if retry => true,
             Some(end) = work.0.join_next(), if !work.0.is_empty() => {
-                // Every task runs as long as the term does: this one lost the leadership before we heard of it, or
-                // has a defect. Either way the term is not whole any more.
+                // Every job runs for the whole term. This one noticed the loss of leadership first, or has a bug. Either way the
+                // term cannot continue.
                 if let Err(error) = end {
                     tracing::error!(%error, "a task of the leader ended");
                 }

@@ -38,7 +38,7 @@ type Survey = BTreeMap<u64, Result<Description, String>>;
 /// The leader's state for upgrades.
 #[derive(Default)]
 pub struct Upgrades {
-    /// The last survey. Locked alone.
+    /// The last survey. A leaf lock.
     survey: Mutex<Survey>,
     /// Held while the level is raised or a master is added: neither may overlook the other.
     pub changing: tokio::sync::Mutex<()>,

@@ -14,12 +14,12 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The cluster's own: waits until nobody caches anything of these inodes.
+    /// A claim by the leader itself: waits until no session caches these inodes.
     pub async fn of_the_cluster(namespace: &Arc<Namespace>, inos: &[InodeNo]) -> Result<Self, NotLeading> {
         Self::of(namespace, SessionId(0), What::Change, inos.to_vec()).await
     }
 
-    /// The cluster's own, to free inodes without a name.
+    /// A claim by the leader itself, to free orphans.
     pub async fn to_free(namespace: &Arc<Namespace>, inos: &[InodeNo]) -> Result<Self, NotLeading> {
         Self::of(namespace, SessionId(0), What::Names, inos.to_vec()).await
     }
@@ -31,7 +31,7 @@ impl Claim {
         inos: Vec<InodeNo>,
     ) -> Result<Self, NotLeading> {
         let (id, waiting) = namespace.tables().claim(session, what, inos, namespace.now());
-        // Given up, too, by whoever stops waiting.
+        // Create the guard first, so that a cancelled wait ends the claim too.
         let claim = Self { namespace: Arc::clone(namespace), id };
         if let Some(waiting) = waiting {
             waiting.await.map_err(|_| NotLeading::default())?;
@@ -46,12 +46,12 @@ impl Drop for Claim {
     }
 }
 
-/// Waits until no other session buffers changes of an inode; none begins to while what is answered lives.
+/// Waits until no other session buffers changes of an inode. None can start to while the returned claim lives.
 pub async fn see(link: &SessionLink, ino: InodeNo) -> Result<Claim, NotLeading> {
     Claim::of(&link.namespace, link.session, What::See, vec![ino]).await
 }
 
-/// Waits for a lease, which is to be sent with the answer.
+/// Waits for a lease, which the caller must send with the response.
 pub async fn take(link: &SessionLink, ino: InodeNo, kind: Kind) -> Result<(), NotLeading> {
     Claim::of(&link.namespace, link.session, What::Take(kind), vec![ino]).await.map(drop)
 }

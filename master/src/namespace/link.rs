@@ -8,7 +8,7 @@ use dfs_proto::{FsError, InodeNo, SessionId};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// On whose behalf a request runs; nobody's when the client did not say, certainly not root's.
+/// The credentials of a request. If the client sent none, they are those of user `nobody`, never root's.
 pub fn cred(cred: Option<Cred>, rights: Rights) -> Cred {
     let cred = cred.unwrap_or_else(Cred::nobody);
     if rights == Rights::RootIsNobody { cred.squashed() } else { cred }
@@ -29,7 +29,7 @@ pub struct SessionLink {
     pub session: SessionId,
     pub generation: u64,
     pub(crate) replaced: watch::Receiver<u64>,
-    /// Held by the change whose turn it is to be lined up, of those that are carried out in their order.
+    /// Orders the session's asynchronous metadata operations: each holds it until it is queued for the log.
     pub lane: Arc<tokio::sync::Mutex<()>>,
     pub quorum_retries: write_quorum::Retries,
 }
@@ -58,11 +58,11 @@ impl Drop for SessionLink {
     }
 }
 
-/// Whom a client's requests are from.
+/// How a client's credentials are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rights {
-    /// Whom it says.
+    /// They are taken as sent.
     AsSaid,
-    /// Its root is nobody (`root_squash`).
+    /// Root is mapped to `nobody` (`root_squash`).
     RootIsNobody,
 }

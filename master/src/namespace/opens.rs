@@ -17,7 +17,7 @@
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A Create with `open` that is on its way.
+/// An in-flight Create with `open`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(u64);
 
@@ -28,7 +28,7 @@ pub struct Access {
     pub write: bool,
 }
 
-/// A session's opens of one inode: what one of them allows, all may do.
+/// A session's opens of one inode. They share the union of their access modes.
 #[derive(Debug, Default, Clone, Copy)]
 struct Held {
     count: u32,
@@ -41,7 +41,7 @@ pub struct OpenTable {
     counts: BTreeMap<InodeNo, BTreeMap<SessionId, Held>>,
     by_session: BTreeMap<SessionId, BTreeSet<InodeNo>>,
     orphans: BTreeSet<InodeNo>,
-    /// Orphans to free, each with the first ticket that cannot mean it.
+    /// Orphans to free, each with the first ticket that cannot refer to it.
     queue: VecDeque<(InodeNo, Ticket)>,
     queued: BTreeSet<InodeNo>,
     reaping: BTreeSet<InodeNo>,
@@ -63,7 +63,7 @@ impl OpenTable {
         true
     }
 
-    /// A counted open was allowed to do this.
+    /// Adds the access mode of a counted open.
     pub fn allow(&mut self, session: SessionId, ino: InodeNo, access: Access) {
         if let Some(held) = self.counts.get_mut(&ino).and_then(|sessions| sessions.get_mut(&session)) {
             held.access.read |= access.read;
@@ -77,7 +77,7 @@ impl OpenTable {
         self.counts.get(&ino)?.get(&session).map(|held| held.access)
     }
 
-    /// One open less. True: the session has it open no more.
+    /// Removes one open. True: the session no longer has the inode open.
     pub fn close(&mut self, session: SessionId, ino: InodeNo) -> bool {
         let Some(held) = self.counts.get_mut(&ino).and_then(|sessions| sessions.get_mut(&session)) else {
             return true;
@@ -90,9 +90,8 @@ impl OpenTable {
         true
     }
 
-    /// Replaces all opens of a session by what its client says it holds. The client knows: an open whose answer it
-    /// never got is not in the list, and is counted when the request comes again. Inodes being freed are left out. What
-    /// was allowed before stays so.
+    /// Replaces all opens of a session with those that its client reclaims. An open whose response the client never got is not in
+    /// the list, and is counted when the request is resent. Inodes being freed are left out. Earlier access modes are kept.
     pub fn assert_held(
         &mut self,
         session: SessionId,
@@ -131,7 +130,7 @@ impl OpenTable {
         ticket
     }
 
-    /// It was answered and counted, or nobody waits for its answer any more.
+    /// Ends a Create that was answered and counted, or abandoned.
     pub fn created(&mut self, ticket: Ticket) {
         self.creating.remove(&ticket);
     }

@@ -13,10 +13,10 @@ use std::time::Duration;
 /// How often unused orphans are freed, and how many with one command.
 const REAP_TICK: Duration = Duration::from_millis(50);
 const REAP_BATCH: usize = 256;
-/// So many rows are freed in one command: others wait for some milliseconds at most.
+/// The rows freed by one command, so that other commands wait a few milliseconds at most.
 const REAP_ROWS: u32 = 512;
 const REAP_REST_MAX: Duration = Duration::from_millis(100);
-/// How often the orphan table itself is looked through, for orphans whose answer was lost on the way.
+/// How often the job scans the orphan table itself, for orphans whose unlink response was lost.
 const ORPHAN_SCAN: Duration = Duration::from_secs(60);
 const ORPHAN_PAGE: usize = 1024;
 
@@ -51,10 +51,10 @@ impl BackgroundJob for OrphanReaper {
     }
 }
 
-/// Frees inodes, large ones in steps: while it is going on nobody can open them.
+/// Frees inodes, large ones in steps. They cannot be opened meanwhile.
 async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLeading> {
     let mut left = batch.to_vec();
-    // Whoever still caches what he saw of one is to find that it is gone.
+    // Recall the leases, so that clients that still cache an inode find it gone.
     let _claim = if left.is_empty() { None } else { Some(claim::Claim::to_free(namespace, &left).await?) };
     while !left.is_empty() {
         let began = namespace.now();
@@ -73,7 +73,7 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
             }
         });
         if !left.is_empty() {
-            // Half of the time belongs to everybody else.
+            // Leave half of the time to other commands.
             tokio::time::sleep((namespace.now() - began).min(REAP_REST_MAX)).await;
         }
     }
@@ -81,7 +81,7 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
     Ok(())
 }
 
-/// Tells the open table of every orphan there is.
+/// Adds every orphan in the state to the open file table.
 async fn scan_orphans(namespace: &Namespace) {
     let mut after = InodeNo(0);
     loop {

@@ -23,20 +23,19 @@ use tokio::sync::watch;
 
 /// Slices sent along with an Open.
 const OPEN_SLICES: u32 = 16;
-/// How long whoever buffers changes of an inode may take to say what it looks like; then he is to give them up.
+/// The timeout of a getattr callback. After it, the holder's write lease is recalled.
 const ASK_WAIT: Duration = Duration::from_secs(1);
-/// How often he is asked because he answers without knowing of all that was committed before.
+/// The most callbacks for one query. A callback is repeated if the holder's response predates an earlier commit.
 const ASKS: usize = 4;
-/// How often the state is looked at while others change what is asked about; then the question takes its turn with them.
+/// The most reads of the state while other sessions change the queried inode. After that the query makes a claim.
 const LOOKS: usize = 4;
-/// Questions answered before others get a turn.
+/// Queries answered before the task yields.
 const READS_IN_A_ROW: usize = 64;
-/// A page with this many entries that come without a lease, because the log has not noted yet that the session may have it,
-/// waits for that, but not for longer than this.
+/// A directory page with this many entries that lack a lease hint waits for the hints, but no longer than `NOTE_WAIT`.
 const UNNOTED: usize = 8;
 const NOTE_WAIT: Duration = Duration::from_secs(1);
 
-/// A question or a hold that is answered from memory.
+/// A query or a hold that is answered from memory.
 pub struct Read {
     pub seq: u64,
     pub cred: Cred,
@@ -49,10 +48,10 @@ pub enum ReadOp {
     Hold(hold::Op),
 }
 
-/// Answers the questions of one frame after one confirmation that this master still leads: from then on the applied
-/// state holds everything that was answered before they arrived.
+/// Answers the queries of one frame after a single leadership confirmation. From then on the applied state holds every change
+/// that was acknowledged before they arrived.
 pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotLeading> {
-    // An Open counts before it looks; see `namespace/opens.rs`.
+    // An Open is counted before it reads the inode; see `namespace/opens.rs`.
     let mut opens = reads.iter().map(|read| Opening::begin(&link, read)).collect::<Vec<_>>();
     link.namespace.leader.master.confirm().await?;
     let mut replies = Vec::with_capacity(reads.len());
@@ -74,23 +73,23 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
     Ok(Done::Replies(replies, waiting))
 }
 
-/// Why an answer is to be given later.
+/// Why a response must wait.
 enum Unready {
-    /// What it would say of this inode is not true: another session buffers changes of it.
+    /// It could be stale for this inode, because another session buffers changes of it.
     Hidden(InodeNo),
-    /// Leases on what it lists are to be had once the log has noted something, which this tells of.
+    /// Leases on the listed entries need hints in the log first. The receiver signals new hints.
     Unnoted(watch::Receiver<u64>),
 }
 
-/// What else than the truth an answer is to wait for.
+/// What a response may wait for, beyond what correctness requires.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Patience {
-    /// Leases on what it lists.
+    /// The hints for leases on the listed entries.
     ForNotes,
     Nothing,
 }
 
-/// Answers when the changes that another session buffers are committed.
+/// Answers a query once another session's buffered changes are committed.
 async fn look_behind(
     link: Arc<SessionLink>,
     read: Read,
@@ -99,7 +98,7 @@ async fn look_behind(
 ) -> Result<Done, NotLeading> {
     let asked = link.namespace.now();
     loop {
-        // Whoever only wants to know what it looks like asks the one who changes it, and does not disturb him.
+        // A query for attributes uses a getattr callback, which leaves the holder its lease.
         if only_looks_at(&read, hidden)
             && let Some(answer) = look_at_anothers(&link, &read, hidden).await
         {
@@ -110,18 +109,18 @@ async fn look_behind(
         let patience = if left.is_zero() { Patience::Nothing } else { Patience::ForNotes };
         match look(&link, &read, opening.as_ref(), patience) {
             Ok(shown) => return Ok(Done::Reply(leased(read.seq, shown))),
-            // A name that stands for something else by now, or somebody who was quicker.
+            // The name now refers to another inode, or another session was quicker.
             Err(Unready::Hidden(ino)) => hidden = ino,
             Err(Unready::Unnoted(mut noted)) => {
                 let _in_time = tokio::time::timeout(left, noted.changed()).await;
             }
         }
-        // Whoever changes it meanwhile gets his turn.
+        // Let a concurrent writer take its turn.
         tokio::task::yield_now().await;
     }
 }
 
-/// Whether a question is about the attributes of an inode, extended ones too, and not about names in it.
+/// Whether a query is about an inode's attributes or xattrs, and not about its directory entries.
 fn only_looks_at(read: &Read, ino: InodeNo) -> bool {
     match &read.op {
         ReadOp::Query(Query {
@@ -132,7 +131,7 @@ fn only_looks_at(read: &Read, ino: InodeNo) -> bool {
     }
 }
 
-/// Answers with a page of a directory when leases on its entries are to be had: else each entry would be asked for again.
+/// Answers with a directory page once its entries can be leased. Otherwise the client would look up each entry again.
 async fn look_when_noted(
     link: Arc<SessionLink>,
     read: Read,
@@ -152,12 +151,12 @@ async fn look_when_noted(
     }
 }
 
-/// The attributes of an inode with what another session buffers of it, or its extended attributes when the changes are made that this
-/// session's programs were told of. None: it does not say, or may keep what matters.
+/// Answers through a getattr callback: the attributes including the holder's buffered changes, or the xattrs once the holder's
+/// asynchronous operations are applied. None: the holder does not respond, or may buffer something that affects the result.
 async fn look_at_anothers(link: &SessionLink, read: &Read, ino: InodeNo) -> Option<Answer> {
     let ReadOp::Query(query) = &read.op else { return None };
     for _ in 0..ASKS {
-        // Others have seen what is committed by now: he is to answer when he has heard of it, too.
+        // Other sessions may have seen the committed version, so the holder's response must include it.
         let committed = state::attr(&*link.namespace.kv(), ino).ok()??.version;
         let asked = link.namespace.tables().ask(link.session, ino, committed)?;
         let v1::Told { attr, settled, .. } = tokio::time::timeout(ASK_WAIT, asked).await.ok()?.ok()?;
@@ -175,25 +174,25 @@ async fn look_at_anothers(link: &SessionLink, read: &Read, ino: InodeNo) -> Opti
             return (!state::changes_with_bytes(op, &read.cred, &answer)).then_some(answer);
         }
         let Some(Body::Entry(v1::Entry { attr: Some(attr), .. })) = &mut answer.body else { return None };
-        // A name that stands for something else by now is looked up in the usual way.
+        // A name that now refers to another inode is looked up in the usual way.
         if attr.ino != ino.get()
             || (attr.ino, attr.generation, attr.kind) != (told.ino, told.generation, told.kind)
         {
             return None;
         }
-        // Rights that the master has not checked are no one's to give.
+        // A holder cannot confer privileges that the master has not checked.
         let rights = |attr: &Attr| (attr.uid, attr.gid, attr.mode);
         if told.mode & PRIVILEGED != 0 && rights(&told) != rights(attr) {
             return None;
         }
-        // What was committed after he answered came after this.
+        // Anything committed after the holder's response is ordered after this query.
         *attr = told;
         return Some(answer);
     }
     None
 }
 
-/// Answers a question or a hold from the applied state.
+/// Answers a query or a hold from the applied state.
 fn look(
     link: &Arc<SessionLink>,
     read: &Read,
@@ -215,8 +214,9 @@ fn look(
     }
 }
 
-/// Answers a question if nobody buffers changes that would falsify the answer, and says when that was seen. Whoever committed
-/// his and gave them up between the look at the state and the look at the leases has changed the inode since then.
+/// Answers a query unless another session buffers changes that affect it, and returns the clock of the read. A holder may commit
+/// and return its lease between the read of the state and the check of the leases; the inode then shows as changed since the
+/// clock.
 fn ask_in_time(
     link: &SessionLink,
     cred: &Cred,
@@ -245,8 +245,8 @@ fn ask_in_time(
     }
 }
 
-/// Answers a question, and says which directory, of those whose names decide the answer, another session may change on its own.
-/// Looked at before the state is: what programs were told by somebody who changes one no more is applied by then.
+/// Answers a query. Also returns a directory whose entries affect the result and that another session may change asynchronously.
+/// The leases are checked before the state is read: a session that has returned its lease has had all its operations applied.
 fn ask_for_names(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Option<InodeNo>) {
     let dirs = || match &query.op {
         Some(op) => state::names_shown(&*link.namespace.kv(), op),
@@ -271,7 +271,7 @@ fn ask_for_names(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Opt
             Err(error) => return broken(error),
         }
     }
-    // The directories on it are renamed all the time: it is as good as any answer of this moment.
+    // The directories on the path keep being renamed. This response is as good as any other at this moment.
     (ask(link, cred, query), None)
 }
 
@@ -290,7 +290,7 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
             if let Some(Body::Layout(layout)) = &answer.body {
                 link.namespace.chunks.notice(layout);
             }
-            // Whoever has it open for writing only may see where its bytes are (lseek), but gets no token for them.
+            // A write-only open may see the file's layout (for lseek), but gets no token to read it.
             if reads {
                 link.namespace.chunks.complete(link.session, &mut answer, Appends::None);
             }
@@ -300,8 +300,8 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
     }
 }
 
-/// Gives leases on what an answer shows, but for what others hold write leases on. With patience, a page of a directory many
-/// of whose entries come without one for a moment only is to be given again later.
+/// Grants leases on the inodes in a response, except where other sessions hold write leases. With `Patience::ForNotes`, a
+/// directory page is deferred if many of its entries only lack a lease hint.
 fn lease_what_is_shown(
     link: &SessionLink,
     query: &Query,
@@ -322,7 +322,7 @@ fn lease_what_is_shown(
         (Some(Op::ListXattr(xattr)), Some(Body::Names(_))) => Some(xattr.ino),
         (Some(Op::ReadLink(link)), Some(Body::Data(_))) => Some(link.ino),
         (_, Some(Body::Entry(entry))) => entry.attr.as_ref().map(|attr| attr.ino),
-        // Refused by what the attributes said.
+        // A refusal also follows from the attributes.
         (Some(Op::Access(access)), _) => Some(access.ino),
         _ => None,
     };
@@ -336,20 +336,20 @@ fn lease_what_is_shown(
     }
     if let Some(Body::DirPage(page)) = &answer.body {
         for entry in page.entries.iter().filter(|entry| entry.attr.is_some()) {
-            // What others buffer is not in it: it is shown, but not to be believed.
+            // The entry lacks other sessions' buffered changes: it is listed, but must not be cached.
             let ino = InodeNo(entry.ino);
             if !tables.leases.is_hidden(session, ino) {
                 granted.push(ino);
             }
         }
     }
-    // One after another of what is in this directory is about to be changed.
+    // The client is about to change this directory's entries one after another.
     let taken = match &query.op {
         Some(Op::ReadDir(read)) if read.take => Some(InodeNo(read.ino)),
         _ => None,
     };
     let wanted = if taken.is_some() { Kind::Write } else { Kind::Read };
-    // A stream that was replaced tells nobody of a lease.
+    // A replaced stream cannot deliver a lease.
     let serving = tables.serves(session, link.generation);
     if serving && patience == Patience::ForNotes {
         let unnoted = granted.iter().filter(|ino| !tables.leases.is_noted(session, **ino, wanted)).count();
@@ -359,7 +359,7 @@ fn lease_what_is_shown(
             return Err(Unready::Unnoted(noted));
         }
     }
-    // Others who look into the directory have its lease recalled first, and with it those on what is in it.
+    // Another session that reads the directory first recalls its lease, and with it the leases on its entries.
     let with_it = taken.filter(|dir| serving && tables.leases.grant(session, *dir, Kind::Write, seen));
     let alone = taken.is_some_and(|dir| tables.leases.held(session, dir) == Some(Kind::Write));
     let mut grant = |ino: &InodeNo| {
@@ -396,7 +396,7 @@ fn hold_now(link: &SessionLink, hold: &hold::Op) -> Answer {
             empty()
         }
         hold::Op::SealChunk(seal) => seal_chunk(link, seal),
-        // They may wait, and are carried out on their own.
+        // These may wait, and run separately.
         hold::Op::Open(_) | hold::Op::Lock(_) | hold::Op::GetLock(_) | hold::Op::TakeLease(_) => {
             failed(ErrorCode::ErrorInvalid)
         }
@@ -422,7 +422,7 @@ impl Opening {
         let mut tables = link.namespace.tables();
         let counts = tables.serves(link.session, link.generation) && tables.opens.open(link.session, ino);
         drop(tables);
-        // Made only when it counts: dropping one takes the lock and takes a count back.
+        // Build the guard only if the open was counted: its drop takes the lock and removes a count.
         counts.then(|| Self { link: Arc::clone(link), ino, granted: AtomicBool::new(false) })
     }
 
@@ -461,7 +461,7 @@ impl Opening {
                     self.link.namespace.chunks.notice(&slices);
                     layout = Some(slices);
                 }
-                // Only a courtesy: the client asks when it reads.
+                // Only a prefetch: the client requests the layout when it reads.
                 Ok(Err(_)) => {}
                 Err(error) => {
                     store_failed("reading slices", &error);
@@ -479,8 +479,8 @@ impl Opening {
         Ok(Shown { answer, seen, leases })
     }
 
-    /// What the opener will want to know of the files beside this one, as far as he has leases to believe it under; and those that he gets
-    /// with it. Others were given with an answer of another moment, and are told of with that.
+    /// Small-file readahead: returns the layouts of neighbouring files that the session holds leases on, and the leases granted
+    /// here. Leases granted earlier are sent with their own responses.
     fn look_beside(&self, cred: &Cred, seen: Clock) -> (Vec<v1::Layout>, Vec<InodeNo>) {
         let (link, session) = (&self.link, self.link.session);
         let mut granted = Vec::new();
@@ -514,7 +514,7 @@ impl Drop for Opening {
     }
 }
 
-/// Gives a lease, once nobody else's is in its way.
+/// Grants a lease, once no other session's lease conflicts.
 pub async fn take_lease(link: Arc<SessionLink>, seq: u64, take: v1::TakeLease) -> Result<Done, NotLeading> {
     let refused = |error: FsError| Ok(Done::Reply(reply(seq, failed(error))));
     let ino = InodeNo(take.ino);
@@ -531,7 +531,7 @@ pub async fn take_lease(link: Arc<SessionLink>, seq: u64, take: v1::TakeLease) -
         Err(error) => return refused(store_failed("reading an inode", &error)),
     }
     if link.namespace.tables().leases.is_full(link.session, ino) {
-        // Whoever reads can do without; whoever writes tries again.
+        // A reader can do without a lease; a writer retries.
         let code = if kind == Kind::Read { ErrorCode::ErrorNoLocks } else { ErrorCode::ErrorUnavailable };
         return refused(FsError::new(code, "the lease table is full; recalling some leases"));
     }

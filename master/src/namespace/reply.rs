@@ -7,7 +7,7 @@ use dfs_proto::v1::{self, Answer, ErrorCode, Reply};
 use dfs_proto::{FsError, InodeNo};
 use futures::future::BoxFuture;
 
-/// The answer to a request of a kind this version does not have.
+/// The response to a request of a kind that this version does not support.
 pub fn not_understood(seq: u64) -> Answered {
     let error = FsError::new(ErrorCode::ErrorNotSupported, "the request has no operation this master knows");
     reply(seq, failed(error))
@@ -17,17 +17,17 @@ pub fn reply(seq: u64, answer: Answer) -> Answered {
     Answered { reply: Reply { seq, answer: Some(answer), ..Reply::default() }, leases: Vec::new() }
 }
 
-/// An answer that may be cached under leases, some of which come with it.
+/// A response that may be cached under leases, some of which it grants.
 pub fn leased(seq: u64, shown: Shown) -> Answered {
     let Shown { answer, seen, leases } = shown;
     Answered { reply: Reply { seq, answer: Some(answer), seen: seen.to_proto(), ..Reply::default() }, leases }
 }
 
-/// An answer from the state as it was at `seen`.
+/// A response read from the state at `seen`.
 pub struct Shown {
     pub answer: Answer,
     pub seen: Clock,
-    /// The inodes of which the session gets leases with it.
+    /// The inodes on which it grants leases.
     pub leases: Vec<InodeNo>,
 }
 
@@ -37,23 +37,23 @@ impl Shown {
     }
 }
 
-/// An answer, and the inodes of which the session was given leases with it.
+/// A response, and the inodes on which it grants leases.
 pub struct Answered {
     pub reply: Reply,
     pub leases: Vec<InodeNo>,
 }
 
-/// What a running request ended with.
+/// The result of a running request.
 #[allow(clippy::large_enum_variant, reason = "nearly all of them are single replies")]
 pub enum Done {
     Reply(Answered),
-    /// Answers, and what is to run until it has further ones.
+    /// Responses, and the requests that are still running.
     Replies(Vec<Answered>, Vec<Running>),
     /// A keep-alive to send back.
     Alive(u64),
 }
 
-/// A request that runs.
+/// A running request.
 pub type Running = BoxFuture<'static, Result<Done, NotLeading>>;
 
 /// A failure as an answer.

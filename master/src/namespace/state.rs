@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// The most sessions at a time.
 const SESSIONS_MAX: usize = 65_536;
 
-/// What is to become of the answers of a session that ends.
+/// What happens to the recorded responses of a session that ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answers {
     /// Its client has them all.
@@ -100,14 +100,14 @@ impl Namespace {
         self.leader.now()
     }
 
-    /// Opens the reclaim gate if `last` says that nobody is waited for any more.
+    /// Opens the reclaim gate if `last` says that no session is left to wait for.
     pub fn reclaim(&self, last: bool) {
         if last {
             self.sessions.reclaimed.send_if_modified(|open| !std::mem::replace(open, true));
         }
     }
 
-    /// Waits for the reclaim gate. Bounded: whoever does not attach expires.
+    /// Waits for the reclaim gate. Bounded: a session that does not attach expires.
     pub async fn reclaimed(&self) -> Result<(), NotLeading> {
         let mut gate = self.sessions.reclaimed.subscribe();
         let mut ended = self.leader.ended();
@@ -155,14 +155,15 @@ impl Namespace {
         Ok(())
     }
 
-    /// Ends a session for good: opens and locks are free, its open chunks will be sealed. If that is refused (the masters' disks are
-    /// full), the session stays, nobody attaches it any more, and it is tried again when it has been silent long enough.
+    /// Ends a session for good: releases its opens and locks, and queues the seals of its open chunks. If the command is refused
+    /// (the masters' disks are full), the session stays but cannot be attached. The close is retried once it has been silent long
+    /// enough.
     pub async fn close_session(&self, id: SessionId, answers: Answers) -> Result<(), NotLeading> {
         let begins = self.tables().begin_closing(id);
         self.finish_closing(id, answers, begins).await
     }
 
-    /// The same for a session that was not heard since before `before`. One that has come back while others were closed lives on.
+    /// The same for a session that has been silent since before `before`. One that reattached while others were closed survives.
     pub async fn expire_session(&self, id: SessionId, before: Duration) -> Result<(), NotLeading> {
         let begins = self.tables().begin_expiring(id, before);
         let Some(begins) = begins else { return Ok(()) };
@@ -172,13 +173,13 @@ impl Namespace {
         self.finish_closing(id, Answers::Keep, begins).await
     }
 
-    /// `begins`: it is tried for the first time.
+    /// `begins`: this is the first attempt.
     async fn finish_closing(&self, id: SessionId, answers: Answers, begins: bool) -> Result<(), NotLeading> {
         let close = v1::CloseSession { target: id.get(), keep_answers: answers == Answers::Keep };
         match self.leader.master.system(system::Op::CloseSession(close)).await? {
             Ok(system_answer::Body::Chunks(list)) => {
                 let chunks: Vec<ChunkId> = list.chunks.into_iter().map(ChunkId).collect();
-                // Before its leases end.
+                // Hide the inodes before the session's leases end.
                 if let Err(error) = self.hide_undecided(&chunks) {
                     store_failed("looking for prepared commits", &error);
                     return Ok(());
@@ -202,7 +203,7 @@ impl Namespace {
     }
 }
 
-/// Where each session may hold leases.
+/// Groups the lease hints by session.
 fn notes_of(leased: Vec<(SessionId, v1::LeaseKind, u32)>) -> BTreeMap<SessionId, LeaseHints> {
     let mut notes: BTreeMap<SessionId, LeaseHints> = BTreeMap::new();
     for (session, kind, bucket) in leased {

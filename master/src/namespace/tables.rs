@@ -34,11 +34,11 @@ pub(crate) struct SessionTables {
     pub names: NameQueue,
     pub opens: OpenTable,
     pub locks: Locks,
-    /// Sessions of before the election that have not said yet what they hold.
+    /// Sessions from before the election that have not reclaimed their state yet.
     unclaimed: BTreeSet<SessionId>,
-    /// Creates whose stream broke before their answer, and since when.
+    /// Creates whose stream broke before their response, and when.
     abandoned: VecDeque<(Ticket, Duration)>,
-    /// Inodes for which sessions that ended have prepared commits, by the chunk whose sealing decides about them.
+    /// Inodes for which ended sessions have prepared commits, by the chunk whose seal decides their contents.
     undecided: BTreeMap<ChunkId, Vec<InodeNo>>,
 }
 
@@ -66,13 +66,14 @@ impl SessionTables {
         }
     }
 
-    /// A stream takes a session over: the generation it serves under, and how it learns that another one took over.
-    /// None: the session is not known or is being closed.
+    /// Attaches a stream to a session. Returns the stream's generation, and a receiver that signals its replacement. None: the
+    /// session is unknown, fenced or being closed.
     pub fn attach(&mut self, id: SessionId, now: Duration) -> Option<(u64, watch::Receiver<u64>)> {
         self.sessions.get(&id).filter(|session| !session.closing && !session.fenced)?;
-        // What the old stream waits for it can tell nobody of; the client asks again.
+        // The old stream cannot deliver the results that it waits for. The client resends those requests.
         self.leases.end_waiting(id, now);
-        // First: a lease that somebody else gets by that is no claim any more, and he is to hear of it.
+        // Dispatch first: a `Take` of another session that has just passed is no longer a claim, and its task must still be
+        // woken.
         self.dispatch();
         self.end_claimants();
         let session = self.sessions.get_mut(&id)?;
@@ -81,7 +82,7 @@ impl SessionTables {
         session.recalls.clear();
         session.asks.clear();
         session.surplus = 0;
-        // What the old stream was asked, the new one is not: whoever waits looks again.
+        // Callbacks to the old stream are not resent. The waiting queries read again.
         self.callbacks.cancel(id);
         session.generation.send_modify(|generation| *generation += 1);
         let generation = session.generation.subscribe();
@@ -103,7 +104,7 @@ impl SessionTables {
         self.sessions.get(&id).is_some_and(|session| *session.generation.borrow() == generation)
     }
 
-    /// A sign of life, with so many requests.
+    /// Records a sign of life, and counts its requests.
     pub fn heard(&mut self, id: SessionId, requests: usize, now: Duration) {
         if let Some(session) = self.sessions.get_mut(&id).filter(|session| !session.fenced) {
             session.seen = session.seen.max(now);
@@ -111,8 +112,8 @@ impl SessionTables {
         }
     }
 
-    /// Nothing is taken from a session any more; it ends when its client cannot believe any longer that it holds anything.
-    /// False: it is not there.
+    /// Stops accepting anything from a session. It ends once its client can no longer assume that it holds anything. False: there
+    /// is no such session.
     pub fn fence(&mut self, id: SessionId) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else { return false };
         if !session.fenced {
@@ -123,7 +124,7 @@ impl SessionTables {
         true
     }
 
-    /// What a client says it holds replaces what the leader thought. True: that was the last one to be waited for.
+    /// Replaces a session's opens, locks and leases with those that its client reclaims. True: no session is left to reclaim.
     pub fn assert_held(
         &mut self,
         id: SessionId,
@@ -143,13 +144,13 @@ impl SessionTables {
         self.claimed(id)
     }
 
-    /// Nothing is waited for from this session any more. True: it was the last one.
+    /// Stops waiting for this session's reclaim. True: no session is left to reclaim.
     pub fn claimed(&mut self, id: SessionId) -> bool {
         self.unclaimed.remove(&id);
         self.unclaimed.is_empty()
     }
 
-    /// From here on nobody attaches the session, and the stream that serves it ends. False: that was so before.
+    /// Bars the session from attaching, and ends its stream. False: it was already closing.
     pub fn begin_closing(&mut self, id: SessionId) -> bool {
         let Some(session) = self.sessions.get_mut(&id).filter(|session| !session.closing) else {
             return false;
@@ -159,13 +160,13 @@ impl SessionTables {
         true
     }
 
-    /// As [`SessionTables::begin_closing`], unless the session was heard since `before`: None.
+    /// As [`SessionTables::begin_closing`], but None if the session has shown a sign of life since `before`.
     pub fn begin_expiring(&mut self, id: SessionId, before: Duration) -> Option<bool> {
         self.sessions.get(&id).filter(|session| session.seen < before)?;
         Some(self.begin_closing(id))
     }
 
-    /// The session was closed by Raft: what it held is free. True: nobody is waited for any more.
+    /// Releases everything that a session held, after Raft has closed it. True: no session is left to reclaim.
     pub fn end_session(&mut self, id: SessionId, now: Duration) -> bool {
         self.sessions.remove(&id);
         self.leases.end_session(id, now);
@@ -179,7 +180,7 @@ impl SessionTables {
         self.claimed(id)
     }
 
-    /// Nobody sees these inodes before their chunk is sealed: what a session has prepared for them may be durable.
+    /// Hides inodes until their chunk is sealed: a session's prepared commits for them may be durable.
     pub fn hide(&mut self, chunk: ChunkId, inos: Vec<InodeNo>) {
         self.leases.undecided(&inos);
         self.undecided.insert(chunk, inos);
@@ -191,7 +192,7 @@ impl SessionTables {
         self.undecided.contains_key(&chunk)
     }
 
-    /// The chunk is sealed.
+    /// Reveals the inodes that waited for this chunk's seal.
     pub fn show(&mut self, chunk: ChunkId, now: Duration) {
         if let Some(inos) = self.undecided.remove(&chunk) {
             self.leases.decided(&inos, now);
@@ -199,14 +200,14 @@ impl SessionTables {
         }
     }
 
-    /// Whether a session may decide about the locks on a file alone: whoever else wants one claims the file first.
+    /// Whether a file's locks may be delegated to a session. Any other session that wants a lock claims the file first.
     #[must_use]
     pub fn decides_alone(&self, ino: InodeNo, session: SessionId) -> bool {
         self.leases.held(session, ino) == Some(Kind::Write) && self.locks.table.is_alone(ino, session)
     }
 
-    /// A Create with `open` lost its stream before it was answered. It may yet be applied and its client may yet ask
-    /// again: until `release_abandoned` no orphan it could mean is freed.
+    /// Records a Create with `open` that lost its stream before its response. It may still be applied, and its client may resend
+    /// it. So no orphan that it could refer to is freed until `release_abandoned`.
     pub fn abandon(&mut self, ticket: Ticket, now: Duration) {
         self.abandoned.push_back((ticket, now));
     }
@@ -220,7 +221,7 @@ impl SessionTables {
     }
 }
 
-/// Leases, names and those who wait for them.
+/// Leases, name locks and their waiters.
 impl SessionTables {
     /// Makes a claim. None: it has passed already.
     pub fn claim(
@@ -247,7 +248,7 @@ impl SessionTables {
         self.dispatch();
     }
 
-    /// Whoever waits for a claim that was given up waits no more.
+    /// Fails the tasks that wait for cancelled claims.
     fn end_claimants(&mut self) {
         let leases = &self.leases;
         self.claimants.retain(|id, _| leases.is_claim(*id));
@@ -258,7 +259,7 @@ impl SessionTables {
         let Actions { passed, recalls, notes } = self.leases.take_actions();
         for id in passed {
             if let Some(sender) = self.claimants.remove(&id) {
-                // Whoever waited and has gone ends a change by himself; a lease that he took he does not name when he is back.
+                // A cancelled waiter ends its change itself. If it took a lease, its client omits that lease when it reclaims.
                 let _gone = sender.send(());
             }
         }
@@ -275,14 +276,15 @@ impl SessionTables {
         }
     }
 
-    /// Notes that the log is to forget, after a look at so many leases; [`SessionTables::noted`] follows. None: all have been looked at.
+    /// Scans this many leases and returns the hints for the log to remove; [`SessionTables::noted`] follows. None: the scan is
+    /// complete.
     pub fn take_unused_notes(&mut self, leases: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
         self.hints.forgetting = self.leases.take_unused(leases)?;
         Some(self.hints.forgetting.clone())
     }
 
-    /// Of the notes that the log is to forget it keeps those of these buckets, so they stay known here: else they could never be taken
-    /// back. Answers the others.
+    /// Restores the hints of the `kept` buckets, which the log will not remove. Otherwise the leader would lose track of them and
+    /// could never remove them. Returns the other hints.
     pub fn keep_notes(&mut self, kept: &HintBuckets, now: Duration) -> Vec<(SessionId, Kind, u32)> {
         let all = std::mem::take(&mut self.hints.forgetting);
         let (kept, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|(.., bucket)| kept.has(*bucket));
@@ -290,13 +292,13 @@ impl SessionTables {
             self.leases.noted(session, kind, bucket, now);
         }
         self.hints.forgetting = left;
-        // Whoever waits to make something there looks again: perhaps no command follows.
+        // Wake the creates that wait for the removal, because no command may follow.
         self.hints.noted.send_modify(|times| *times += 1);
         self.dispatch();
         self.hints.forgetting.clone()
     }
 
-    /// The log has noted and forgotten what was taken, or has not (`done`).
+    /// Finishes the hint command in flight. `done`: it was applied.
     pub fn noted(&mut self, done: bool, now: Duration) {
         for (session, kind, bucket) in std::mem::take(&mut self.hints.forgetting) {
             if !done {
@@ -314,7 +316,7 @@ impl SessionTables {
         self.dispatch();
     }
 
-    /// Asks whoever buffers changes of an inode what it looks like. None: nobody else does, as far as is known.
+    /// Sends a getattr callback to the holder of an inode's write lease. None: no other session is known to hold it.
     pub fn ask(
         &mut self,
         session: SessionId,
@@ -329,7 +331,7 @@ impl SessionTables {
         Some(self.callbacks.expect(ask, writer))
     }
 
-    /// Asks for leases back when there are nearly too many.
+    /// Asks sessions to return leases when the table is nearly full.
     pub fn make_room(&mut self) {
         for (id, surplus) in self.leases.surplus() {
             if let Some(session) = self.sessions.get_mut(&id) {
@@ -339,17 +341,17 @@ impl SessionTables {
         }
     }
 
-    /// How many leases a session is to give back.
+    /// Takes the number of leases that a session must return.
     pub fn take_surplus(&mut self, session: SessionId) -> usize {
         self.sessions.get_mut(&session).map_or(0, |session| std::mem::take(&mut session.surplus))
     }
 
-    /// What to ask a session.
+    /// Takes a session's pending getattr callbacks.
     pub fn take_asks(&mut self, session: SessionId) -> Vec<v1::Ask> {
         self.sessions.get_mut(&session).map_or_else(Vec::new, |session| std::mem::take(&mut session.asks))
     }
 
-    /// The leases to ask a session for.
+    /// Takes a session's pending recalls.
     pub fn take_recalls(&mut self, session: SessionId) -> Vec<Recall> {
         self.sessions.get_mut(&session).map_or_else(Vec::new, |session| std::mem::take(&mut session.recalls))
     }
@@ -389,7 +391,7 @@ mod tests {
         let [gone, back] = [1, 2].map(SessionId);
         let sessions = [gone, back].map(|id| (id, SessionRow::default()));
         let mut tables = SessionTables::new(sessions.to_vec(), BTreeMap::new(), elected);
-        // Both were silent for too long, and it is the other one's turn first.
+        // Both were silent for too long, and `gone` expires first.
         assert_eq!(tables.begin_expiring(gone, before), Some(true));
         assert!(tables.attach(back, now).is_some() && tables.attach(gone, now).is_none());
         assert_eq!(tables.begin_expiring(back, before), None);

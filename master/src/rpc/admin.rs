@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Carries out an order; see admin.proto.
+/// Adds or removes a master; see admin.proto.
 async fn change_master(
     service: &AdminService,
     request: ChangeMasterRequest,
@@ -59,7 +59,7 @@ fn check_address(address: &str) -> Result<(), Status> {
     config::check_address("the address", address).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// For how long after a wish for it compaction waits for nothing.
+/// How long compaction skips its idle time after an operator's request.
 const HURRY: Duration = Duration::from_secs(60);
 
 /// Answers `Admin`.
@@ -165,7 +165,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Err(error) = self.master.system(op).await.map_err(|_| not_here())? {
             return Err(Status::failed_precondition(error.message));
         }
-        // They come back at once, and say what they have.
+        // The daemons reconnect at once and send full chunk reports.
         term.chunks.nodes.detach_all();
         tracing::info!("chunks created after the restored backup are no longer retained");
         Ok(Response::new(v1::ForgetNewerReply {}))
@@ -248,7 +248,7 @@ impl v1::admin_server::Admin for AdminService {
 }
 
 impl AdminService {
-    /// The term that this master leads, for whoever orders something in it and shows that he has the cluster key, now and once.
+    /// Verifies that an admin request has a fresh, unused signature made with the cluster key. Returns the current term.
     async fn obeying(
         &self,
         what: &str,

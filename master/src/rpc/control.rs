@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-/// How many chunks that a daemon should have are read at once.
+/// How many of a daemon's listed chunks are read at once.
 const MISSING_PAGE: usize = 4096;
 /// How long a daemon on probation may take for its first report.
 const PROBATION_WAIT: Duration = Duration::from_secs(60);
@@ -126,7 +126,7 @@ fn refuse(master: &MasterContext, node: u64, why: Refusal) -> Step {
     (Ok(refusal(master, why)), Stage::Over)
 }
 
-/// Checks who a daemon is, and makes it known to the cluster if it is new or has moved.
+/// Authenticates a daemon, and registers it if it is new or has moved.
 async fn admit(
     supervisor: &Supervisor<Subsystems>,
     hello: NodeHello,
@@ -256,7 +256,7 @@ struct NodeLink {
     inbound: Streaming<NodeFrame>,
     orders: mpsc::Receiver<Order>,
     ended: watch::Receiver<bool>,
-    /// Up to where the first report, which names everything, has come.
+    /// How far the first, full chunk report has got.
     reported: Option<ChunkId>,
 }
 
@@ -316,7 +316,7 @@ impl NodeLink {
         }
     }
 
-    /// Takes in one frame; the number of the heartbeat to answer.
+    /// Handles one frame. Returns the number of the heartbeat to answer.
     async fn accept(&mut self, frame: NodeFrame) -> Result<Option<u64>, Over> {
         let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);
         if !self.manager.nodes.seen(self.node, self.generation, frame.heartbeat) {
@@ -328,15 +328,15 @@ impl NodeLink {
         if let Some(report) = frame.report {
             self.report(report).await?;
         }
-        // It says everything only when it comes back.
+        // A daemon sends a full chunk report only when it reconnects.
         if self.reported.is_none() && self.manager.jobs.wants_report(self.node) {
             return Err(Over);
         }
         Ok(seq)
     }
 
-    /// Compares what the daemon has with what was applied. It says everything once: what cannot be compared now would never be heard of
-    /// again, so it is to come back.
+    /// Reconciles a chunk report with the applied state. The daemon reports each replica only once, so if that is impossible now,
+    /// the stream ends and the daemon reports again after it reconnects.
     async fn report(&mut self, report: v1::ChunkReport) -> Result<(), Over> {
         // The state must not be older than the report: a chunk allocated by an earlier leader would look unknown.
         if self.manager.leader.master.confirm().await.is_err() {
@@ -354,7 +354,8 @@ impl NodeLink {
         let mut unknown = 0;
         for replica in &report.chunks {
             let id = ChunkId(replica.chunk);
-            // What compaction is making is judged when that is over. Looked at first: it may become a chunk at any moment.
+            // A chunk that a rewrite is building is checked afterwards. Read the reservation first: it may become a chunk at any
+            // moment.
             let read = state::is_reserved(&*kv, id)
                 .and_then(|reserved| Ok((reserved, state::chunk_state(&*kv, id)?)));
             let chunk = match read {
@@ -366,7 +367,7 @@ impl NodeLink {
                 }
             };
             match judge(self.node, replica, chunk.as_ref(), &cluster) {
-                // A write may have been lost when its disk hung: an order tells whether all of it is durable.
+                // A write may have been lost while the disk hung. An order checks that the whole replica is durable.
                 Report::Fine if self.manager.repairs.is_away(id, self.node) => {
                     self.manager.jobs.add(Job::Mend { node: self.node, chunk: id }, false);
                 }
@@ -399,8 +400,8 @@ impl NodeLink {
         Ok(())
     }
 
-    /// Compares the first report, which is complete and in order, with what the daemon should have. What seems missing may
-    /// only have come after the report: an order for it tells.
+    /// Compares the first report, which is complete and sorted, with the daemon's listed chunks. A replica that seems missing may
+    /// have been created after the report, so an order checks it.
     fn find_missing(&mut self, report: &v1::ChunkReport) {
         let Some(mut after) = self.reported else { return };
         let upto = if report.last { u64::MAX } else { report.chunks.last().map_or(0, |last| last.chunk) };
@@ -415,7 +416,7 @@ impl NodeLink {
                 }
             };
             for chunk in listed.iter().filter(|chunk| chunk.get() <= upto && !there.contains(&chunk.get())) {
-                // What is known to be missing must not take the room of what is not.
+                // Replicas already known to be missing must not crowd the others out of the queue.
                 if self.manager.repairs.flaws(*chunk).get(&self.node).is_some_and(|flaw| flaw.missing) {
                     continue;
                 }
@@ -430,5 +431,5 @@ impl NodeLink {
     }
 }
 
-/// This stream ends: a newer one of the same daemon serves, or the daemon is to say again what it has.
+/// Ends the stream: a newer one of the same daemon has taken over, or the daemon must resend its chunk report.
 struct Over;

@@ -44,7 +44,7 @@ impl v1::session_server::Session for SessionService {
     type AttachStream = Frames;
 
     async fn attach(&self, request: Request<Streaming<ClientFrame>>) -> Result<Response<Frames>, Status> {
-        // The stream of answers is the connection itself, so that an answer goes out without another task in between.
+        // The response stream is the connection itself, so that a response goes out without another task in between.
         let peer = request.extensions().get::<Peer>().map(|peer| peer.0.clone()).unwrap_or_default();
         let start = Stage::Hello(Arc::clone(&self.supervisor), peer, Box::new(request.into_inner()));
         let frames = futures::stream::unfold(start, |stage| async move {
@@ -63,7 +63,7 @@ impl v1::session_server::Session for SessionService {
 }
 
 enum Stage {
-    /// Not introduced yet; the address that it calls from.
+    /// Before the hello; holds the peer's address.
     Hello(Arc<Supervisor<Subsystems>>, String, Box<Streaming<ClientFrame>>),
     Serving(Box<Connection>),
     Over,
@@ -136,7 +136,7 @@ async fn hello(
     }
 }
 
-/// Opens a session or takes one up again.
+/// Opens or resumes a session.
 async fn attach(
     supervisor: &Supervisor<Subsystems>,
     rights: Rights,
@@ -208,7 +208,7 @@ fn check(master: &MasterContext, hello: &Hello) -> Result<u32, FsError> {
     Ok(version)
 }
 
-/// Whether a session may be taken up by whoever knows its nonce.
+/// Checks that the session exists and that the client knows its nonce.
 async fn resume(namespace: &Namespace, session: SessionId, nonce: u64) -> Result<(), Refusal> {
     namespace.leader.master.confirm().await?;
     let row = state::session(&*namespace.kv(), session)
@@ -239,7 +239,7 @@ fn held_opens(
     allowed.collect()
 }
 
-/// The leases that a client asserts; one that it names twice it holds to write.
+/// The leases that a client reclaims. An inode in both lists has a write lease.
 fn held_leases(hello: &Hello) -> Vec<(InodeNo, table::Kind)> {
     let all = |inos: &[u64], kind| inos.iter().map(move |ino| (InodeNo(*ino), kind)).collect::<Vec<_>>();
     let mut held: BTreeMap<InodeNo, table::Kind> =

@@ -39,10 +39,10 @@ pub struct Connection {
     rights: Rights,
     inbound: Streaming<ClientFrame>,
     running: FuturesUnordered<Running>,
-    /// Requests that came in and whose answers did not go out yet.
+    /// Requests whose responses have not been sent yet.
     unanswered: usize,
     replies: VecDeque<Answered>,
-    /// There is something to ask the client for.
+    /// Signals pending recalls or callbacks.
     wake: Arc<Notify>,
     keep_alive: u64,
     lowest_unanswered: u64,
@@ -53,7 +53,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Serves an attached session; `first` is what its first frame held beside the hello. None: that was nonsense.
+    /// Serves an attached session; `first` is the rest of the frame that held the hello. None: that frame was invalid.
     pub fn new(
         link: SessionLink,
         rights: Rights,
@@ -83,7 +83,7 @@ impl Connection {
     pub async fn next_frame(&mut self) -> Option<Result<MasterFrame, Status>> {
         let generation = self.link.generation;
         loop {
-            // Takes everything that has ended by now, so that it shares a frame; starts what was just added.
+            // Collect all finished requests, so that they share a frame. This also starts the ones just added.
             while let Some(Some(result)) = self.running.next().now_or_never() {
                 if let Err(why) = self.finish(result) {
                     return Some(Ok(gone(why)));
@@ -106,7 +106,7 @@ impl Connection {
                         return Some(Ok(gone(why)));
                     }
                 }
-                // What there is to ask for goes out with the next frame.
+                // Recalls and callbacks go out with the next frame.
                 () = self.wake.notified() => {}
                 frame = self.inbound.message(), if !self.leaving => {
                     match frame {
@@ -125,7 +125,7 @@ impl Connection {
         }
     }
 
-    /// Starts what a frame asks for.
+    /// Starts a frame's requests.
     fn accept(&mut self, frame: ClientFrame) -> Result<(), Status> {
         let namespace = &self.link.namespace;
         namespace.tables().heard(self.link.session, frame.requests.len(), namespace.now());
@@ -143,10 +143,10 @@ impl Connection {
         if !frame.locks.is_empty() || !frame.returned.is_empty() {
             let (mut tables, now) = (namespace.tables(), namespace.now());
             if !tables.serves(self.link.session, self.link.generation) {
-                // What is held is told anew on the stream that has replaced this one.
+                // The client reclaims what it holds on the stream that replaced this one.
                 return Ok(());
             }
-            // Before the leases are given back that let the client decide about them.
+            // Record the delegated locks before the return of the leases that delegated them.
             for file in &frame.locks {
                 let held = |lock| requests::held(self.link.session, lock);
                 let locks: Vec<Lock> = file.locks.iter().filter_map(held).collect();
@@ -194,7 +194,7 @@ impl Connection {
                         behind: request.behind,
                         wish,
                     };
-                    // All of a frame get into the log together; else a part would get an entry and a sync of its own.
+                    // A frame's mutations enter the log together. Otherwise some would need a log entry and a sync of their own.
                     self.running.push(unconstrained(mutations::mutate(link, asked, mutation)).boxed());
                 }
                 Some(request::Op::Hold(hold)) => match hold.op {
@@ -235,14 +235,14 @@ impl Connection {
         Ok(())
     }
 
-    /// The answers that wait, as many as fit into a frame, and after them what the client is asked for.
+    /// Builds a frame from as many pending responses as fit, followed by the recalls and callbacks.
     fn take_frame(&mut self) -> Option<MasterFrame> {
         let session = self.link.session;
         let masters =
             if self.keep_alive == 0 { Vec::new() } else { self.link.namespace.leader.master.node.voters() };
         let mut tables = self.link.namespace.tables();
         if !tables.serves(session, self.link.generation) {
-            // What there is to tell is for the stream that has replaced this one.
+            // Pending recalls and callbacks belong to the stream that replaced this one.
             return None;
         }
         let (recalls, asks) = (tables.take_recalls(session), tables.take_asks(session));
@@ -277,7 +277,7 @@ impl Connection {
             bytes += reply.encoded_len();
             frame.replies.push(reply);
         }
-        // Leases that somebody wanted before this frame told of them.
+        // Add the recalls of leases that were claimed before this frame granted them.
         tables.dispatch();
         let late = tables.take_recalls(session);
         frame.recalls = recalls.into_iter().chain(late).map(recall_of).collect();
@@ -286,7 +286,7 @@ impl Connection {
         Some(frame)
     }
 
-    /// The client said goodbye and has all its answers: the session is closed, then the stream.
+    /// Closes the session, then the stream, after the client has said goodbye and has all its responses.
     async fn leave(&mut self) -> Option<Result<MasterFrame, Status>> {
         let close = self.link.namespace.close_session(self.link.session, Answers::Forget);
         match tokio::time::timeout(RAFT_WAIT, close).await {

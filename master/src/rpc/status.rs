@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use tonic::Status;
 
-/// Orphans are counted up to here.
+/// The limit for counting orphans.
 const ORPHANS_MAX: usize = 100_000;
-/// Up to where files are counted whose chunks have not all got what was set.
+/// The limit for counting files with a pending replication change.
 const REVIEWS_MAX: usize = 100_000;
 
 pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {

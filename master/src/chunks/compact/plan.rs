@@ -14,42 +14,42 @@ use dfs_proto::{ByteLen, ByteOffset, ChunkId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The most chunks that wait. What does not fit is found again by the census.
+/// The most queued chunks. The chunk scanner finds the overflow again.
 const WAITING_MAX: usize = 1 << 18;
 
-/// Whether a chunk is to be compacted: it is sealed, and more of it is dead than alive. Without any live byte it is dropped instead.
+/// Whether a chunk is sparse: it is sealed and less than half live. A chunk without live bytes is dropped instead.
 #[must_use]
 pub fn is_half_dead(chunk: &ChunkState) -> bool {
     chunk.phase() == Phase::Sealed && chunk.live > 0 && chunk.live.saturating_mul(2) < chunk.committed
 }
 
-/// Bytes that every replica of a chunk gives back when it is compacted.
+/// Bytes that compacting a chunk frees on each replica.
 #[must_use]
 pub fn gain(chunk: &ChunkState) -> ByteLen {
     ByteLen(chunk.committed.saturating_sub(chunk.live))
 }
 
-/// What is known of a chunk that waits.
+/// The state of a queued chunk.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     live: u64,
     gain: ByteLen,
-    /// When it was first found, and since when it has lost nothing.
+    /// When it was first found, and when its live bytes last changed.
     since: Duration,
     quiet: Duration,
-    /// Until when it is left alone, as it could not be compacted.
+    /// The end of its backoff after a failed compaction.
     rests: Duration,
-    /// How often it could not be compacted, and whether it is to blame for it.
+    /// How often its compaction failed, and whether it may have caused a failure.
     failures: u32,
     blamed: bool,
 }
 
-/// Half-dead chunks, as the census finds them.
+/// The sparse chunks that the chunk scanner has found.
 #[derive(Default, Debug)]
 pub struct Waiting(BTreeMap<ChunkId, Seen>);
 
 impl Waiting {
-    /// A chunk as it is now: it waits from now on, or does not any more. `now`: time since boot.
+    /// Queues, updates or removes a chunk according to its current state. `now`: time since boot.
     pub fn note(&mut self, chunk: &ChunkState, now: Duration) {
         let id = ChunkId(chunk.chunk);
         if !is_half_dead(chunk) {
@@ -74,13 +74,12 @@ impl Waiting {
         }
     }
 
-    /// It is compacted, or gone.
+    /// Removes a chunk that was compacted or dropped.
     pub fn forget(&mut self, chunk: ChunkId) {
         self.0.remove(&chunk);
     }
 
-    /// It could not be compacted: it is left alone for so long, and for twice as long each time that it fails again. `blamed`: it
-    /// may lack bytes.
+    /// Backs off for `rest` after a failed compaction, doubling with each further failure. `blamed`: the chunk may lack bytes.
     pub fn rest(&mut self, chunk: ChunkId, now: Duration, rest: Duration, blamed: bool) {
         if let Some(seen) = self.0.get_mut(&chunk) {
             seen.rests = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
@@ -88,20 +87,20 @@ impl Waiting {
         }
     }
 
-    /// Whether it may have been to blame that it could not be compacted: it goes alone, after the others.
+    /// Whether the chunk may have caused a failed compaction. It is then compacted alone, after the others.
     #[must_use]
     pub fn is_blamed(&self, chunk: ChunkId) -> bool {
         self.0.get(&chunk).is_some_and(|seen| seen.blamed)
     }
 
-    /// How many wait, and how many bytes every one of their replicas would give back together.
+    /// The number of queued chunks, and the bytes that compacting them would free, counting one replica of each.
     #[must_use]
     pub fn total(&self) -> (u64, u64) {
         (self.0.len() as u64, self.0.values().map(|seen| seen.gain.get()).sum())
     }
 
-    /// The chunks whose turn it is, those first that never failed, and among them those that give back most. `after`: how long one must have lost nothing; one that goes on
-    /// losing bytes is waited for [`COMPACT_PATIENCE`] times as long.
+    /// The chunks that are due: those that never failed first, then by most space freed. A chunk is due when it has lost no bytes
+    /// for `after`. One that keeps losing bytes is due after [`COMPACT_PATIENCE`] times as long.
     #[must_use]
     pub fn ripe(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
         let is_ripe = |seen: &Seen| {
@@ -114,8 +113,8 @@ impl Waiting {
     }
 }
 
-/// How long a new chunk with so many replicas may be: that many daemons must take it, with some bytes besides, before the old
-/// ones go.
+/// The maximum length of a new chunk: `replicas` daemons must have space for it, plus a margin, before the old chunks are
+/// dropped.
 fn room(candidates: &[Candidate], replicas: u32) -> ByteLen {
     let mut free: Vec<u64> =
         candidates.iter().filter(|one| one.is_open()).map(|one| one.free.get()).collect();
@@ -124,10 +123,9 @@ fn room(candidates: &[Candidate], replicas: u32) -> ByteLen {
     free.last().map_or(ByteLen(0), |free| ByteLen(free - free / 16))
 }
 
-/// Of these chunks the first that there is room to copy, and others that fit into one of `capacity` bytes, and into that room,
-/// together with it and are to have as many replicas. `copied`: bytes that are being copied into that room already. If there is
-/// room for none beside them, all wait; if there is room for none at all, they are chosen as if there were: it is found out, and
-/// they rest.
+/// Selects the sources of one compaction: the first chunk that there is free space to copy, and others with the same replication
+/// factor that fit with it into `capacity` and into that space. `copied`: bytes that running compactions will take of the space.
+/// If no chunk fits beside those, all wait. If none fits at all, the space is ignored: the attempt then fails and they back off.
 #[must_use]
 pub fn together(
     mut chunks: Vec<ChunkState>,
@@ -156,9 +154,9 @@ pub fn together(
     chosen
 }
 
-/// Where the new chunk's replicas go. Daemons that hold the first source make them of what they have; if these are not enough,
-/// placement says. `good`: the most good replicas that any of the sources has; fewer than that, or than are wanted as long as there
-/// are daemons, are not enough: None.
+/// Chooses the daemons for the new chunk. Holders of the first source are preferred, because they copy locally; if they are too
+/// few, placement decides. `good`: the most good replicas that any source has. None: the result would have fewer replicas than
+/// that, or fewer than the replication factor although enough daemons are available.
 #[must_use]
 pub fn targets(
     first: &ChunkState,
@@ -183,7 +181,7 @@ pub fn targets(
         .then_some(nodes)
 }
 
-/// What the new chunk is made of, and where its extents come from.
+/// The pieces of the new chunk, and the extents that move into it.
 #[derive(Default, Debug)]
 pub struct Recipe {
     pub pieces: Vec<GatherPiece>,
@@ -192,7 +190,7 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    /// Adds an extent of the source at this place in the list of sources. False: there is no room for more.
+    /// Adds an extent of the source with index `source`. False: the recipe is full.
     pub fn add(
         &mut self,
         source: u32,
@@ -271,7 +269,7 @@ mod tests {
         assert_eq!((waiting.ripe(at(60), AFTER), waiting.ripe(at(70), AFTER)), (ids(&[2]), ids(&[2, 1])));
         waiting.rest(ChunkId(1), at(70), AFTER, false);
         assert_eq!((waiting.ripe(at(80), AFTER), waiting.ripe(at(90), AFTER)), (ids(&[2]), ids(&[2, 1])));
-        // One that needs nothing any more does not wait.
+        // A chunk that needs no compaction any more leaves the queue.
         waiting.note(&chunk(2, 0, 100), at(70));
         waiting.forget(ChunkId(1));
         assert_eq!(waiting.total(), (0, 0));

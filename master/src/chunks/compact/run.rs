@@ -20,15 +20,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How often it is looked whether a chunk's turn has come.
+/// How often the job checks for chunks that are due.
 const TICK: Duration = Duration::from_secs(1);
-/// How long chunks are left alone that could not be compacted.
+/// The backoff after a failed compaction.
 const REST: Duration = Duration::from_secs(10);
 /// Extents read at once.
 const PAGE: usize = 1024;
 /// The pause between two commands that move extents: other commands go first.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How many times an extent's users are moved in part. Only one of millions of clones needs many.
+/// The most passes that move a part of an extent's users. Only an extent with millions of clones needs many.
 const PASSES: usize = 4096;
 
 /// The compaction queue, behind one leaf lock. After a failover the chunk scanner refills it.
@@ -46,7 +46,7 @@ struct CompactionQueue {
     /// Their live bytes: each daemon may have to take all of them.
     copied: u64,
     progress: Progress,
-    /// Until when no chunk is waited for that is still losing bytes.
+    /// Until this time, chunks are compacted even if they are still losing bytes.
     hurry: Duration,
     closed: bool,
 }
@@ -63,18 +63,18 @@ enum End {
     },
 }
 
-/// How far compaction is.
+/// Compaction progress.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub waiting: u64,
-    /// What their replicas would give back, of each one.
+    /// The bytes that compacting them would free, counting one replica of each.
     pub waiting_bytes: u64,
     pub running: u64,
-    /// Since this master was elected: old chunks, bytes that were moved, and what failed.
+    /// Since this master was elected: chunks compacted, bytes moved, and failures.
     pub compacted: u64,
     pub moved_bytes: u64,
     pub failed: u64,
-    /// And pieces of fragmented files that were made parts of longer ones.
+    /// Slices merged by defragmentation since the election.
     pub defragmented: u64,
 }
 
@@ -83,37 +83,37 @@ impl Compactions {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A sealed chunk as the census found it.
+    /// Records a chunk that the chunk scanner found.
     pub fn note(&self, chunk: &ChunkState, now: Duration) {
         self.inner().waiting.note(chunk, now);
     }
 
-    /// A chunk that is being made is not compacted.
+    /// Excludes a chunk from compaction while it is being built.
     pub fn hold(&self, chunk: ChunkId) {
         self.inner().busy.insert(chunk);
     }
 
-    /// Whether it is being made, or is compacted.
+    /// Whether a chunk is being built or compacted.
     pub fn is_busy(&self, chunk: ChunkId) -> bool {
         self.inner().busy.contains(&chunk)
     }
 
-    /// It is like any other.
+    /// Makes a held chunk eligible for compaction again.
     pub fn release(&self, chunk: ChunkId) {
         self.inner().busy.remove(&chunk);
     }
 
-    /// Pieces of fragmented files have become parts of longer ones.
+    /// Counts slices that defragmentation has merged.
     pub fn defragmented(&self, pieces: usize) {
         self.inner().progress.defragmented += pieces as u64;
     }
 
-    /// For how long something must have been left alone now, if `after` is what is usual.
+    /// The idle time required before a rewrite: normally `after`, and zero during a hurry.
     pub fn patience(&self, now: Duration, after: Duration) -> Duration {
         if now < self.inner().hurry { Duration::ZERO } else { after }
     }
 
-    /// For a while, nothing is waited for.
+    /// Waives the idle time until `until`.
     pub fn hurry(&self, until: Duration) {
         self.inner().hurry = until;
         self.wake.notify_one();
@@ -131,7 +131,7 @@ impl Compactions {
         self.wake.notify_one();
     }
 
-    /// The chunks whose turn it is and that nobody compacts.
+    /// The chunks that are due and not busy.
     fn ripe(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
         let after = self.patience(now, after);
         let inner = self.inner();
@@ -200,7 +200,7 @@ impl BackgroundJob for Compactor {
     }
 }
 
-/// Chunks to be made one of next.
+/// The sources of the next compaction.
 fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
     let (compactions, now) = (&manager.compactions, manager.now());
     let mut chunks = Vec::new();
@@ -219,10 +219,11 @@ fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
     if chunks.first().is_some_and(is_blamed) {
         chunks.truncate(1);
     } else {
-        // One that has a byte which nobody has must not stop the others for ever.
+        // A chunk with lost bytes must not block the others for ever.
         chunks.retain(|chunk| !is_blamed(chunk));
     }
-    // What was chosen before may not have taken its room yet: daemons would run out of it in the middle of all of them.
+    // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in the middle of all of
+    // them.
     let copied = ByteLen(inner.copied);
     let sources = plan::together(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
     inner.busy.extend(sources.iter().map(|chunk| ChunkId(chunk.chunk)));
@@ -242,7 +243,7 @@ async fn compact(manager: &ChunkManager, sources: Vec<ChunkState>) -> Result<(),
     Ok(())
 }
 
-/// What of the sources is live now. What does not fit stays: such a chunk is found again.
+/// Collects the live extents of the sources. Extents that do not fit stay, and their chunk is found again.
 async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Result<Recipe> {
     let (mut recipe, kv) = (Recipe::default(), manager.kv());
     let limit = ByteLen(sources.first().map_or(0, |first| first.live).max(manager.leader.chunk_size));
@@ -263,7 +264,7 @@ async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Resu
     Ok(recipe)
 }
 
-/// Has the new chunk made and moves the extents. If it could not be made, nothing is left of it.
+/// Builds the new chunk and moves the extents. A failure leaves no chunk behind.
 async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -> Result<End, NotLeading> {
     let wanted = sources.iter().map(|chunk| chunk.wanted_replicas.max(1)).max().unwrap_or(1);
     let what = Rewrite { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
@@ -283,7 +284,7 @@ async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -
     Ok(End::Made)
 }
 
-/// One step; whether it was taken.
+/// Proposes one batch of moves. Returns whether it was applied.
 async fn relocate(
     manager: &ChunkManager,
     to: ChunkId,
@@ -298,7 +299,7 @@ async fn relocate(
     Ok(answer.is_ok())
 }
 
-/// Names extents until all are where they should be, or gone.
+/// Proposes moves until every extent has moved or is gone.
 async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Result<(), NotLeading> {
     for _ in 0..PASSES {
         let kv = manager.kv();
@@ -331,7 +332,8 @@ async fn move_rest(manager: &ChunkManager, to: ChunkId, moves: &[Move]) -> Resul
     Ok(())
 }
 
-/// A new leader: what another one had begun is over. Before any daemon reports, so that what was made of it is nobody's then.
+/// Releases the chunk ids that earlier leaders reserved. A new leader calls this before any daemon reports, so that replicas
+/// built under those ids count as garbage.
 pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLeading> {
     let kv = master.node.kv();
     let (mut reserved, cluster) =
@@ -339,8 +341,8 @@ pub async fn release_all(master: &MasterContext) -> Result<FsResult<()>, NotLead
             Ok((reserved, cluster)) => (reserved, cluster.unwrap_or_default()),
             Err(error) => return Ok(Err(store_failed("reading the reserved chunks", &error))),
         };
-    // Of a restored state: the history that was lost may have made chunks of them, which a newer backup knows. They are left alone
-    // as those are that were made later.
+    // After a restore, the lost history may have turned reserved ids into chunks that a newer backup refers to. They are kept,
+    // like the chunks created after the backup.
     reserved.retain(|chunk| !cluster.newer.iter().any(|range| chunk.get() < range.from));
     for chunks in reserved.chunks(dfs_proto::limits::REAP_ROWS_MAX) {
         let release = v1::ReleaseChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };

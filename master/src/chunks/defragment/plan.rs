@@ -15,33 +15,33 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-/// The most files that are kept in mind. What does not fit is seen again when it is read again.
+/// The most files that are tracked. A file that does not fit is found again at its next read.
 const FILES_MAX: usize = 1 << 16;
 
-/// Whether it is worth it to make one of so many pieces.
+/// Whether merging this many slices is worthwhile.
 const fn is_worth_it(pieces: usize, length: u64) -> bool {
     pieces >= DEFRAGMENT_PIECES && length <= pieces as u64 * DEFRAGMENT_MEAN
 }
 
-/// Whether a file looks fragmented to somebody who was told of these pieces.
+/// Whether a file looks fragmented, judging by the slices sent to a client.
 #[must_use]
 pub fn looks_fragmented(slices: &[Slice]) -> bool {
     slices.len() >= DEFRAGMENT_PIECES
         && is_worth_it(slices.len(), slices.iter().map(|slice| slice.length).sum())
 }
 
-/// What is known of a file that looked fragmented.
+/// The state of a file that looked fragmented.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     /// Its version, and since when it has had that.
     version: u64,
     quiet: Duration,
-    /// Since when it waits.
+    /// When it was queued.
     since: Duration,
-    /// Until when it is left alone, as not all could be done, and how often that was so.
+    /// The end of its backoff after an incomplete attempt, and the number of such attempts.
     rests: Duration,
     failures: u32,
-    /// At which version it was done with.
+    /// The version at which its defragmentation finished.
     done: Option<u64>,
 }
 
@@ -50,7 +50,7 @@ struct Seen {
 pub struct Fragmented(BTreeMap<InodeNo, Seen>);
 
 impl Fragmented {
-    /// A file that looks fragmented, at this version. `now`: time since boot.
+    /// Records that a file looks fragmented at this version. `now`: time since boot.
     pub fn note(&mut self, ino: InodeNo, version: u64, now: Duration) {
         if self.0.len() >= FILES_MAX && !self.0.contains_key(&ino) {
             return;
@@ -62,20 +62,20 @@ impl Fragmented {
         }
     }
 
-    /// A file that waits, the one after `ino`.
+    /// The next queued file after `ino`.
     #[must_use]
     pub fn next(&self, ino: InodeNo) -> Option<InodeNo> {
         let mut later = self.0.range(InodeNo(ino.get().saturating_add(1))..);
         later.find(|(_, seen)| seen.done.is_none()).map(|(ino, _)| *ino)
     }
 
-    /// Whether a file is left alone, whatever its version is.
+    /// Whether a file is in backoff, whatever its version.
     #[must_use]
     pub fn rests(&self, ino: InodeNo, now: Duration) -> bool {
         self.0.get(&ino).is_some_and(|seen| seen.rests > now)
     }
 
-    /// Whether it is the turn of a file that is at this version now: it was left alone for as long as `after` says, or never is.
+    /// Whether a file, now at `version`, is due: it has been idle for `after`, or has kept changing for too long.
     pub fn is_ripe(&mut self, ino: InodeNo, version: u64, now: Duration, after: Duration) -> bool {
         let Some(seen) = self.0.get_mut(&ino) else { return false };
         if seen.version != version {
@@ -85,9 +85,9 @@ impl Fragmented {
         waited && seen.rests <= now
     }
 
-    /// Nothing more is to be done for it at this version.
+    /// Marks a file as finished at this version.
     pub fn done(&mut self, ino: InodeNo, version: u64) {
-        // There must be room for others: it is looked at once more when it is read again.
+        // Leave space for other files. This one is checked once more at its next read.
         if self.0.len() > FILES_MAX / 2 {
             self.0.remove(&ino);
         } else if let Some(seen) = self.0.get_mut(&ino) {
@@ -95,7 +95,7 @@ impl Fragmented {
         }
     }
 
-    /// Not all of it could be done: it is left alone for so long, and for twice as long each time that this is so again.
+    /// Backs off for `rest` after an incomplete attempt, doubling with each further one.
     pub fn rest(&mut self, ino: InodeNo, now: Duration, rest: Duration) {
         if let Some(seen) = self.0.get_mut(&ino) {
             seen.rests = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
@@ -103,23 +103,23 @@ impl Fragmented {
         }
     }
 
-    /// It is gone.
+    /// Removes a file that no longer exists.
     pub fn forget(&mut self, ino: InodeNo) {
         self.0.remove(&ino);
     }
 }
 
-/// A run that grows.
+/// A run under construction.
 #[derive(Default)]
 struct Growing {
     run: Run,
     length: u64,
-    /// The chunks that it is of.
+    /// The chunks that hold its slices.
     chunks: Vec<u64>,
 }
 
 impl Growing {
-    /// Takes a slice that lies right behind it, if there is room for it.
+    /// Appends a slice if it directly follows the run and fits.
     fn takes(&mut self, at: ByteOffset, slice: &SliceRow) -> bool {
         let pieces = self.run.slices.len();
         let is_new = !self.chunks.contains(&slice.chunk);
@@ -139,8 +139,8 @@ impl Growing {
     }
 }
 
-/// The runs of a file that are worth it, of a page of its slices, and where the next page is to begin: at what this one's end cut off.
-/// `may_move`: whether a slice can be copied now, and its bytes are this file's alone.
+/// Finds the runs worth merging in a page of a file's slices. Also returns the start of the next page, which includes a run that
+/// this page cut off. `may_move`: whether a slice can be copied now and is not shared with another file.
 ///
 /// # Errors
 /// Those of `may_move`.
@@ -170,10 +170,10 @@ pub fn runs(
     Ok((worth.map(|one| Run { ino: ino.get(), ..one.run }).collect(), next))
 }
 
-/// What a new chunk is made of, and which runs of a file move into it.
+/// The pieces of a new chunk, and the runs that move into it.
 #[derive(Default, Debug)]
 pub struct Plan {
-    /// The chunks that its pieces are of.
+    /// The chunks that hold its pieces.
     pub sources: Vec<u64>,
     pub pieces: Vec<GatherPiece>,
     pub runs: Vec<Run>,
@@ -181,7 +181,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Adds a run. False: there is no room for it.
+    /// Adds a run. False: it does not fit.
     pub fn add(&mut self, run: &Run, limit: ByteLen) -> bool {
         let length: u64 = run.slices.iter().map(|slice| slice.length).sum();
         let mut sources = self.sources.clone();
@@ -256,7 +256,7 @@ mod tests {
         let mut hole = file(&[small.clone(), small].concat());
         hole.remove(DEFRAGMENT_PIECES);
         assert_eq!(found(&hole).0, [(0, DEFRAGMENT_PIECES)]);
-        // A record's length, and so many pieces that one command can move them, at most.
+        // A run is at most one record long, and has at most as many slices as one command can move.
         assert_eq!(found(&file(&[4096; 300])), (vec![(0, 256)], RECORD_MAX as u64));
         assert_eq!(found(&file(&[1; 600])), (vec![(0, MOVES_PER_COMMAND)], MOVES_PER_COMMAND as u64));
     }

@@ -17,16 +17,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked whether a file's turn has come.
+/// How often the job checks for files that are due.
 const TICK: Duration = Duration::from_secs(1);
-/// How long a file is left alone whose slices could not be read.
+/// The backoff for a file whose slices could not be read.
 const REST: Duration = Duration::from_secs(10);
 /// Slices read at once.
 const PAGE: usize = 1024;
 /// The pause between two commands that move runs: other commands go first.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Why a file was not looked at to its end.
+/// Why the scan of a file stopped early.
 enum Stop {
     NotLeading,
     Store(io::Error),
@@ -44,26 +44,26 @@ impl From<io::Error> for Stop {
     }
 }
 
-/// What became of the pieces that were worth it.
+/// The outcome for the runs that were worth merging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// There are none any more.
+    /// None is left.
     Whole,
     /// Some could not be copied yet, or were written meanwhile.
     Left,
-    /// Some have bytes that nobody has.
+    /// Some have bytes that no replica holds.
     Lacking,
 }
 
-/// What files are looked at for together: their runs go into one chunk, for one of its own for each file would be very many.
+/// One pass over the files that are due. Their runs share a chunk, because a chunk per file would make too many.
 #[derive(Default)]
 struct Pass {
     plan: Plan,
-    /// How many replicas those want whose runs are in the plan.
+    /// The replication factor of the files in the plan.
     replicas: u32,
-    /// At which version each was looked at, and how that ended.
+    /// For each file, the version that was scanned and the outcome.
     files: BTreeMap<InodeNo, (u64, End)>,
-    /// Files that go alone from now on: one of them may lack a byte, and must not stop the others for ever.
+    /// Files to rewrite separately: one of them may have lost bytes, and must not block the others for ever.
     alone: BTreeSet<InodeNo>,
 }
 
@@ -74,7 +74,7 @@ impl Pass {
         }
     }
 
-    /// Carries out what is planned.
+    /// Carries out the plan.
     async fn flush(&mut self, manager: &ChunkManager) -> Result<(), Stop> {
         let plan = std::mem::take(&mut self.plan);
         let files: BTreeSet<InodeNo> = plan.runs.iter().map(|run| InodeNo(run.ino)).collect();
@@ -84,7 +84,7 @@ impl Pass {
         let end = carry_out(manager, &plan, self.replicas).await;
         match end {
             Ok(End::Whole) => {}
-            // Until it changes: else all that comes before that byte would be copied again and again.
+            // Skip the file until it changes. Otherwise everything before the lost byte would be copied again and again.
             Ok(End::Lacking) if files.len() == 1 => {}
             Ok(End::Lacking) => {
                 files.iter().for_each(|ino| self.leave(*ino));
@@ -95,10 +95,10 @@ impl Pass {
         end.map(drop)
     }
 
-    /// All have been looked at whose turn it was.
+    /// Records the outcomes once all due files have been scanned.
     fn end(&mut self, manager: &ChunkManager) {
         let now = manager.now();
-        // Also when nothing is waited for: what fails would be copied again each second.
+        // Back off during a hurry too. Otherwise a failing file would be copied again each second.
         let rest = manager.compactions.patience(now, manager.leader.master.settings.compact_after).max(TICK);
         let mut fragmented = manager.fragmented();
         for (ino, (version, end)) in std::mem::take(&mut self.files) {
@@ -133,7 +133,7 @@ impl BackgroundJob for Defragmenter {
                         manager.fragmented().rest(ino, manager.now(), REST);
                     }
                 }
-                // Very many may wait.
+                // The queue may be very long.
                 tokio::task::yield_now().await;
             }
             match pass.flush(&manager).await {
@@ -148,7 +148,7 @@ impl BackgroundJob for Defragmenter {
     }
 }
 
-/// Looks at a file, if its turn has come.
+/// Defragments a file if it is due.
 async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
     let (now, usual) = (manager.now(), manager.leader.master.settings.compact_after);
     if manager.fragmented().rests(ino, now) {
@@ -177,7 +177,7 @@ async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(
     Ok(())
 }
 
-/// Plans what is worth it in a file.
+/// Adds a file's worthwhile runs to the plan.
 async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
     let (limit, mut from) = (ByteLen(manager.leader.chunk_size), ByteOffset(0));
     loop {
@@ -202,14 +202,14 @@ async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Re
     }
 }
 
-/// Which slices of a file can be copied, and are not shared: a copy would take the space that was saved.
+/// Decides which slices of a file can be copied. Shared slices cannot: a copy would undo the space saving.
 struct Movable<'t> {
     manager: &'t ChunkManager,
     ino: InodeNo,
-    /// Whether chunks are sealed, and extents the file's alone, as far as it was looked.
+    /// Cached results: whether a chunk is sealed, and whether an extent belongs to this file only.
     chunks: BTreeMap<u64, bool>,
     extents: BTreeMap<(u64, u64), bool>,
-    /// Whether one waits for its chunk to be sealed.
+    /// Whether a slice waits for its chunk to be sealed.
     waits: bool,
 }
 
@@ -237,7 +237,7 @@ impl Movable<'_> {
     }
 }
 
-/// Has a chunk made, and the files told of it.
+/// Builds the chunk and points the files at it.
 async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result<End, Stop> {
     let (kv, mut sources) = (manager.kv(), Vec::with_capacity(plan.sources.len()));
     for id in &plan.sources {
@@ -277,7 +277,7 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
     Ok(if live == plan.length { End::Whole } else { End::Left })
 }
 
-/// Runs that are moved with one command each.
+/// Splits runs into batches of one command each.
 fn steps(runs: &[Run]) -> Vec<&[Run]> {
     let (mut steps, mut from, mut slices) = (Vec::new(), 0, 0);
     for (at, run) in runs.iter().enumerate() {

@@ -7,22 +7,23 @@ use dfs_proto::v1::{self, ChunkState, Timestamp};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-/// Which idle chunks have been so for long enough.
+/// Tracks which idle chunks are past their grace period.
 #[derive(Default)]
 pub(super) struct Grace {
-    /// Chunks that are idle since a time to come: a master whose clock was ahead said so, and the state's time does not run
-    /// backwards. They have been idle at least since this master first saw them: in time since boot. Of this walk and the last.
+    /// Chunks whose idle timestamp is in the future: a master with a fast clock set it, and the state's time never runs
+    /// backwards. They count as idle since this master first saw them, in time since boot. One map is for this scan, one for the
+    /// previous.
     ahead: BTreeMap<ChunkId, Duration>,
     before: BTreeMap<ChunkId, Duration>,
 }
 
 impl Grace {
-    /// A walk over all idle chunks begins.
+    /// Starts a scan of all idle chunks.
     pub fn begin(&mut self) {
         self.before = std::mem::take(&mut self.ahead);
     }
 
-    /// Whether a chunk has been idle for `grace`; `now`: by the clock, and since boot.
+    /// Whether a chunk has been idle for `grace`. The current time is given as wall-clock time and as time since boot.
     pub fn is_over(
         &mut self,
         chunk: ChunkId,

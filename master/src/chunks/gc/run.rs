@@ -13,16 +13,16 @@ use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often idle chunks are looked for.
+/// How often the job scans for idle chunks.
 const TICK: Duration = Duration::from_secs(1);
 /// Chunks dropped with one command.
 const BATCH: usize = 256;
-/// Chunks looked at in one go, and up to where orphans are counted.
+/// Chunks read at once, and the limit for counting orphans.
 const SURVEY_PAGE: usize = 1024;
 const ORPHANS_MAX: usize = 100_000;
-/// How long it may take after a chunk was dropped until its daemons have deleted it, and said so.
+/// How long daemons may take to delete a dropped chunk and report the freed space.
 const SHOWN: Duration = Duration::from_secs(3);
-/// How long whoever finds no room waits for some, and how many bytes help him at least.
+/// How long a client waits for space in a full cluster, and the fewest freed bytes that help it.
 const PATIENCE: Duration = Duration::from_millis(OPERATION_MS);
 const WORTH: u64 = RECORD_MAX as u64;
 
@@ -30,7 +30,7 @@ const WORTH: u64 = RECORD_MAX as u64;
 pub struct PendingSpace(Mutex<Duration>);
 
 impl PendingSpace {
-    /// What there is at an election is looked at soon.
+    /// Expects space at first, because the idle chunks are scanned shortly after an election.
     pub fn new(elected: Duration) -> Self {
         Self(Mutex::new(elected + SHOWN))
     }
@@ -39,7 +39,7 @@ impl PendingSpace {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether whoever finds no room should wait.
+    /// Whether a client that finds the cluster full should wait.
     pub fn is_near(&self, now: Duration) -> bool {
         now < *self.until()
     }
@@ -79,7 +79,7 @@ impl BackgroundJob for GarbageCollector {
                 if coming >= WORTH {
                     *manager.coming.until() = now.1 + SHOWN;
                 }
-                // No backup knows a byte of a chunk that never had one.
+                // No backup refers to a chunk that never held a byte.
                 let grace_of =
                     |chunk: &ChunkId| if empty.contains(chunk) { settings.session_ttl } else { grace };
                 let due = page
@@ -87,7 +87,8 @@ impl BackgroundJob for GarbageCollector {
                     .filter(|(chunk, since)| idle.is_over(*chunk, *since, grace_of(chunk), now));
                 let due: Vec<ChunkId> =
                     due.map(|(chunk, _)| chunk).filter(|id| may_drop(&manager, *id)).collect();
-                // Nobody would remember what is left of a chunk that is dropped and does not fit into the queue: it stays idle.
+                // If a dropped chunk's deletions did not fit into the queue, its replicas would be left behind. So the chunk
+                // stays idle.
                 if !due.is_empty() && !manager.jobs.is_behind() && drop_chunks(&manager, &due).await.is_err()
                 {
                     return;
@@ -100,7 +101,7 @@ impl BackgroundJob for GarbageCollector {
     }
 }
 
-/// What dropping an idle chunk gives back on each of its daemons, in bytes.
+/// The bytes that dropping an idle chunk frees on each of its daemons.
 fn returned_by(manager: &ChunkManager, id: ChunkId) -> u64 {
     let chunk = replicas::read(manager, id).filter(|_| may_drop(manager, id));
     chunk.map_or(0, |chunk| chunk.committed)
@@ -110,7 +111,7 @@ fn may_drop(manager: &ChunkManager, id: ChunkId) -> bool {
     !is_held(manager, id) && !is_kept(manager, id)
 }
 
-/// What may be deleted or compacted now.
+/// Counts what could be deleted or compacted now.
 pub async fn survey(manager: &ChunkManager) -> FsResult<v1::GcReply> {
     let (kv, mut reply, mut after) = (manager.kv(), v1::GcReply::default(), ChunkId(0));
     let failed = |error: std::io::Error| store_failed("scanning for garbage to collect", &error);
@@ -141,7 +142,7 @@ async fn drop_chunks(manager: &ChunkManager, chunks: &[ChunkId]) -> Result<(), N
         }
     }
     let drop = v1::DropChunks { chunks: chunks.iter().map(|chunk| chunk.get()).collect() };
-    // The answer names those that were dropped: a chunk that got a user again in between stays.
+    // The response lists the dropped chunks. A chunk that gained a user meanwhile stays.
     let dropped = match manager.leader.master.system(system::Op::DropChunks(drop)).await? {
         Ok(system_answer::Body::Chunks(list)) => list.chunks,
         Ok(_) => Vec::new(),

@@ -34,7 +34,7 @@ pub enum Admission {
     AfterReport,
 }
 
-/// Judges an authenticated hello.
+/// Checks an authenticated hello.
 pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsResult<Admission> {
     if !hello.history.is_empty() && hello.history != manager.leader.history {
         let text = history::mismatch("chunk daemon", &hello.history, &manager.leader.history);
@@ -135,7 +135,7 @@ pub fn shared_addresses(nodes: &[NodeStatus]) -> Vec<String> {
     nodes.iter().filter_map(warning).collect()
 }
 
-/// The daemons that were refused lately, for `dfs status`: by address, the time since boot and the warning. Locked alone.
+/// Recently refused daemons, for `dfs status`: by address, the time since boot and the warning. A leaf lock.
 #[derive(Default)]
 pub struct Refusals(Mutex<BTreeMap<String, (Duration, String)>>);
 

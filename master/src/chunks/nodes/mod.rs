@@ -18,13 +18,13 @@ use tokio::time::Instant;
 /// Orders that wait to be sent to one daemon.
 const ORDER_QUEUE: usize = 256;
 
-/// Reports of failed appends that come within this time speak of one incident.
+/// Reports of failed appends within this time count as one incident.
 const INCIDENT: Duration = Duration::from_secs(2);
-/// For how long one incident makes a daemon doubted, and a second one makes it suspect and then distrusted.
+/// How long one incident makes a daemon doubted, and how long a second one makes it suspect and then distrusted.
 const DOUBT: Duration = Duration::from_secs(5);
 const SUSPICION: Duration = Duration::from_secs(3);
 const DISTRUST: Duration = Duration::from_secs(10);
-/// An incident is the second one when the first was not longer ago.
+/// An incident counts as repeated if the previous one began within this time.
 const MEMORY: Duration = Duration::from_secs(30);
 /// A daemon that clients complain about and that missed its last heartbeat is not doubted but suspect.
 const BEAT_MISSED: Duration = Duration::from_millis(HEARTBEAT_MS * 3 / 2);
@@ -38,8 +38,8 @@ pub enum OrderError {
     TimedOut,
     #[error("the daemon refused: {0}")]
     Refused(FsError),
-    /// It waited for its disk and gave up: that says nothing about a replica. A disk that stays so is reported as failed, with all that it
-    /// holds.
+    /// The daemon timed out waiting for its disk, which says nothing about the replica. If the disk stays slow, the daemon
+    /// reports it as failed, with all its replicas.
     #[error("the daemon's disk is too slow: {0}")]
     Slow(FsError),
 }
@@ -57,7 +57,7 @@ struct Node {
     link: Option<Link>,
     /// Time since boot at its last frame, or at the election.
     seen: Duration,
-    /// After how long a silence it is dead.
+    /// How long it may be silent before it counts as dead.
     dead_after: Duration,
     heartbeat: Option<Heartbeat>,
     /// The newest feature level that the process behind `link` supports.
@@ -68,12 +68,13 @@ struct Node {
     complaint: Option<Complaint>,
     /// Its first report since it attached is complete.
     reported: bool,
-    /// Chunks in its report that this cluster does not know. They are left alone.
+    /// Chunks in its report that this cluster does not know. They are ignored.
     unknown: u64,
 }
 
-/// A daemon that beats may still be out of a client's reach, or too slow. Leaving it out at the first complaint would cost
-/// new chunks a replica whenever a machine is busy; never leaving it out would make some clients fail for ever.
+/// Client reports of failed appends. A daemon that sends heartbeats may still be unreachable or too slow for a client. Excluding
+/// it at the first report would cost new chunks a replica whenever a machine is busy; never excluding it would fail some clients
+/// for ever.
 #[derive(Clone, Copy, Debug)]
 struct Complaint {
     /// When the incident began.
@@ -92,7 +93,7 @@ pub struct Attached {
 pub struct Space {
     pub total: u64,
     pub free: u64,
-    /// What chunks take.
+    /// Bytes used by chunks.
     pub chunks: u64,
 }
 
@@ -112,7 +113,7 @@ struct Table {
 }
 
 impl Nodes {
-    /// At an election: the daemons that ever registered, none of them attached yet. After a silence of `dead_after` one is dead.
+    /// The registry at an election: all registered daemons, none attached yet. A daemon is dead after a silence of `dead_after`.
     pub fn new(clock: Arc<dyn Clock>, rows: Vec<NodeRow>, now: Duration, dead_after: Duration) -> Self {
         let nodes = rows.into_iter().map(|row| (NodeId(row.node), Node::new(row, now, dead_after))).collect();
         let table = Table { nodes, next_order: 1, next_generation: 1 };
@@ -123,7 +124,7 @@ impl Nodes {
         self.map.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a process may attach as this daemon: not while another process is doing so.
+    /// Checks that a process may attach as this daemon: no other live process may be attached under its id.
     pub fn admit(&self, node: NodeId, instance: u64) -> Result<(), FsError> {
         let now = self.clock.boot();
         let table = self.table();
@@ -144,7 +145,7 @@ impl Nodes {
         self.table().nodes.entry(NodeId(row.node)).or_insert_with(|| Node::new(row, now, self.dead_after));
     }
 
-    /// A daemon's stream begins; an older stream of it is over.
+    /// Attaches a daemon's new stream, which replaces any older one.
     pub fn attach(&self, row: NodeRow, instance: u64, max_level: FeatureLevel) -> Attached {
         let now = self.clock.boot();
         let (sender, orders) = mpsc::channel(ORDER_QUEUE);
@@ -153,7 +154,7 @@ impl Nodes {
         table.next_generation += 1;
         let id = NodeId(row.node);
         let node = table.nodes.entry(id).or_insert_with(|| Node::new(row.clone(), now, self.dead_after));
-        // What was read of it may be older than what was decided since.
+        // `row` may have been read before the latest drain or undrain.
         node.row = NodeRow { draining: node.row.draining, ..row };
         node.seen = now;
         (node.unknown, node.reported, node.max_level) = (0, false, max_level);
@@ -163,7 +164,7 @@ impl Nodes {
         Attached { generation, orders }
     }
 
-    /// A daemon's stream ended: orders on their way are not answered.
+    /// Detaches a daemon's stream. Its orders in flight get no response.
     pub fn detach(&self, node: NodeId, generation: u64) {
         if let Some(node) = self.table().nodes.get_mut(&node)
             && node.link.as_ref().is_some_and(|link| link.generation == generation)
@@ -173,13 +174,13 @@ impl Nodes {
         self.links.send_modify(|links| *links += 1);
     }
 
-    /// Ends every daemon's stream: they come back, and say what they have.
+    /// Ends every daemon's stream, so that the daemons reconnect and send full chunk reports.
     pub fn detach_all(&self) {
         self.table().nodes.values_mut().for_each(|node| node.link = None);
         self.links.send_modify(|links| *links += 1);
     }
 
-    /// A sign of life, perhaps with news of its space. False: another stream of this daemon has taken over.
+    /// Records a frame from a daemon, and its free space if there is a heartbeat. False: a newer stream has taken over.
     pub fn seen(&self, node: NodeId, generation: u64, heartbeat: Option<Heartbeat>) -> bool {
         let now = self.clock.boot();
         let mut table = self.table();
@@ -201,7 +202,7 @@ impl Nodes {
         true
     }
 
-    /// A client could not append to this daemon.
+    /// Records that a client could not append to this daemon.
     pub fn suspect(&self, node: NodeId) {
         let now = self.clock.boot();
         if let Some(node) = self.table().nodes.get_mut(&node) {
@@ -214,7 +215,7 @@ impl Nodes {
         }
     }
 
-    /// Everything that the daemon has was compared with what it should have.
+    /// Records that the daemon's full chunk report has been reconciled.
     pub fn reported(&self, node: NodeId) {
         if let Some(node) = self.table().nodes.get_mut(&node) {
             node.reported = true;
@@ -228,7 +229,7 @@ impl Nodes {
         }
     }
 
-    /// The daemon carried out an order, or could not.
+    /// Delivers a daemon's response to an order.
     pub fn done(&self, node: NodeId, generation: u64, done: OrderDone) {
         let waiting = self
             .table()
@@ -238,13 +239,13 @@ impl Nodes {
             .filter(|link| link.generation == generation)
             .and_then(|link| link.pending.remove(&done.id));
         if let Some(waiting) = waiting {
-            // Whoever gave the order may have stopped waiting.
+            // The caller may have stopped waiting.
             let _late = waiting.send(done);
         }
     }
 
-    /// Gives an order and waits for it to be carried out. A daemon that is away is waited for, one that is gone is not.
-    /// An order whose stream breaks is given again: all orders may be repeated.
+    /// Sends an order and waits for the result. Waits for a detached daemon to return, unless it is gone. If the stream breaks,
+    /// the order is sent again: all orders are idempotent.
     pub async fn order(
         &self,
         term: u64,
@@ -259,7 +260,7 @@ impl Nodes {
                 if self.is_gone(node) {
                     return Err(OrderError::Away);
                 }
-                // Looks again once a second: a daemon goes without anything happening.
+                // Poll once a second: no event signals that a daemon is gone.
                 let look = deadline.min(Instant::now() + Duration::from_secs(1));
                 match tokio::time::timeout_at(look, links.changed()).await {
                     Ok(_) => {}
@@ -282,7 +283,7 @@ impl Nodes {
                 }
                 Ok(Some(done)) => return Ok(done),
                 Ok(None) => {
-                    // The stream broke. Its end is noted in a moment: do not spin until then.
+                    // The stream broke and will be detached in a moment. Do not spin until then.
                     let soon = deadline.min(Instant::now() + Duration::from_millis(50));
                     let _noted_or_not = tokio::time::timeout_at(soon, links.changed()).await;
                 }
@@ -320,14 +321,13 @@ impl Nodes {
         self.table().nodes.get(&node).is_some_and(|node| node.link.is_some())
     }
 
-    /// Whether a daemon can be relied on. One that nobody knows is dead.
+    /// A daemon's health. An unknown daemon is dead.
     pub fn health(&self, node: NodeId) -> Health {
         let now = self.clock.boot();
         self.table().nodes.get(&node).map_or(Health::Dead, |node| node.health(now))
     }
 
-    /// Whether nobody waits for a daemon any more: it has been silent for a while, though what it has may still count. So is one that
-    /// nobody knows.
+    /// Whether a daemon is unknown, or has been silent too long to wait for. Its replicas may still count.
     pub fn is_gone(&self, node: NodeId) -> bool {
         let now = self.clock.boot();
         let gone = Duration::from_millis(NODE_DEAD_MS);
@@ -339,7 +339,7 @@ impl Nodes {
         self.candidates_for(ByteLen(0))
     }
 
-    /// The same for a chunk that needs so much room to begin with.
+    /// The candidates for a chunk that initially needs `least` bytes.
     pub fn candidates_for(&self, least: ByteLen) -> Vec<Candidate> {
         let now = self.clock.boot();
         let table = self.table();
@@ -356,9 +356,9 @@ impl Nodes {
             .collect()
     }
 
-    /// Whether all daemons that take chunks have said that they have less room than this. One that was there lately counts, too:
-    /// it may come back before whoever writes gives up.
-    /// With a `quorum` above 1 it suffices that fewer daemons than that have space.
+    /// Whether all daemons that take chunks have reported less free space than `least`. A recently seen daemon counts too,
+    /// because it may return before the writer gives up. With a `quorum` above 1 it suffices that fewer daemons than that have
+    /// space.
     pub fn are_full(&self, least: ByteLen, quorum: usize) -> bool {
         let now = self.clock.boot();
         let gone = Duration::from_millis(OPERATION_MS);
@@ -372,12 +372,12 @@ impl Nodes {
         taking.peek().is_some() && taking.filter(|node| !is_full(node)).count() < quorum
     }
 
-    /// How many daemons are registered and not drained, whether this leader has heard from them or not.
+    /// How many daemons are registered and not drained, whether or not they have attached to this leader.
     pub fn registered(&self) -> usize {
         self.table().nodes.values().filter(|node| !node.row.draining).count()
     }
 
-    /// The daemons that hold a chunk's replicas. One that nobody knows is dead.
+    /// The daemons that hold a chunk's replicas. An unknown daemon is dead.
     pub fn holders(&self, chunk: &v1::ChunkState) -> Vec<Holder> {
         let now = self.clock.boot();
         let table = self.table();
@@ -397,8 +397,8 @@ impl Nodes {
         chunk.nodes.iter().map(holder).collect()
     }
 
-    /// A daemon is about to have so many bytes more, or fewer: its free space counts as that until its next heartbeat says what
-    /// it is. Else all that is decided between two heartbeats would choose the same emptiest daemon, and overfill it.
+    /// Adjusts a daemon's free space, until its next heartbeat, for bytes that it is about to store or delete. Otherwise all
+    /// decisions between two heartbeats would choose the same emptiest daemon and overfill it.
     pub fn expect(&self, node: NodeId, more: i64) {
         let mut table = self.table();
         if let Some(beat) = table.nodes.get_mut(&node).and_then(|node| node.heartbeat.as_mut()) {
@@ -406,12 +406,12 @@ impl Nodes {
         }
     }
 
-    /// Where a daemon is reached.
+    /// A daemon's address.
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.table().nodes.get(&node).map(|node| node.row.address.clone())
     }
 
-    /// A daemon is drained, or is not any more.
+    /// Sets whether a daemon is being drained.
     pub fn set_draining(&self, node: NodeId, draining: bool) {
         if let Some(node) = self.table().nodes.get_mut(&node) {
             node.row.draining = draining;
@@ -423,12 +423,12 @@ impl Nodes {
         self.table().nodes.remove(&node);
     }
 
-    /// Learns of daemons that come and go.
+    /// Subscribes to attaches and detaches.
     pub fn links(&self) -> watch::Receiver<u64> {
         self.links.subscribe()
     }
 
-    /// Fills in where a daemon is; how it does.
+    /// Fills in a replica's address and host. Returns its daemon's health.
     pub fn locate(&self, replica: &mut v1::Replica) -> Health {
         let now = self.clock.boot();
         let table = self.table();
@@ -453,7 +453,7 @@ impl Nodes {
         space
     }
 
-    /// Every daemon for `dfs status`, with the number of chunks that are not known and the directories that failed.
+    /// Every daemon for `dfs status`, with its number of unknown chunks and its failed directories.
     pub fn status(&self) -> Vec<(NodeStatus, u64, Vec<String>)> {
         let now = self.clock.boot();
         let table = self.table();
@@ -534,8 +534,8 @@ impl Node {
     }
 }
 
-/// The free space of a daemon, for a chunk that needs so much to begin with. A chunk lies in one directory: what is left in many
-/// adds up to nothing if none of them takes it.
+/// A daemon's free space for a chunk that initially needs `least` bytes. A chunk lives in one directory, so the result is zero if
+/// no single directory has that much.
 fn free_for(beat: &Heartbeat, least: ByteLen) -> ByteLen {
     let takes = |dir: &v1::DirState| !dir.failed && dir.free_bytes >= least.get();
     ByteLen(if beat.dirs.is_empty() || beat.dirs.iter().any(takes) { beat.free_bytes } else { 0 })

@@ -19,54 +19,54 @@ use dfs_proto::v1::ChunkState;
 use dfs_proto::{ByteLen, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// By how many thousandths one daemon must be fuller than another before replicas are moved. Less would move replicas to and
-/// fro as files come and go.
+/// The difference in fill, in thousandths, above which replicas are rebalanced. A smaller one would move replicas back and forth
+/// as files come and go.
 const UNEVEN: u64 = 100;
 
-/// A daemon that is fuller than so many thousandths takes no replica only because its host or rack has none.
+/// Above this fill, in thousandths, a daemon gets no replica merely to spread a chunk over more hosts or racks.
 const NEARLY_FULL: u64 = 950;
 
-/// What is known against a replica that is listed.
+/// A known fault of a listed replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Flaw {
-    /// It is not there at all; otherwise it may still have good records.
+    /// The replica is missing. Otherwise it may still have good records.
     pub missing: bool,
-    /// It is not damaged, but its disk hangs: if that goes on, it may be as good as before.
+    /// The replica is not corrupt, but its disk hangs. It may be intact if the disk recovers.
     pub away: bool,
-    /// Its daemon could not make it anew: another one has to.
+    /// Its daemon failed to rebuild it, so the chunk must be re-replicated elsewhere.
     pub hopeless: bool,
 }
 
 /// What to do with a chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Have `to` make a replica from those of `sources`, the best first. `anew`: in place of one that is damaged.
+    /// Copy the chunk to `to` from `sources`, best first. `anew`: the copy replaces a corrupt replica.
     Copy { to: NodeId, sources: Vec<NodeId>, anew: bool },
-    /// Let a replica count no more, relying on others; its daemon may delete it then.
+    /// Remove a replica from the list, relying on those of `relied`. Its daemon may then delete it.
     Drop { node: NodeId, relied: Vec<NodeId> },
     /// Nothing to do, or nothing that can be done now.
     Nothing,
 }
 
-/// How far a chunk is from what it should be.
+/// The repair priority of a chunk, most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Urgency {
-    /// It has so many good replicas, too few.
+    /// It is under-replicated, with this many good replicas.
     Lacking(u32),
-    /// So has one that no file uses, and that is only kept for a backup: it waits for those that files use.
+    /// The same for a chunk that is kept only for a backup. Chunks that files use go first.
     Kept(u32),
-    /// It has enough, and others besides.
+    /// It has enough good replicas, and surplus ones.
     Untidy,
-    /// Two share a host or a rack, and need not.
+    /// Two replicas share a host or a rack unnecessarily.
     Close,
-    /// One is on a daemon that is much fuller than another.
+    /// A replica is on a daemon that is much fuller than another.
     Uneven,
 }
 
-/// A chunk's replicas, sorted out.
+/// A chunk's replicas, with their health and known faults.
 pub struct Replicas<'a> {
     wanted: usize,
-    /// A file has bytes of it.
+    /// A file has data in the chunk.
     used: bool,
     length: ByteLen,
     holders: &'a [Holder],
@@ -74,7 +74,7 @@ pub struct Replicas<'a> {
 }
 
 impl<'a> Replicas<'a> {
-    /// The replicas of a sealed chunk; `flaws`: what is known against some.
+    /// The replicas of a sealed chunk; `flaws`: their known faults.
     #[must_use]
     pub fn new(chunk: &ChunkState, holders: &'a [Holder], flaws: &'a BTreeMap<NodeId, Flaw>) -> Self {
         let wanted = usize::try_from(chunk.wanted_replicas.max(1)).unwrap_or(usize::MAX);
@@ -102,13 +102,13 @@ impl<'a> Replicas<'a> {
         self.holders.iter().any(|holder| holder.node == node)
     }
 
-    /// Whether no further replica can be listed: what was copied would count for nothing.
+    /// Whether the replica list is full, so that a further copy could not be listed.
     fn is_full(&self) -> bool {
         self.holders.len() >= REPLICAS_MAX as usize
     }
 
-    /// One that is not good goes before there is another one in its place, as both cannot be listed. First that of a dead daemon, last one that
-    /// others can be copied from.
+    /// Drops a replica that is not good, because the full list cannot hold both it and its replacement. A dead daemon's replica
+    /// goes first, and one that can serve as a source last.
     fn make_room(&self) -> Step {
         let others = self.holders.iter().filter(|holder| !self.is_good(holder));
         let least = others.min_by_key(|holder| {
@@ -144,13 +144,13 @@ impl<'a> Replicas<'a> {
         self.solid().iter().any(|solid| *solid != node)
     }
 
-    /// The daemons that are up and have good replicas, this one left out.
+    /// The daemons other than `node` that are up and have good replicas.
     #[must_use]
     pub fn relied_without(&self, node: NodeId) -> Vec<NodeId> {
         self.solid().into_iter().filter(|solid| *solid != node).collect()
     }
 
-    /// How much a chunk needs a step; None: it is as it should be.
+    /// The chunk's repair priority; None: it needs no repair.
     #[must_use]
     pub fn urgency(&self) -> Option<Urgency> {
         let good = self.good();
@@ -188,9 +188,9 @@ impl<'a> Replicas<'a> {
         }
     }
 
-    /// Where one of the replicas, all of them solid, is to be moved, and how urgent that is: to the emptiest daemon of another
-    /// host or rack if two share theirs, else to the emptiest one if the replica that would then be needed least is on a much
-    /// fuller one.
+    /// The target and priority of a rebalancing move; all replicas must be solid. If two replicas share a host or rack, the
+    /// target is the emptiest daemon of another one. Otherwise it is the emptiest daemon, provided that the replica to be dropped
+    /// afterwards is on a much fuller one.
     #[must_use]
     pub fn better_place(&self, candidates: &[Candidate]) -> Option<(NodeId, Urgency)> {
         if self.solid().len() != self.holders.len() || self.is_full() {
@@ -218,7 +218,7 @@ impl<'a> Replicas<'a> {
             let least = dispensable(self, &with)?;
             let left = with.iter().find(|holder| holder.node == least)?;
             let after = spread(with.iter().filter(|holder| holder.node != least));
-            // No move undoes what another kind was made for: they come to an end.
+            // No move undoes the gain of the other kind of move, so rebalancing terminates.
             let urgency = if after > now && self.parts(candidate, now) {
                 Urgency::Close
             } else if after == now && candidate.fill() + UNEVEN < left.fill {
@@ -231,7 +231,7 @@ impl<'a> Replicas<'a> {
         better.into_iter().filter_map(moves).min_by_key(|(_, urgency)| *urgency)
     }
 
-    /// Whether a daemon with enough room is of a host or a rack that has no replica, while some share theirs.
+    /// Whether a daemon has enough space and is on a host or in a rack without a replica, while some replicas share theirs.
     fn parts(&self, candidate: &Candidate, (hosts, racks): (usize, usize)) -> bool {
         let is_new = |same: fn(&Domain, &Domain) -> bool| {
             !self.holders.iter().any(|holder| same(&holder.domain, &candidate.domain))
@@ -242,7 +242,7 @@ impl<'a> Replicas<'a> {
             && candidate.fill() < NEARLY_FULL
     }
 
-    /// Whether a daemon has room for all of it.
+    /// Whether a daemon has space for the whole chunk.
     fn fits(&self, candidate: &Candidate) -> bool {
         candidate.free.get() >= self.length.get().saturating_add(RECORD_MAX as u64)
     }
@@ -263,11 +263,11 @@ impl<'a> Replicas<'a> {
             self.flaws.get(&holder.node).is_some_and(|flaw| !flaw.hopeless) && may(holder.node)
         };
         let (to, anew) = match self.holders.iter().find(mendable) {
-            // One that is good after all is left as it is.
+            // A replica whose disk only hung is kept if it proves intact.
             Some(holder) => (holder.node, self.flaws.get(&holder.node).is_none_or(|flaw| !flaw.away)),
             None => (self.place(candidates, placement, capacity, random).ok()?, false),
         };
-        // The one that is made anew looks at what it has itself.
+        // The target is not listed as a source: it reads its own replica anyway.
         let sources: Vec<NodeId> =
             sources.into_iter().map(|holder| holder.node).filter(|node| *node != to).collect();
         let own = self.flaws.get(&to).is_some_and(|flaw| !flaw.missing);
@@ -282,7 +282,7 @@ impl<'a> Replicas<'a> {
         random: &mut dyn FnMut() -> u64,
     ) -> Result<NodeId, NoPlace> {
         let listed = |candidate: &&Candidate| self.holders.iter().any(|holder| holder.node == candidate.node);
-        // Placement asks for room to begin with: one that has no more would be chosen again and again.
+        // Placement only requires space for the first record. A daemon without more would be chosen again and again.
         let takes = |candidate: &&Candidate| !listed(candidate) && self.fits(candidate);
         let others: Vec<Candidate> = candidates.iter().filter(takes).cloned().collect();
         let good = self.holders.iter().filter(|holder| self.is_good(holder));
@@ -292,7 +292,7 @@ impl<'a> Replicas<'a> {
     }
 }
 
-/// On how many hosts and in how many racks replicas are.
+/// The number of distinct hosts and racks among the replicas.
 fn spread<'h>(holders: impl Iterator<Item = &'h Holder> + Clone) -> (usize, usize) {
     let hosts: BTreeSet<&str> = holders.clone().map(|holder| holder.domain.host.as_str()).collect();
     let racks: BTreeSet<&str> = holders.map(|holder| holder.domain.rack.as_str()).collect();
@@ -334,7 +334,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
     const CAPACITY: ByteLen = ByteLen(64 << 20);
 
-    /// A small cluster: what is true of each daemon, and which hold the chunk.
+    /// A small cluster: the state of each daemon, and which ones hold the chunk.
     #[derive(Clone, Debug)]
     struct World {
         nodes: Vec<Candidate>,
@@ -456,7 +456,7 @@ mod tests {
         assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2, 3, 4]) });
         world.node(2).health = Health::Suspect;
         assert_eq!(world.step(), Step::Nothing);
-        // Nor on a daemon that has not said what it has.
+        // Nor does a drop rely on a daemon that has not sent its chunk report.
         let mut world = World::new(3, &[1, 2], 1);
         world.silent.insert(NodeId(1));
         assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2]) });
@@ -473,7 +473,7 @@ mod tests {
         assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3, 2]), anew: true });
         world.flaw(2, true);
         assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3]), anew: true });
-        // It may be back by then.
+        // The hung disk may have recovered by then.
         world.flaws.insert(NodeId(1), Flaw { missing: false, away: true, hopeless: false });
         assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3]), anew: false });
     }
@@ -573,12 +573,12 @@ mod tests {
         let mut moved = world.clone();
         moved.carry_out(&copy);
         assert_eq!(moved.step(), Step::Drop { node: NodeId(2), relied: nodes(&[1, 3, 4]) });
-        // Not where it would share a host with one that stays; in the place of one it would share it with, it may.
+        // A move must not put two replicas on one host, but it may replace the replica on the target's host.
         world.node(4).domain.host = "host1".to_owned();
         assert_eq!(world.step(), Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
         world.node(1).free = ByteLen(1850 << 20);
         assert_eq!(world.step(), Step::Nothing, "the one that shares its host is as empty");
-        // Nor for little.
+        // A small imbalance causes no move.
         let mut world = World::new(4, &[1, 2, 3], 3);
         world.node(4).free = ByteLen(GIB + (200 << 20));
         assert_eq!(world.step(), Step::Nothing);
@@ -606,8 +606,8 @@ mod tests {
     }
 
     proptest! {
-        /// Steps come to an end, none lowers the number of solid replicas below what is wanted, none gives up the last
-        /// readable one, and at the end nothing that could be done is left.
+        /// The steps terminate. None lowers the number of solid replicas below the replication factor or drops the last readable
+        /// one, and at the end no possible repair is left.
         #[test]
         fn steps_only_make_it_better_and_end(mut world in world()) {
             let solid = |world: &World| {

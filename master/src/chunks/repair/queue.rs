@@ -12,17 +12,17 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The most chunks that wait. The least urgent ones that do not fit are found again by the census.
+/// The most queued chunks. The least urgent ones overflow, and the chunk scanner finds them again.
 const WAITING_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
-/// Of how many chunks the next step is worked out before it is seen that no daemon can take a copy now.
+/// How many chunks are planned before the job concludes that no daemon can take a copy now.
 const TRIES: usize = 32;
-/// How long a chunk is left alone that could not be copied.
+/// The backoff after a failed copy.
 const REST: Duration = Duration::from_secs(10);
-/// After how long a daemon that could not make its replica anew is asked again: its disk may have room by now.
+/// The delay before a daemon that failed to rebuild its replica is asked again: its disk may have space by then.
 const HOPELESS: Duration = Duration::from_secs(60);
-/// How often a chunk is asked for that somebody else has claimed.
+/// The retry interval for a chunk that another job has claimed.
 const CLAIM_RETRY: Duration = Duration::from_millis(50);
-/// Over how long the rate is measured.
+/// The window over which the copy rate is measured.
 const RATE_OVER: Duration = Duration::from_secs(10);
 
 /// The repair queue and the known replica faults, behind one leaf lock. A new leader rebuilds them from the daemons' reports and
@@ -38,22 +38,22 @@ pub(super) struct RepairQueue {
     pub(super) waiting: BTreeSet<(Urgency, ChunkId)>,
     urgency: BTreeMap<ChunkId, Urgency>,
     claimed: BTreeSet<ChunkId>,
-    /// Chunks that could not be copied, and until when they are left alone.
+    /// Chunks that could not be copied, and the end of their backoff.
     resting: BTreeMap<ChunkId, Duration>,
     flaws: BTreeMap<ChunkId, BTreeMap<NodeId, Flaw>>,
-    /// Replicas that were found hopeless, and until when they are taken to be: the oldest first.
+    /// Replicas that their daemons failed to rebuild, and when that mark expires, oldest first.
     hopeless: VecDeque<(Duration, ChunkId, NodeId)>,
-    /// Copies that each daemon makes now.
+    /// The copies in flight to each daemon.
     busy: BTreeMap<NodeId, usize>,
     copied: u64,
     copied_bytes: u64,
     failed: u64,
-    /// When lately how many bytes were copied.
+    /// The time and size of recent copies.
     lately: VecDeque<(Duration, u64)>,
     pub(super) closed: bool,
 }
 
-/// How far repair is.
+/// Repair progress.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub waiting: u64,
@@ -67,7 +67,7 @@ pub struct Progress {
     pub flaws: u64,
 }
 
-/// Nobody else changes the chunk's replicas while this lives.
+/// While this guard lives, no other job changes the chunk's replicas.
 pub struct Claim<'a> {
     repairs: &'a Repairs,
     chunk: ChunkId,
@@ -91,7 +91,7 @@ impl Repairs {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Claims a chunk once nobody else does; None when that takes too long.
+    /// Claims a chunk, waiting for another claim to end; None at the deadline.
     pub async fn claimed(&self, chunk: ChunkId, deadline: Instant) -> Option<Claim<'_>> {
         loop {
             if let Some(claim) = self.claim(chunk) {
@@ -105,14 +105,14 @@ impl Repairs {
         }
     }
 
-    /// Claims a chunk; None while somebody else does.
+    /// Claims a chunk; None if it is already claimed.
     pub fn claim(&self, chunk: ChunkId) -> Option<Claim<'_>> {
-        // Not `then_some`: a claim that is made in vain would end the other one.
+        // Not `then_some`: it would build and drop a guard, which releases the other job's claim.
         let free = self.inner().claimed.insert(chunk);
         free.then(|| Claim { repairs: self, chunk })
     }
 
-    /// A chunk is to be looked at.
+    /// Queues a chunk, unless it is in backoff.
     pub fn add(&self, chunk: ChunkId, urgency: Urgency, now: Duration) {
         let mut inner = self.inner();
         match inner.resting.get(&chunk) {
@@ -136,7 +136,7 @@ impl Repairs {
         self.wake.notify_one();
     }
 
-    /// A replica is damaged or not there. True: that is news.
+    /// Records that a replica is corrupt or missing. True: that was not known.
     pub fn flawed(&self, chunk: ChunkId, node: NodeId, missing: bool) -> bool {
         let mut inner = self.inner();
         let flaws = inner.flaws.entry(chunk).or_default();
@@ -145,24 +145,24 @@ impl Repairs {
         flaws.insert(node, flaw) != Some(flaw)
     }
 
-    /// The disk of a replica hangs. What was known against it stays known.
+    /// Records that a replica's disk hangs. An already known fault is kept.
     pub fn hangs(&self, chunk: ChunkId, node: NodeId) {
         let away = Flaw { missing: false, away: true, hopeless: false };
         self.inner().flaws.entry(chunk).or_default().entry(node).or_insert(away);
     }
 
-    /// All that is known against a replica is that its disk hung.
+    /// Whether a replica's only known fault is that its disk hung.
     pub fn is_away(&self, chunk: ChunkId, node: NodeId) -> bool {
         let inner = self.inner();
         inner.flaws.get(&chunk).and_then(|flaws| flaws.get(&node)).is_some_and(|flaw| flaw.away)
     }
 
-    /// What is known against a chunk's replicas.
+    /// The known faults of a chunk's replicas.
     pub fn flaws(&self, chunk: ChunkId) -> BTreeMap<NodeId, Flaw> {
         self.inner().flaws.get(&chunk).cloned().unwrap_or_default()
     }
 
-    /// How many replicas of each daemon something is known against.
+    /// The number of faulty replicas on each daemon.
     pub fn flaws_by_node(&self) -> BTreeMap<NodeId, u64> {
         let mut count = BTreeMap::new();
         for node in self.inner().flaws.values().flat_map(BTreeMap::keys) {
@@ -171,14 +171,14 @@ impl Repairs {
         count
     }
 
-    /// A daemon has a replica that was thought to be missing, or whose disk hung.
+    /// Clears the fault of a replica that was thought missing or whose disk hung, because its daemon has it.
     pub fn is_there(&self, chunk: ChunkId, node: NodeId) {
         if self.flaws(chunk).get(&node).is_some_and(|flaw| flaw.missing || flaw.away) {
             self.mended(chunk, node);
         }
     }
 
-    /// Nothing is known against a replica any more: it was made anew, dropped, or found good.
+    /// Clears a replica's fault: it was rebuilt, dropped, or found good.
     pub fn mended(&self, chunk: ChunkId, node: NodeId) {
         let mut inner = self.inner();
         if let Some(flaws) = inner.flaws.get_mut(&chunk) {
@@ -189,7 +189,7 @@ impl Repairs {
         }
     }
 
-    /// A daemon could not make its replica anew: for a while another one is asked.
+    /// Records that a daemon failed to rebuild its replica. For a while, repair chooses another daemon.
     pub(super) fn hopeless(&self, chunk: ChunkId, node: NodeId, now: Duration) {
         let mut inner = self.inner();
         if let Some(flaw) = inner.flaws.get_mut(&chunk).and_then(|flaws| flaws.get_mut(&node)) {
@@ -198,7 +198,7 @@ impl Repairs {
         }
     }
 
-    /// A daemon is back: what it could not do before it may be able to do now.
+    /// Clears the backoffs when a daemon reattaches: copies that failed may succeed now.
     pub fn returned(&self, node: NodeId) {
         let mut inner = self.inner();
         inner.resting.clear();
@@ -209,20 +209,20 @@ impl Repairs {
         }
     }
 
-    /// The most urgent chunks that nobody has claimed.
+    /// The most urgent unclaimed chunks.
     pub(super) fn first(&self) -> Vec<ChunkId> {
         let inner = self.inner();
         let free = inner.waiting.iter().filter(|(_, chunk)| !inner.claimed.contains(chunk));
         free.take(TRIES).map(|(_, chunk)| *chunk).collect()
     }
 
-    /// Nothing can be done for a chunk: it is left alone for a while.
+    /// Backs off from a chunk for which nothing can be done now.
     pub(super) fn rest(&self, chunk: ChunkId, now: Duration) {
         self.forget(chunk);
         self.inner().resting.insert(chunk, now + REST);
     }
 
-    /// A chunk was dropped: nothing about it matters any more.
+    /// Removes all state of a dropped chunk.
     pub fn dropped(&self, chunk: ChunkId) {
         self.forget(chunk);
         let mut inner = self.inner();
@@ -230,7 +230,7 @@ impl Repairs {
         inner.resting.remove(&chunk);
     }
 
-    /// Once in a while: what was left alone long enough is not remembered for ever, and what was hopeless is tried again.
+    /// Periodic cleanup: removes expired backoffs, and lets daemons retry the replicas that they failed to rebuild.
     pub fn tidy(&self, now: Duration) {
         let mut inner = self.inner();
         inner.resting.retain(|_, until| *until > now);
@@ -256,7 +256,7 @@ impl Repairs {
         *self.inner().busy.entry(node).or_default() += 1;
     }
 
-    /// A copy ended; of how many bytes, if it was made.
+    /// Records the end of a copy. `bytes`: its size, if it succeeded.
     pub(super) fn end(&self, chunk: ChunkId, node: NodeId, now: Duration, bytes: Option<u64>) {
         let mut inner = self.inner();
         if let Some(copies) = inner.busy.get_mut(&node) {
@@ -276,7 +276,7 @@ impl Repairs {
             }
             None => {
                 inner.failed += 1;
-                // Where it is hopeless another daemon is asked at once, while that is known.
+                // If the daemon cannot rebuild the replica, try another one at once, before that mark expires.
                 if !inner.is_hopeless(chunk, node) {
                     inner.resting.insert(chunk, now + REST);
                 }
@@ -284,7 +284,7 @@ impl Repairs {
         }
     }
 
-    /// How far repair is.
+    /// Repair progress.
     pub fn progress(&self, now: Duration) -> Progress {
         let inner = self.inner();
         let lately = inner.lately.iter().filter(|(then, _)| *then + RATE_OVER >= now);

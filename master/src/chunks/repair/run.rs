@@ -21,11 +21,11 @@ use tokio::time::Instant;
 
 /// The most steps carried out at once; how many of them are copies depends on the number of daemons.
 const STEPS_AT_ONCE: usize = 256;
-/// How many chunks may wait when one that is merely in an uneven place is added.
+/// A rebalancing move is queued only while the queue is shorter than this.
 const MOVES_MAX: usize = 64;
-/// How many times in a row that many are looked at.
+/// The most batches of queued chunks that are examined in a row.
 const ROUNDS: usize = 8;
-/// How often it is looked whether a daemon that is copying still lives.
+/// How often the job checks that a copying daemon is still alive.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// The job that copies and drops replicas.
@@ -61,8 +61,8 @@ impl BackgroundJob for Repairer {
     }
 }
 
-/// The next thing to do. Chunks that need nothing, or for which nothing can be done, leave the queue: the census finds them
-/// again. Those for which every daemon is busy stay.
+/// The next step. Chunks that need nothing, or for which nothing can be done, leave the queue: the chunk scanner finds them
+/// again. Chunks whose possible targets are all busy stay.
 fn next(manager: &ChunkManager) -> Option<(ChunkState, Claim<'_>, Step)> {
     let repairs = &manager.repairs;
     let candidates = manager.nodes.candidates();
@@ -77,12 +77,12 @@ fn next(manager: &ChunkManager) -> Option<(ChunkState, Claim<'_>, Step)> {
             return step;
         }
     }
-    // There may be very many of which nothing is to be done: copies that are being made are looked at in between.
+    // Very many chunks may need nothing. Return, so that the running copies are polled in between.
     repairs.wake.notify_one();
     None
 }
 
-/// Goes through the most urgent chunks: a step, and whether any of them left the queue without one.
+/// Examines the most urgent chunks. Returns a step, and whether any chunk left the queue without one.
 fn first_step<'a>(
     manager: &'a ChunkManager,
     candidates: &[Candidate],
@@ -106,7 +106,8 @@ fn first_step<'a>(
                     && replicas.next(candidates, &*manager.placement, capacity, &mut random) != Step::Nothing;
                 if !busy {
                     match replicas.urgency() {
-                        // The census comes by sooner than anything about it changes, and there may be many.
+                        // Back off: the chunk scanner would requeue it before anything changes, and there may be many such
+                        // chunks.
                         Some(_) => repairs.rest(id, manager.now()),
                         None => repairs.forget(id),
                     }
@@ -114,7 +115,7 @@ fn first_step<'a>(
                 }
             }
             step => {
-                // Somebody else may have claimed it this very moment; it is looked at again then.
+                // Another job may have just claimed it. It is then examined again later.
                 let Some(claim) = repairs.claim(id) else { continue };
                 repairs.forget(id);
                 return (Some((chunk, claim, step)), forgotten);
@@ -124,10 +125,10 @@ fn first_step<'a>(
     (None, forgotten)
 }
 
-/// A sealed chunk with bytes that are needed, as applied.
+/// The applied state of a chunk, if it is sealed and has bytes that are needed.
 fn sealed(manager: &ChunkManager, id: ChunkId) -> Option<ChunkState> {
-    // Files may be about to move into one that was made for them: until then a single replica is wanted of it.
-    // This is looked at before the chunk is read: if it is over, what is read is what the files want.
+    // Files may be about to move into a rewritten chunk; until then its replication factor is 1. Check this before reading the
+    // chunk: if the rewrite is over, the factor that is read is that of the files.
     let is_busy = manager.compactions.is_busy(id);
     let needed = |chunk: &ChunkState| {
         let awaits_files = chunk.live == 0 && is_busy;
@@ -165,7 +166,8 @@ async fn carry_out(
     Ok(())
 }
 
-/// Has a daemon make a replica, at most `limit` bytes of it a second (0: no limit). Bounded by its length and the daemon's life.
+/// Orders a daemon to copy a chunk, at most `limit` bytes a second (0: no limit). The wait ends after a time that depends on the
+/// length, or when the daemon is gone.
 pub async fn copy(
     manager: &ChunkManager,
     chunk: &ChunkState,
@@ -201,13 +203,13 @@ pub async fn copy(
     }
 }
 
-/// Whether a daemon made no replica because its disk has failed or is full. Sources that fail are not its fault.
+/// Whether a copy failed because the target's disk has failed or is full, rather than because of a source.
 pub fn is_disk_fault(error: &OrderError) -> bool {
     let OrderError::Refused(error) = error else { return false };
     matches!(error.code, ErrorCode::ErrorIo | ErrorCode::ErrorNoSpace)
 }
 
-/// How long something may take that moves so many bytes, at most `limit` of them a second (0: no limit) together with others.
+/// The timeout for moving `bytes`, with a bandwidth of `limit` bytes a second (0: no limit) shared with other copies.
 pub fn bytes_wait(bytes: u64, limit: u64) -> Duration {
     let slowest = match limit {
         0 => SLOWEST_COPY,
@@ -216,7 +218,7 @@ pub fn bytes_wait(bytes: u64, limit: u64) -> Duration {
     Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(bytes / slowest)
 }
 
-/// Orders something that takes a while. Bounded by that, and by the daemon's life.
+/// Sends a long-running order. Waits at most `wait`, and only until the daemon is gone.
 pub async fn order_within(
     manager: &ChunkManager,
     to: NodeId,
@@ -235,13 +237,13 @@ pub async fn order_within(
     }
 }
 
-/// A daemon has a whole replica: it counts. True: the chunk is to be looked at again.
+/// Lists a daemon's complete replica. True: the chunk must be examined again.
 async fn count(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Result<bool, NotLeading> {
     let id = ChunkId(chunk.chunk);
     if !chunk.nodes.contains(&node.get()) {
         let add = v1::AddReplica { chunk: chunk.chunk, node: node.get() };
         if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await? {
-            // The chunk may have been dropped meanwhile; what was copied is found by the next report.
+            // The chunk may have been dropped meanwhile. The next chunk report finds the copy.
             tracing::info!(chunk = %id, node = hex(node), %error, "a replica was created but not counted");
             manager.jobs.add(Job::Delete { node, chunk: id }, false);
             return Ok(false);
@@ -251,14 +253,14 @@ async fn count(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Resu
     Ok(true)
 }
 
-/// A replica counts no more, and its daemon is told. True: the chunk is to be looked at again.
+/// Removes a replica from the list and queues its deletion. True: the chunk must be examined again.
 async fn drop_replica(
     manager: &ChunkManager,
     id: ChunkId,
     node: NodeId,
     relied: &[NodeId],
 ) -> Result<bool, NotLeading> {
-    // They say that they have it, now; a seal of what is sealed changes nothing.
+    // Confirm that the remaining daemons have their replicas now. Sealing a sealed replica changes nothing.
     let asked = relied.iter().map(|other| replicas::is_there(manager, id, *other));
     if futures::future::join_all(asked).await.contains(&false) {
         if manager.repairs.flaws(id).is_empty() {
@@ -282,15 +284,15 @@ async fn drop_replica(
     Ok(true)
 }
 
-/// Queues a chunk if it is not as it should be.
+/// Queues a chunk if it needs repair.
 pub fn consider(manager: &ChunkManager, id: ChunkId) {
     if let Some(chunk) = sealed(manager, id) {
         consider_state(manager, &chunk, &[]);
     }
 }
 
-/// The same for a sealed chunk that was just read; also if one of its replicas should rather be on one of `candidates`.
-/// Returns false, and queues nothing, if repair has no source for it.
+/// The same for a sealed chunk that was just read. Also queues it if a replica should move to one of `candidates`. Returns false,
+/// and queues nothing, if repair has no source for it.
 pub fn consider_state(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
     let id = ChunkId(chunk.chunk);
     let (holders, flaws) = (manager.nodes.holders(chunk), manager.repairs.flaws(id));

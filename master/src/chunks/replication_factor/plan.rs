@@ -23,56 +23,56 @@ use std::io;
 /// Slices, extents and users read at once.
 const PAGE: usize = if cfg!(test) { 2 } else { 1024 };
 
-/// A file that is noted, and the version that the note was made at.
+/// A file with a pending replication change, and the version at which the change was recorded.
 pub type Noted = (InodeNo, u64);
 
-/// What came of looking at files. Those that are in neither list wait for a chunk to be sealed.
+/// The result of a review. Files in neither list wait for a chunk to be sealed.
 #[derive(Default, Debug)]
 pub struct Looked {
-    /// Every chunk of these is to have what they want, or more for a reason.
+    /// Every chunk of these files has the file's replication factor, or a higher one that another file needs.
     pub done: Vec<Noted>,
-    /// Chunks of these were told something.
+    /// Chunks of these files were given a new factor.
     pub told: Vec<Noted>,
 }
 
-/// What is to be done before it goes on.
+/// The work that the caller must do before the review continues.
 #[derive(Default, PartialEq, Debug)]
 pub struct Todo {
     /// At most [`WISHES_PER_COMMAND`].
     pub wishes: Vec<Wish>,
-    /// Open chunks that are to have fewer replicas.
+    /// Open chunks to seal, so that their factor can be lowered.
     pub seals: Vec<ChunkId>,
 }
 
-/// What is left to be done for a chunk, or for a file.
+/// The remaining work for a chunk or a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Left {
     Nothing,
-    /// It was told something, and is to be looked at again.
+    /// It was given a new factor, and must be reviewed again.
     Told,
-    /// It can be told nothing yet.
+    /// Its factor cannot be changed yet.
     Waits,
 }
 
-/// A look at files, one after the other.
+/// A review of files, one after the other.
 pub struct ReplicationReview<'f> {
     files: &'f [Noted],
-    /// How far it is in the first of them.
+    /// The position in the first file.
     from: ByteOffset,
     last: Option<ChunkId>,
     left: Left,
     looked: Looked,
     todo: Todo,
-    /// What `todo` tells chunks.
+    /// The factors that `todo` sets.
     told: BTreeMap<ChunkId, u32>,
-    /// Chunks of which somebody wants as many replicas as they are to have: that number, and how many had joined.
+    /// Chunks whose factor some file needs: that factor, and the chunk's `joined` count at the time.
     justified: BTreeMap<ChunkId, (u32, u64)>,
     /// Chunks that are to be sealed first.
     waiting: BTreeSet<ChunkId>,
 }
 
 impl<'f> ReplicationReview<'f> {
-    /// Looks at these files.
+    /// Starts a review of these files.
     #[must_use]
     pub fn of(files: &'f [Noted]) -> Self {
         Self {
@@ -88,7 +88,7 @@ impl<'f> ReplicationReview<'f> {
         }
     }
 
-    /// Goes on until there is something to do; None: every file was looked at. What was to be done before is in the state.
+    /// Continues until there is work for the caller; None: every file was reviewed. The previous work must have been applied.
     ///
     /// # Errors
     /// The store's.
@@ -103,7 +103,7 @@ impl<'f> ReplicationReview<'f> {
                     }
                     page
                 }
-                // It is gone.
+                // The file is gone.
                 None => Vec::new(),
             };
             if let Some((at, _)) = page.last().filter(|_| page.len() == PAGE) {
@@ -122,13 +122,13 @@ impl<'f> ReplicationReview<'f> {
         Ok((todo != Todo::default()).then_some(todo))
     }
 
-    /// What came of it.
+    /// The result of the review.
     #[must_use]
     pub fn end(self) -> Looked {
         self.looked
     }
 
-    /// Looks at the chunks of a page of a file's slices. False: something has to be done first; it goes on from there.
+    /// Reviews the chunks of a page of a file's slices. False: the caller has work to do first, and the review resumes from here.
     async fn slices(&mut self, kv: &dyn Kv, page: &[(ByteOffset, SliceRow)], wish: u32) -> io::Result<bool> {
         for (at, slice) in page {
             // Slices of one chunk often lie side by side.
@@ -146,9 +146,9 @@ impl<'f> ReplicationReview<'f> {
         Ok(true)
     }
 
-    /// One chunk, in which a file has bytes that wants so many replicas.
+    /// Reviews one chunk of a file whose replication factor is `wish`.
     async fn chunk(&mut self, kv: &dyn Kv, id: ChunkId, wish: u32) -> io::Result<Left> {
-        // Before its users: whoever begins to use it afterwards is noticed by that.
+        // Read the chunk before its users, so that its `joined` count exposes any user that is added later.
         let Some(chunk) = state::chunk_state(kv, id)? else {
             // Compaction has just moved the bytes.
             return Ok(Left::Told);
@@ -192,14 +192,13 @@ impl<'f> ReplicationReview<'f> {
     }
 }
 
-/// How many replicas a file wants; None: there is no such file any more.
+/// A file's replication factor; None: the file no longer exists.
 fn wish_of(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<u32>> {
     let (attr, cluster) = (state::attr(kv, ino)?, state::cluster_row(kv)?);
     Ok(attr.zip(cluster).map(|(attr, cluster)| state::wish(&cluster, &attr)))
 }
 
-/// The greatest number that is wanted by those that use a chunk. As soon as that is what the chunk is to have anyway, nobody else
-/// is looked at.
+/// Finds the highest replication factor among a chunk's users. The search stops once it reaches the chunk's current factor.
 struct Users<'k> {
     kv: &'k dyn Kv,
     enough: u32,
@@ -209,7 +208,7 @@ struct Users<'k> {
 }
 
 impl Users<'_> {
-    /// Whether enough was found.
+    /// Includes one file. Returns whether the search can stop.
     fn look(&mut self, ino: InodeNo) -> io::Result<bool> {
         if self.last.replace(ino) != Some(ino) {
             self.most = wish_of(self.kv, ino)?.unwrap_or(0).max(self.most);
@@ -218,8 +217,8 @@ impl Users<'_> {
     }
 }
 
-/// What the file wants that wants most of those that use a chunk. The first users of extents before the further ones: nobody
-/// becomes a first user who was a further one without [`ChunkState::joined`] telling it.
+/// The highest replication factor among the files that use a chunk. Reads the first users of extents before the further users: a
+/// further user cannot become a first user without changing [`ChunkState::joined`].
 async fn most(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<u32> {
     let (id, mut from) = (ChunkId(chunk.chunk), ByteOffset(0));
     let mut users = Users { kv, enough: chunk.wanted_replicas, most: 0, last: None };

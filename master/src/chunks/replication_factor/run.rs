@@ -15,11 +15,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked whether there are any, and how long those rest at most with which nothing can be done yet.
+/// How often the job checks for pending changes, and its longest backoff while none can make progress.
 const TICK: Duration = Duration::from_secs(1);
 const REST_MAX: Duration = Duration::from_secs(16);
 
-/// Why a pass came to no end.
+/// Why a pass stopped early.
 enum Stop {
     NotLeading,
     Store(io::Error),
@@ -45,8 +45,8 @@ impl BackgroundJob for ReplicationUpdater {
     async fn run(self) {
         let Self(manager) = self;
         let mut rest = TICK;
-        // What another leader proposed, or this master before and never heard of again, is applied before what is proposed from now
-        // on. Once anything was, nothing lowers a chunk any more but what is decided here.
+        // Proposals of an earlier leader, or of this master with an unknown outcome, are applied before any new one. So once a
+        // new one has been applied, only this job lowers a chunk's factor.
         let mut settled = false;
         loop {
             match pass(&manager, &mut settled).await {
@@ -67,7 +67,7 @@ impl BackgroundJob for ReplicationUpdater {
     }
 }
 
-/// How many files a pass over all that are noted was done with, and how many stay noted.
+/// How many pending files a pass finished, and how many remain.
 #[derive(Default)]
 struct Pass {
     done: usize,
@@ -85,7 +85,7 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, Stop> 
             *settled = true;
         }
         let first = look(manager, &page).await?;
-        // What was told is in the state by now: most of these are done.
+        // The new factors have been applied by now, so most of these files are done.
         let second = look(manager, &first.told).await?;
         let done = first.done.into_iter().chain(second.done);
         let files: Vec<_> = done.map(|(ino, version)| v1::ReviewedFile { ino: ino.get(), version }).collect();
@@ -97,7 +97,7 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, Stop> 
     }
 }
 
-/// Looks at files, and tells their chunks.
+/// Reviews files and updates their chunks.
 async fn look(manager: &ChunkManager, files: &[Noted]) -> Result<Looked, Stop> {
     let (kv, mut review) = (manager.kv(), ReplicationReview::of(files));
     while let Some(todo) = review.next(&*kv).await? {
@@ -111,7 +111,7 @@ async fn look(manager: &ChunkManager, files: &[Noted]) -> Result<Looked, Stop> {
     Ok(review.end())
 }
 
-/// Tells chunks how many replicas they are to have, and repair of it. Those that are left as they are will be found again.
+/// Sets the replication factors of chunks and notifies repair. Chunks that the command leaves unchanged are found again.
 async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> Result<(), Stop> {
     let chunks: Vec<_> = wishes.iter().map(|wish| ChunkId(wish.chunk)).collect();
     propose(manager, system::Op::SetWishes(v1::SetWishes { wishes })).await?;

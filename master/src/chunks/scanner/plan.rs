@@ -11,11 +11,11 @@ use dfs_proto::v1::chunk_state::Phase;
 /// The counts of one complete scan.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ScanSummary {
-    /// Chunks with bytes that are needed, and that have fewer replicas on daemons that are not dead than they should.
+    /// Needed chunks with fewer replicas on daemons that are not dead than their replication factor.
     pub under_replicated: u64,
-    /// Those with no replica on a daemon that was there lately, dead or not yet.
+    /// Needed chunks with no replica on a recently seen daemon, whether or not the daemons count as dead yet.
     pub unavailable: u64,
-    /// Sealed chunks with such bytes that have more replicas than they should.
+    /// Needed sealed chunks with more replicas than their replication factor.
     pub surplus: u64,
     /// Chunks that are fenced and not sealed yet.
     pub fenced: u64,
@@ -41,8 +41,8 @@ pub(super) fn count(census: &mut ScanSummary, nodes: &Nodes, chunk: &ChunkState,
     census.unavailable += u64::from(chunk.nodes.iter().all(|node| nodes.is_gone(NodeId(*node))));
 }
 
-/// Whether a daemon that has a replica is dead or is to be emptied, or there are fewer replicas than there could be: it was allocated
-/// while too few daemons were up or had room.
+/// Whether an open chunk needs another replica: a holder is dead or draining, or the chunk was allocated while too few daemons
+/// were up or had space, and could have more replicas now.
 pub(super) fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: &[Candidate]) -> bool {
     let leaves = |holder: &Holder| holder.health == Health::Dead || holder.draining;
     let could = |candidate: &Candidate| {

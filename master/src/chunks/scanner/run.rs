@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// Chunks looked at in one go, the pause after it, and the pause after the last chunk.
+/// Chunks read at once, the pause after each page, and the pause after a full scan.
 const PAGE: usize = 512;
 const PAUSE: Duration = Duration::from_millis(20);
 const REST: Duration = Duration::from_secs(5);
@@ -40,7 +40,8 @@ impl BackgroundJob for ChunkScanner {
                 for chunk in &page {
                     let needed = replicas::is_needed(&manager, chunk);
                     count(&mut census, &manager.nodes, chunk, needed);
-                    // An earlier leader may have had a lower quorum. Later walks would also seal the chunks of files that have one.
+                    // An earlier leader may have had a lower quorum. Later scans would also seal the chunks of files with a lower
+                    // quorum of their own.
                     let outdated =
                         walk == 0 && chunk.phase() == Phase::Open && is_below_quorum(&manager, chunk);
                     if outdated || should_seal(&manager, chunk, &candidates) {
@@ -78,8 +79,8 @@ fn is_below_quorum(manager: &ChunkManager, chunk: &ChunkState) -> bool {
     chunk.nodes.len() < write_quorum::required(manager, 0, chunk.wanted_replicas)
 }
 
-/// A chunk that is open though nobody can append to it any more, or though it needs another replica: only sealed chunks are repaired.
-/// A fenced one that is parked waits for its daemons.
+/// Whether a chunk is open although it can take no more appends, or although it needs another replica: only sealed chunks are
+/// repaired. A parked fenced chunk waits for its daemons.
 fn should_seal(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
     chunk.phase() == Phase::Open
         && (chunk.committed >= chunk.capacity

@@ -43,31 +43,31 @@ use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ByteLen, Epoch, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So often it is tried to bring prepared bytes to those that lack them: a disk may be busy, or a daemon not yet back.
+/// The most attempts to copy prepared bytes to replicas that lack them: a disk may be busy, or a daemon not yet back.
 const FILLS: u32 = 4;
 
-/// What happened.
+/// An input of the seal protocol.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
-    /// Raft raised the epoch; the chunk as it is now, and up to where prepared commits need it.
+    /// Raft raised the epoch. Carries the chunk's current state and the end offsets of its prepared commits.
     Fenced(ChunkState, Vec<ByteLen>),
-    /// A daemon will take no more appends below the epoch; it holds this much.
+    /// A daemon refuses appends below the epoch from now on. Its replica has this length.
     Answered(NodeId, ByteLen),
     /// A daemon has sealed its replica already, at this length: the cluster got further with the chunk than this state,
     /// which was restored from a backup.
     FoundSealed(NodeId, ByteLen),
-    /// A daemon did not do it, or cannot be reached.
+    /// A daemon failed or is unreachable.
     Failed(NodeId),
     /// The wait for daemons is over.
     TimeUp,
-    /// Daemons have made longer replicas, or could not, or need not. What it was fenced with, as it is now.
+    /// A fill succeeded, failed or was unnecessary. Carries the current values of what `Fenced` carried.
     Filled(ChunkState, Vec<ByteLen>),
-    /// The disks of those that lack prepared bytes cannot take them. Another daemon has got all of the chunk, and is a
-    /// stray when it is begun with again; or none has room yet.
+    /// The replicas that lack prepared bytes have no disk space for them. Either another daemon got the whole chunk and is a
+    /// stray in the next attempt, or no daemon has space yet.
     NoRoom,
-    /// Raft noted the length and the replicas.
+    /// Raft recorded the length and the replicas.
     Sealed,
-    /// Raft refused: somebody else went further with this chunk.
+    /// Raft refused: another attempt got further with this chunk.
     Refused,
 }
 
@@ -78,19 +78,18 @@ pub enum Action {
     Fence,
     /// Order these daemons to fence, and wait for them.
     Ask { epoch: Epoch, nodes: Vec<NodeId> },
-    /// Have `nodes` make replicas of this length from those of `from`, and wait for them.
+    /// Order `nodes` to copy the chunk up to this length from `from`, and wait for them.
     Fill { length: ByteLen, from: Vec<NodeId>, nodes: Vec<NodeId> },
     /// Nothing until the next event.
     Wait,
     /// Propose the seal.
     Seal { epoch: Epoch, length: ByteLen, nodes: Vec<NodeId> },
-    /// Order these daemons to cut and close their replica. Whether they do decides nothing.
+    /// Order these daemons to truncate and close their replicas. The seal does not depend on the outcome.
     Cut { epoch: Epoch, length: ByteLen, nodes: Vec<NodeId> },
-    /// No byte of it counts: have these daemons cut off what they were sent, when there is time. The chunk is dropped only after a grace,
-    /// and a full cluster needs that room now.
+    /// The chunk is empty: have these daemons truncate what they received, in the background. The chunk is dropped only after a
+    /// grace period, and a full cluster needs the space now.
     Discard { nodes: Vec<NodeId> },
-    /// No replica is long enough, or there was no room to make one longer: begin again after a while, or when a daemon
-    /// reports.
+    /// No replica is long enough, or there was no space to extend one: retry after a while, or when a daemon reports.
     Park,
     /// Nothing is left to do.
     Done,
@@ -115,18 +114,18 @@ struct Answer {
 #[derive(Debug)]
 pub struct Sealing {
     chunk: ChunkState,
-    /// Up to where prepared commits need it.
+    /// The end offsets of its prepared commits.
     prepared: Vec<ByteLen>,
-    /// Daemons that do not count and say that they have it sealed.
+    /// Unlisted daemons that report a sealed replica.
     strays: Vec<NodeId>,
-    /// How often those that lack prepared bytes may still be told to get them.
+    /// The remaining attempts to fill replicas that lack prepared bytes.
     fills_left: u32,
     step: Step,
 }
 
 impl Sealing {
-    /// Begins with a chunk as Raft has it. `prepared`: up to where prepared commits need it. `strays`: daemons that are no replicas of it and
-    /// say that they have it sealed; there are such only when the state was restored from a backup that is older.
+    /// Starts from a chunk's applied state. `prepared`: the end offsets of its prepared commits. `strays`: unlisted daemons that
+    /// have a sealed replica, after a restore from an older backup or a fill on another daemon.
     #[must_use]
     pub fn begin(chunk: ChunkState, prepared: Vec<ByteLen>, strays: Vec<NodeId>) -> (Self, Action) {
         let phase = chunk.phase();
@@ -148,7 +147,7 @@ impl Sealing {
         self.chunk.nodes.iter().copied().map(NodeId).filter(|node| !nodes.contains(node)).collect()
     }
 
-    /// Takes one event and says what follows. Events that do not fit the step are late answers: they change nothing.
+    /// Handles one event and returns the next action. Events that do not fit the step are late responses and are ignored.
     pub fn on(&mut self, event: Event) -> Action {
         match (&mut self.step, event) {
             // After a fill all are asked again: any of them may have gone meanwhile.
@@ -188,13 +187,13 @@ impl Sealing {
         }
     }
 
-    /// Whether nothing of it is committed: then a replica that was lost looks like one that got nothing.
+    /// Whether nothing is committed to the chunk. A lost replica then looks like one that received nothing.
     #[must_use]
     pub fn is_new(&self) -> bool {
         self.chunk.committed == 0
     }
 
-    /// Whether no file has a byte of it, or may get one: nothing is committed to it any more, and nothing is prepared.
+    /// Whether no file has or can get data in the chunk: it has no live bytes, takes no more commits, and has none prepared.
     fn is_unused(&self) -> bool {
         self.chunk.live == 0 && self.prepared.is_empty()
     }
@@ -202,7 +201,7 @@ impl Sealing {
     fn ask(&mut self) -> Action {
         let mut nodes: Vec<NodeId> = self.chunk.nodes.iter().copied().map(NodeId).collect();
         if self.is_new() && self.prepared.is_empty() {
-            // Every replica holds all of nothing. The raised epoch alone keeps later bytes out of sight.
+            // Every replica is long enough for an empty chunk. The raised epoch alone keeps later bytes invisible.
             return self.seal(nodes, ByteLen(0));
         }
         let strays = self.strays.iter().filter(|stray| !self.chunk.nodes.contains(&stray.get()));
@@ -214,13 +213,13 @@ impl Sealing {
     fn judge(&mut self) -> Action {
         let Step::Asking { answers, .. } = &self.step else { return Action::Wait };
         let enough = |answer: &&Answer| answer.length >= self.committed();
-        // The longest of those that are sealed: others may be copied from it, it can not be cut.
+        // The longest sealed replica decides: it cannot be truncated, but others can be copied from it.
         let final_length =
             answers.values().filter(|answer| answer.sealed).filter(enough).map(|one| one.length);
         let final_length = final_length.max();
-        // How many have the bytes up to there, and of how many.
+        // How many replicas reach `end`, and how many are considered.
         let count = |end: &ByteLen| {
-            // Of a new chunk a replica that was lost looks like one that got nothing.
+            // For a new chunk, a lost replica looks like one that received nothing.
             let all = answers.values().filter(enough).filter(|answer| answer.length > ByteLen(0));
             (all.clone().filter(|answer| answer.length >= *end).count(), all.count())
         };
@@ -251,7 +250,7 @@ impl Sealing {
             return self.seal(long, length);
         }
         if self.is_unused() {
-            // Else it would stay for ever when its daemons do, and they could not be removed.
+            // Otherwise the chunk would stay for ever if its daemons never return, and they could not be removed.
             let nodes = self.chunk.nodes.iter().copied().map(NodeId).collect();
             return self.seal(nodes, self.committed());
         }
@@ -259,7 +258,7 @@ impl Sealing {
         Action::Park
     }
 
-    /// Those that are shorter get what they lack from the others.
+    /// Extends the shorter replicas from the others.
     fn fill(&mut self, length: ByteLen) -> Action {
         let Step::Asking { answers, .. } = &self.step else { return Action::Wait };
         let has = |node: &NodeId| answers.get(node).is_some_and(|answer| answer.length >= length);
@@ -350,7 +349,7 @@ mod tests {
         sealing.on(Event::Answered(NodeId(1), ByteLen(49)));
         let seal = Action::Seal { epoch: Epoch(2), length: ByteLen(50), nodes: nodes(&[1, 2, 3]) };
         assert_eq!(sealing.on(Event::TimeUp), seal);
-        // What is prepared may still become a part of a file.
+        // Prepared bytes may still become part of a file.
         let (mut sealing, _) = Sealing::begin(unused, vec![ByteLen(60)], Vec::new());
         assert_eq!(sealing.on(Event::TimeUp), Action::Park);
     }
@@ -364,7 +363,7 @@ mod tests {
         let seal = sealing.on(Event::Answered(NodeId(3), ByteLen(70)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(2), length: ByteLen(70), nodes: nodes(&[2, 3]) });
         assert!(matches!(sealing.on(Event::Sealed), Action::Cut { length: ByteLen(70), .. }));
-        // Most lack it: nobody was told that it is durable.
+        // Most replicas lack the bytes, so they were never acknowledged as durable.
         let (mut sealing, _) = Sealing::begin(chunk(Phase::Fenced, 2, 50), prepared.clone(), Vec::new());
         sealing.on(Event::Answered(NodeId(1), ByteLen(50)));
         sealing.on(Event::Answered(NodeId(2), ByteLen(90)));
@@ -416,7 +415,7 @@ mod tests {
         let mut sealing = half();
         sealing.on(Event::FoundSealed(NodeId(2), ByteLen(90)));
         assert_eq!(sealing.on(Event::Answered(NodeId(3), ByteLen(95))), seal(90, &[2, 3]));
-        // The one that had them is lost before the other one has them: that is as good as it was.
+        // The long replica is lost before the short one is filled: that is no worse than before.
         let mut sealing = half();
         sealing.on(Event::Answered(NodeId(2), ByteLen(70)));
         assert_eq!(sealing.on(Event::Failed(NodeId(3))), seal(60, &[2]));
@@ -424,7 +423,7 @@ mod tests {
         let mut sealing = half();
         sealing.on(Event::Failed(NodeId(2)));
         assert_eq!(sealing.on(Event::Answered(NodeId(3), ByteLen(95))), seal(90, &[3]));
-        // It cannot be done: what is committed needs both.
+        // The fill keeps failing, and the committed bytes need both replicas.
         let mut sealing = half();
         for _ in 1..FILLS {
             sealing.on(Event::Answered(NodeId(2), ByteLen(70)));
@@ -434,7 +433,7 @@ mod tests {
         }
         sealing.on(Event::Answered(NodeId(2), ByteLen(70)));
         assert_eq!(sealing.on(Event::Answered(NodeId(3), ByteLen(95))), seal(60, &[2, 3]));
-        // Their client lives, and has sent them again.
+        // The client is alive and has resent the bytes.
         let mut sealing = half_with(Event::Filled(chunk(Phase::Fenced, 2, 50), Vec::new()));
         sealing.on(Event::Answered(NodeId(2), ByteLen(70)));
         assert_eq!(sealing.on(Event::Answered(NodeId(3), ByteLen(95))), seal(50, &[2, 3]));
@@ -472,7 +471,7 @@ mod tests {
         assert_eq!(seal, Action::Seal { epoch: Epoch(900), length: ByteLen(80), nodes: nodes(&[2, 3]) });
         let cut = sealing.on(Event::Sealed);
         assert_eq!(cut, Action::Cut { epoch: Epoch(900), length: ByteLen(80), nodes: nodes(&[2, 3]) });
-        // Whoever has it by now may not be whom the backup knows.
+        // The chunk may have moved to daemons that the backup does not list.
         let (mut sealing, action) = Sealing::begin(chunk(Phase::Fenced, 900, 50), Vec::new(), nodes(&[3, 7]));
         assert_eq!(action, Action::Ask { epoch: Epoch(900), nodes: nodes(&[1, 2, 3, 7]) });
         for gone in [1, 2, 3] {
@@ -480,7 +479,7 @@ mod tests {
         }
         let seal = sealing.on(Event::FoundSealed(NodeId(7), ByteLen(80)));
         assert_eq!(seal, Action::Seal { epoch: Epoch(900), length: ByteLen(80), nodes: nodes(&[7]) });
-        // One that is sealed and too short is of another history: it counts for nothing.
+        // A sealed replica that is too short belongs to another history and is ignored.
         let (mut sealing, _) = Sealing::begin(chunk(Phase::Fenced, 900, 50), Vec::new(), Vec::new());
         sealing.on(Event::FoundSealed(NodeId(1), ByteLen(40)));
         sealing.on(Event::Failed(NodeId(2)));

@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// When it is tried again to bring prepared bytes to a daemon that lacks them.
+/// The delay before a failed fill of prepared bytes is retried.
 const FILL_AGAIN: Duration = Duration::from_secs(5);
 
-/// Shows the inodes that were hidden until the chunk was sealed. False: it is not.
+/// Reveals the inodes that were hidden until the chunk is sealed. False: it is not sealed yet.
 pub(crate) fn show(manager: &ChunkManager, id: ChunkId) -> bool {
     if !manager.sessions.hides(id) {
         return true;
@@ -40,7 +40,7 @@ pub(crate) fn show(manager: &ChunkManager, id: ChunkId) -> bool {
     sealed
 }
 
-/// Seals one chunk as far as the daemons that are there allow. True: it must wait for others.
+/// Seals one chunk as far as the available daemons allow. True: it must wait for others.
 pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, NotLeading> {
     let Some(prepared) = prepared_in(manager, id) else { return Ok(true) };
     let Some(chunk) = read(manager, id) else { return Ok(false) };
@@ -51,7 +51,8 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 let fence = v1::FenceChunk { chunk: id.get() };
                 match manager.leader.master.system(system::Op::FenceChunk(fence)).await? {
                     Ok(system_answer::Body::Fenced(_)) => {
-                        // From here on nothing more is prepared. What is confirmed meanwhile is committed by the time the chunk is read.
+                        // No commit can be prepared from here on. One that is confirmed meanwhile is committed by the time the
+                        // chunk is read.
                         let Some(prepared) = prepared_in(manager, id) else { return Ok(true) };
                         let Some(chunk) = read(manager, id) else { return Ok(false) };
                         sealing.on(Event::Fenced(chunk, prepared))
@@ -61,13 +62,13 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
             }
             Action::Ask { epoch, nodes } => ask(manager, &mut sealing, id, epoch, nodes).await,
             Action::Fill { length, from, nodes } => {
-                // A client that lives has sent them again by now, into another chunk.
+                // A live client has resent the prepared bytes to another chunk by now.
                 let Some(prepared) = prepared_in(manager, id) else { return Ok(true) };
                 let has_room = !prepared.contains(&length) || fill(manager, id, length, &from, &nodes).await;
                 // In this order, as above.
                 let Some(prepared) = prepared_in(manager, id) else { return Ok(true) };
                 let Some(chunk) = read(manager, id) else { return Ok(false) };
-                // A client that has sent them again meanwhile needs no room for them here.
+                // If the client has resent the bytes meanwhile, they need no space here.
                 let waits = !has_room && prepared.contains(&length);
                 sealing.on(if waits { Event::NoRoom } else { Event::Filled(chunk, prepared) })
             }
@@ -81,15 +82,15 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 };
                 match manager.leader.master.system(system::Op::SealedChunk(sealed)).await? {
                     Ok(_) => {
-                        // A stray that does not count would keep its replica until it reports again.
+                        // An unlisted stray would otherwise keep its replica until its next chunk report.
                         let strays =
                             manager.strays.forget(id).into_iter().filter(|node| !nodes.contains(node));
                         for node in given_up.into_iter().chain(strays) {
-                            // What does not count needs no mending.
+                            // An unlisted replica needs no repair.
                             manager.repairs.mended(id, node);
                             manager.jobs.add(Job::Mend { node, chunk: id }, false);
                         }
-                        // The others have just said that they have every byte on their disks.
+                        // The listed daemons have just confirmed that every byte is on their disks.
                         nodes.iter().for_each(|node| manager.repairs.is_there(id, *node));
                         tracing::debug!(chunk = %id, length = %length, replicas = nodes.len(), "sealed");
                         repair::consider(manager, id);
@@ -107,7 +108,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 return Ok(false);
             }
             Action::Discard { nodes } => {
-                // Not in this lane: they were not asked before, and one that hangs would hold up other seals.
+                // Use the replica lane: these daemons were not contacted before, and a hung one would hold up other seals.
                 for node in nodes {
                     manager.jobs.add(Job::Mend { node, chunk: id }, false);
                 }
@@ -122,7 +123,7 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
     }
 }
 
-/// Up to where prepared commits need a chunk; None: the store failed, which is told.
+/// The end offsets of a chunk's prepared commits; None: the store failed (which is logged).
 fn prepared_in(manager: &ChunkManager, chunk: ChunkId) -> Option<Vec<ByteLen>> {
     match state::prepared_in(&*manager.kv(), chunk) {
         Ok(found) => Some(found.into_iter().map(|(_, end)| end).collect()),
@@ -143,7 +144,7 @@ fn refuse(
     sealing.on(Event::Refused)
 }
 
-/// Has the daemons fence, and waits until it is decided what comes next.
+/// Orders the daemons to fence, and waits until the protocol has its next action.
 async fn ask(
     manager: &ChunkManager,
     sealing: &mut Sealing,
@@ -151,7 +152,7 @@ async fn ask(
     epoch: Epoch,
     nodes: Vec<NodeId>,
 ) -> Action {
-    // Right after an election daemons are only coming back: one that is not here yet is not given up.
+    // Right after an election daemons are still reconnecting. Wait longer, so that their replicas are not given up.
     let since_election = manager.now().saturating_sub(manager.leader.elected);
     let dead = Duration::from_millis(NODE_DEAD_MS);
     let arriving = if sealing.is_new() { dead } else { dead.saturating_sub(since_election) };
@@ -185,7 +186,7 @@ async fn ask(
     sealing.on(Event::TimeUp)
 }
 
-/// Has one daemon fence. While there is time, one whose disk is slow is asked again.
+/// Orders one daemon to fence. Retries until the deadline if its disk is slow.
 async fn fence_one(
     manager: &ChunkManager,
     node: NodeId,
@@ -200,8 +201,8 @@ async fn fence_one(
     }
 }
 
-/// Has daemons make longer replicas of a fenced chunk from those of others. Whether they did is asked next; if one did
-/// not, after a while. False: their disks cannot take them; another daemon has made one then, if any has room.
+/// Orders `nodes` to extend their replicas of a fenced chunk from `from`. The protocol queries them next, after a delay if the
+/// copies failed. False: their disks cannot take the bytes; another daemon then got a copy, if any has space.
 async fn fill(
     manager: &ChunkManager,
     id: ChunkId,
@@ -212,7 +213,7 @@ async fn fill(
     let Some(chunk) = read(manager, id) else { return true };
     let longer = &v1::ChunkState { committed: length.get(), ..chunk };
     let copies = nodes.iter().copied().map(|node| async move {
-        // Files are out of reach until it is sealed: it does not share what repair may take.
+        // Files are inaccessible until the chunk is sealed, so the repair bandwidth limit does not apply.
         let copied = repair::copy(manager, longer, node, from, false, 0).await;
         if copied.is_ok() {
             manager.repairs.mended(id, node);
@@ -220,14 +221,14 @@ async fn fill(
         copied.err()
     });
     let mut failed: Vec<OrderError> = futures::future::join_all(copies).await.into_iter().flatten().collect();
-    // With one more of them most have the bytes.
+    // One successful copy gives the bytes a majority.
     if failed.len() < nodes.len() {
         return true;
     }
     if failed.iter().any(repair::is_disk_fault)
         && let Some(other) = place_beside(manager, longer, nodes)
     {
-        // What is damaged in the longer ones may be good in the others.
+        // Records that are corrupt in the longer replicas may be intact in the others.
         let sources = [from, nodes].concat();
         match repair::copy(manager, longer, other, &sources, false, 0).await {
             Ok(()) => {
@@ -236,7 +237,7 @@ async fn fill(
             }
             Err(error) => {
                 if !matches!(error, OrderError::Refused(_)) {
-                    // It may still be making it: it is asked before yet another one is told to.
+                    // The daemon may still be copying. Query it before ordering yet another copy.
                     manager.strays.add(id, other);
                 }
                 failed.push(error);
@@ -250,15 +251,15 @@ async fn fill(
     true
 }
 
-/// Whether only room is missing. If a source failed, too, the bytes may be damaged where they are: there is
-/// nothing to wait for. A daemon that went away meanwhile says nothing about them.
+/// Whether the copies failed only for lack of space. If a source failed too, the bytes may be corrupt there, and waiting would
+/// not help. A daemon that went away meanwhile says nothing about the bytes.
 fn only_lacks_room(failed: &[OrderError]) -> bool {
     let by_source =
         |error: &OrderError| matches!(error, OrderError::Refused(_)) && !repair::is_disk_fault(error);
     failed.iter().any(repair::is_disk_fault) && !failed.iter().any(by_source)
 }
 
-/// A daemon with room for one more replica of a chunk, in place of those of `lacking`.
+/// A daemon with space for one more replica of a chunk, to replace those of `lacking`.
 fn place_beside(manager: &ChunkManager, chunk: &v1::ChunkState, lacking: &[NodeId]) -> Option<NodeId> {
     let flaw = Flaw { missing: true, away: false, hopeless: true };
     let flaws: BTreeMap<NodeId, Flaw> = lacking.iter().map(|node| (*node, flaw)).collect();
@@ -272,12 +273,12 @@ fn place_beside(manager: &ChunkManager, chunk: &v1::ChunkState, lacking: &[NodeI
     }
 }
 
-/// Has the replicas closed. One that does not is told again when its daemon reports.
+/// Orders the daemons to close their replicas. A daemon that does not is ordered again when it reports.
 async fn cut(manager: &ChunkManager, chunk: ChunkId, epoch: Epoch, length: ByteLen, nodes: Vec<NodeId>) {
     let orders = nodes.into_iter().filter(|node| manager.nodes.is_attached(*node)).map(|node| async move {
         if let Err(error) = cut_one(manager, chunk, epoch, length, node).await {
             tracing::info!(%chunk, node = nodes::hex(node), %error, "not closed");
-            // Asked again, it says whether it is damaged.
+            // The retry reveals whether the replica is corrupt.
             manager.jobs.add(Job::Mend { node, chunk }, false);
         }
     });

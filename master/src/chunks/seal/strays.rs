@@ -4,8 +4,8 @@ use dfs_proto::{ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Daemons that have sealed replicas of chunks that are not sealed here and do not list them: after a restore from a backup
-/// that is older than the seal, or as the listed ones had no room. At most one entry for each such replica.
+/// Unlisted daemons that have sealed replicas of chunks that are not sealed in this state. They arise after a restore from a
+/// backup that predates the seal, or when the listed daemons had no space. At most one entry for each such replica.
 #[derive(Default)]
 pub struct StrayReplicas(Mutex<BTreeMap<ChunkId, BTreeSet<NodeId>>>);
 
@@ -22,7 +22,7 @@ impl StrayReplicas {
         self.map().get(&chunk).map(|nodes| nodes.iter().copied().collect()).unwrap_or_default()
     }
 
-    /// The chunk is sealed: those that were known.
+    /// Removes and returns the strays of a chunk that is now sealed.
     pub fn forget(&self, chunk: ChunkId) -> BTreeSet<NodeId> {
         self.map().remove(&chunk).unwrap_or_default()
     }

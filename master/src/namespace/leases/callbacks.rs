@@ -31,12 +31,12 @@ impl GetattrCallbacks {
         self.asked.retain(|_, (asked, _)| *asked != session);
     }
 
-    /// Somebody who was asked has answered.
+    /// Delivers a session's response to a callback.
     pub fn told(&mut self, session: SessionId, told: v1::Told) {
         if self.asked.get(&told.ask).is_some_and(|(asked, _)| *asked == session)
             && let Some((_, sender)) = self.asked.remove(&told.ask)
         {
-            // Whoever asked may have gone.
+            // The query may have been cancelled.
             let _gone = sender.send(told);
         }
     }

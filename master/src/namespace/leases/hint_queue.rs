@@ -22,19 +22,19 @@ pub struct HintQueue {
 }
 
 impl HintQueue {
-    /// The buckets that the log is to note; `SessionTables::noted` follows.
+    /// Takes the hints for the next command to add; `SessionTables::noted` follows.
     pub fn take_notes(&mut self) -> BTreeSet<(SessionId, Kind, u32)> {
         self.noting = std::mem::take(&mut self.notes);
         self.noting.clone()
     }
 
-    /// Whether the log is forgetting notes of a session.
+    /// Whether the command in flight removes hints of a session.
     #[must_use]
     pub fn forgets_notes_of(&self, session: SessionId) -> bool {
         self.forgetting.iter().any(|(of, ..)| *of == session)
     }
 
-    /// Changes when the log has noted buckets, perhaps those that are wanted now, or has forgotten some.
+    /// Changes whenever hints were added or removed. The caller must check whether its own were among them.
     pub fn tell_when_noted(&self) -> watch::Receiver<u64> {
         self.noted.subscribe()
     }

@@ -13,10 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to wait before what the log has refused to note is tried again: full disks stay so for a while.
+/// The delay before a refused hint command is retried: full disks stay full for a while.
 const NOTE_RETRY: Duration = Duration::from_secs(1);
-/// So many leases are looked through at a time for notes that the log need not keep; how long the pause is in between, and
-/// when all have been looked at.
+/// The scan for unused hints: the leases per batch, the pause between batches, and the pause after a full scan.
 const LOOK_LEASES: usize = 1024;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 const LOOK_REST: Duration = Duration::from_secs(5);

@@ -41,13 +41,13 @@ impl Locks {
         }
     }
 
-    /// What a client says it holds on one file, about whose locks it decided alone, replaces what the leader thought.
+    /// Replaces a session's locks on one file with those that its client reports after managing them under delegation.
     pub fn assert_locks(&mut self, ino: InodeNo, session: SessionId, locks: &[Lock]) {
         let granted = self.table.assert_file(ino, session, locks);
         self.wake(granted);
     }
 
-    /// Takes a lock or begins to wait for it; `Err` is how the end of the wait is learnt.
+    /// Takes a lock or starts to wait for it. `Err` carries the waiter and the channel for the wait's outcome.
     pub fn lock(
         &mut self,
         ino: InodeNo,
@@ -69,17 +69,17 @@ impl Locks {
         self.waiting.remove(&id);
     }
 
-    /// A lock is asked for. Until it is decided about that can be taken back.
+    /// Registers a lock request, which can be cancelled until it is decided.
     pub fn expect_lock(&mut self, session: SessionId, seq: u64, generation: u64) {
         self.lock_requests.insert((session, seq, generation));
     }
 
-    /// A lock is decided about now, or never. False: it is not wanted any more.
+    /// Unregisters a lock request that is being decided or abandoned. False: it was cancelled.
     pub fn expects_lock(&mut self, session: SessionId, seq: u64, generation: u64) -> bool {
         self.lock_requests.remove(&(session, seq, generation))
     }
 
-    /// The client gives up a wait. The wait may have ended: then its answer is on the way.
+    /// Cancels a wait at the client's request. If the wait has already ended, its response is on the way.
     pub fn cancel_wait(&mut self, session: SessionId, seq: u64) {
         self.lock_requests.retain(|(asker, asked, _)| (*asker, *asked) != (session, seq));
         let found = self.waiting.iter().find(|(_, wait)| wait.session == session && wait.seq == seq);
@@ -90,7 +90,7 @@ impl Locks {
         }
     }
 
-    /// The client leaves: it waits for nothing any more.
+    /// Cancels all waits of a client that is leaving.
     pub fn cancel_waits(&mut self, session: SessionId) {
         self.lock_requests.retain(|(asker, ..)| *asker != session);
         let waits = self.waiting.iter().filter(|(_, wait)| wait.session == session);
@@ -100,7 +100,7 @@ impl Locks {
         }
     }
 
-    /// Tells waiters that they hold their locks now.
+    /// Wakes the waiters that were granted their locks.
     pub fn wake(&mut self, granted: Vec<WaiterId>) {
         for id in granted {
             self.end_wait(id, Verdict::Held);
@@ -109,7 +109,7 @@ impl Locks {
 
     fn end_wait(&mut self, id: WaiterId, verdict: Verdict) {
         if let Some(wait) = self.waiting.remove(&id) {
-            // A stream that broke in between holds the lock until its client attaches again and says what it knows.
+            // If the stream broke meanwhile, the session holds the lock until its client reattaches and reclaims its locks.
             let _gone = wait.verdict.send(verdict);
         }
     }

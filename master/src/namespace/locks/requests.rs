@@ -12,7 +12,7 @@ use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, InodeNo, SessionId};
 use std::sync::Arc;
 
-/// A lock that a client says it holds; None: that is none.
+/// Decodes a lock that a client reports as held; None: it is invalid.
 pub fn held(session: SessionId, held: &v1::HeldLock) -> Option<Lock> {
     let (range, kind) = (range_of(held.start, held.end).ok()?, kind_of(held.r#type())?);
     Some(Lock { owner: Owner { session, key: held.owner }, range, kind, pid: held.pid })
@@ -25,7 +25,7 @@ fn range_of(start: u64, end: u64) -> Result<Range, FsError> {
     Ok(Range { start, end })
 }
 
-/// None: it is to be given up.
+/// None: an unlock.
 fn kind_of(kind: v1::lock::Type) -> Option<table::Kind> {
     match kind {
         v1::lock::Type::Read => Some(table::Kind::Read),
@@ -34,7 +34,7 @@ fn kind_of(kind: v1::lock::Type) -> Option<table::Kind> {
     }
 }
 
-/// Takes a lock, waits for it, or gives it back.
+/// Acquires, waits for or releases a lock.
 pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Done, NotLeading> {
     let done = |answer| Ok(Done::Reply(reply(seq, answer)));
     let ino = InodeNo(lock.ino);
@@ -51,7 +51,7 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
     };
     let wanted = Lock { owner, range, kind, pid: lock.pid };
     let _expected = Expected::begin(&link, seq);
-    // A lock that its holder is yet to assert must not be given to somebody else.
+    // A lock that its holder has yet to reclaim must not be granted to another session.
     link.namespace.reclaimed().await?;
     link.namespace.leader.master.confirm().await?;
     let taken = informed(&link, ino, |tables| {
@@ -68,8 +68,8 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
         return done(failed(ErrorCode::ErrorInterrupted));
     };
     let verdict = match outcome {
-        // Nothing of this client's is heard before this answer is on its way: what it says of the lease is true of the one that the client
-        // has when the answer comes, or the client has none.
+        // No frame of this client is read before this response is on its way. So `alone` applies to the lease that the client
+        // holds when the response arrives, if it holds any.
         Ok(Outcome::Held) => return done(answer(Body::Lock(v1::LockState { alone, ..Default::default() }))),
         Ok(Outcome::WouldBlock | Outcome::Waiting(_)) => return done(failed(ErrorCode::ErrorWouldBlock)),
         Ok(Outcome::Deadlock) => return done(failed(ErrorCode::ErrorDeadlock)),
@@ -86,12 +86,12 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
             done(empty())
         }
         Ok(Verdict::Interrupted) => done(failed(ErrorCode::ErrorInterrupted)),
-        // The session was asserted anew or has ended: whoever serves it now is asked again.
+        // The session was reattached or has ended. The client resends the request on its next stream.
         Err(_) => Err(NotLeading::default()),
     }
 }
 
-/// Does something that takes all of a file's locks to be known: when whoever decided about them alone has told which there are.
+/// Runs `act` once the leader knows all of a file's locks: a client with delegated locks must report them first.
 async fn informed<T>(
     link: &SessionLink,
     ino: InodeNo,
@@ -105,12 +105,12 @@ async fn informed<T>(
                 return Ok(act(&mut tables));
             }
         }
-        // While it lasts nobody gets a write lease.
+        // While the claim lasts, no other session gets a write lease.
         _claim = Some(claim::see(link, ino).await?);
     }
 }
 
-/// A request for a lock that can be taken back until it is decided about; it ends with its stream, too.
+/// A lock request that can be cancelled until it is decided. It also ends with its stream.
 struct Expected<'l> {
     link: &'l SessionLink,
     seq: u64,
@@ -141,7 +141,7 @@ impl Drop for Wait {
     }
 }
 
-/// Tells whose lock is in the way.
+/// Returns the conflicting lock, if any.
 pub async fn get_lock(link: Arc<SessionLink>, seq: u64, lock: v1::GetLock) -> Result<Done, NotLeading> {
     let done = |answer| Ok(Done::Reply(reply(seq, answer)));
     let Some(kind) = kind_of(lock.r#type()) else { return done(failed(ErrorCode::ErrorInvalid)) };

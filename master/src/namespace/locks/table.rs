@@ -68,13 +68,13 @@ impl Lock {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WaiterId(pub u64);
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Held,
     /// Another owner has a conflicting lock, and the request does not wait.
     WouldBlock,
-    /// Waiting would wait for itself.
+    /// Waiting would close a cycle.
     Deadlock,
     /// The session has too many locks already.
     TooMany,
@@ -90,7 +90,7 @@ struct Waiter {
 
 #[derive(Debug, Default)]
 struct File {
-    /// Of one owner they neither overlap nor touch with equal kind; in no particular order.
+    /// Unordered. One owner's locks never overlap, and those of equal kind are never adjacent.
     held: Vec<Lock>,
     /// In order of arrival.
     waiting: VecDeque<Waiter>,
@@ -124,7 +124,7 @@ impl LockTable {
         }
     }
 
-    /// Takes a lock, or waits for it. Changing a write lock into a read lock may let others in: they are returned.
+    /// Takes a lock, or waits for it. Also returns the waiters that a downgrade from write to read lets in.
     pub fn request(&mut self, ino: InodeNo, lock: Lock, wait: bool) -> (Outcome, Vec<WaiterId>) {
         let count = self.counts.get(&lock.owner.session).copied().unwrap_or(0);
         // One more request may split a lock in three.
@@ -152,8 +152,8 @@ impl LockTable {
         (Outcome::Waiting(id), Vec::new())
     }
 
-    /// Replaces everything a session holds by what its client says it holds, and ends its waits (the client asks
-    /// again). The client is believed: whatever a leader granted it, it knows of, or will ask for again.
+    /// Replaces all locks of a session with those that its client reclaims, and ends its waits (the client asks again). The
+    /// client is trusted: it knows of every lock that a leader granted it, or will request it again.
     pub fn assert_session(&mut self, session: SessionId, locks: &[(InodeNo, Lock)]) -> Vec<WaiterId> {
         let before = self.places_of(session);
         for ino in &before {
@@ -162,7 +162,7 @@ impl LockTable {
         for (ino, lock) in locks.iter().take(self.limit) {
             self.replace(*ino, lock.owner, lock.range, Some(*lock));
         }
-        // Only now: in between others must not slip into what is merely held again.
+        // Grant only now, so that waiters cannot take a lock that is merely being reclaimed.
         before.into_iter().flat_map(|ino| self.grant(ino)).collect()
     }
 
@@ -190,7 +190,7 @@ impl LockTable {
         !self.files.get(&ino).is_some_and(wanted)
     }
 
-    /// Gives bytes free. Returns the waiters that have their locks now.
+    /// Unlocks a range. Returns the waiters that have their locks now.
     pub fn unlock(&mut self, ino: InodeNo, owner: Owner, range: Range) -> Vec<WaiterId> {
         self.replace(ino, owner, range, None);
         self.grant(ino)
@@ -203,22 +203,22 @@ impl LockTable {
         held.iter().filter(|held| held.conflicts(lock)).min_by_key(|held| held.range.start).copied()
     }
 
-    /// Gives everything free that the owner holds or waits for on an inode.
+    /// Releases an owner's locks and waits on an inode.
     pub fn release_owner(&mut self, ino: InodeNo, owner: Owner) -> Vec<WaiterId> {
         self.release_where(ino, |lock| lock.owner == owner)
     }
 
-    /// Gives everything free that a session holds or waits for on an inode: its last open file is closed.
+    /// Releases a session's locks and waits on an inode, when its last open file is closed.
     pub fn release_file(&mut self, ino: InodeNo, session: SessionId) -> Vec<WaiterId> {
         self.release_where(ino, |lock| lock.owner.session == session)
     }
 
-    /// Gives everything free that a session holds or waits for.
+    /// Releases all locks and waits of a session.
     pub fn release_session(&mut self, session: SessionId) -> Vec<WaiterId> {
         self.places_of(session).into_iter().flat_map(|ino| self.release_file(ino, session)).collect()
     }
 
-    /// A waiter waits no more. False: it does not wait (it may have been granted).
+    /// Cancels a wait. False: it is not waiting (it may have been granted).
     pub fn cancel(&mut self, id: WaiterId) -> bool {
         let Some(ino) = self.waits.remove(&id) else { return false };
         if let Some(file) = self.files.get_mut(&ino)
@@ -243,7 +243,7 @@ impl LockTable {
         places.map(|(_, ino)| *ino).collect()
     }
 
-    /// Notes whether a session holds or waits for locks on a file.
+    /// Updates whether a session holds or waits for locks on a file.
     fn note_place(&mut self, session: SessionId, ino: InodeNo) {
         let has = |file: &File| {
             let waiting = file.waiting.iter().map(|waiter| &waiter.lock);
@@ -582,7 +582,7 @@ mod tests {
                     table.unlock(INO, lock(owner, 0, 0, Kind::Read).owner, Range { start, end })
                 };
                 for id in granted {
-                    // In order of arrival: nobody before the granted one could have been granted instead.
+                    // In order of arrival: no earlier waiter could have been granted instead.
                     let at = queue.iter().position(|(waiting, ..)| *waiting == id).expect("it waited");
                     for (_, who, from, to, kind) in &queue[..at] {
                         prop_assert!(model.conflict(*who, *from, *to, *kind));

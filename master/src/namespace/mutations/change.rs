@@ -22,25 +22,25 @@ pub struct Change {
     link: Arc<SessionLink>,
     turn: Option<Turn>,
     claim: Option<ClaimId>,
-    /// When nothing was in its way any more.
+    /// The lease clock at the moment when nothing blocked it any more.
     seen: Clock,
     parents: Vec<InodeNo>,
-    /// Which leases the session gets on the directories whose names it changed, if nobody is in the way.
+    /// The lease that the session gets on the directories whose entries it changed, if nothing conflicts.
     on_parents: Option<Kind>,
 }
 
-/// What a session may have on the directories whose names it changes.
+/// The lease that a session wants on the directories whose entries it changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Names {
-    /// To read them without asking.
+    /// A read lease, to cache the entries.
     Known,
-    /// To change them on its own, too.
+    /// A write lease, to change the entries asynchronously too.
     Wanted,
 }
 
 impl Change {
-    /// Begins one that its program was told of already. Under write leases on all that it touches it waits for nobody. None: the
-    /// session has lost one of them, and [`Change::begin`] is to be called.
+    /// Begins an asynchronous metadata operation. With write leases on all the inodes that it touches, it need not wait. None:
+    /// the session has lost one of them, and the caller must use [`Change::begin`].
     pub fn at_once(link: &Arc<SessionLink>, op: &mutation::Op, behind: &v1::Behind) -> Option<Self> {
         let inos = op.describe().changed_inodes(behind);
         let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
@@ -58,8 +58,8 @@ impl Change {
         Some(Self { link: Arc::clone(link), turn: None, claim, seen, parents: Vec::new(), on_parents: None })
     }
 
-    /// Waits until nobody else caches or buffers what the change touches. Bounded: a session that does not give its leases
-    /// back expires.
+    /// Waits until no other session caches or buffers what the change touches. Bounded: a session that does not return its leases
+    /// expires.
     pub async fn begin(
         link: &Arc<SessionLink>,
         op: &mutation::Op,
@@ -84,11 +84,12 @@ impl Change {
         }
         let mut claimed = BTreeSet::new();
         loop {
-            // Whoever changes the names of a directory on his own may have changed these, up to when he gave them up.
+            // A session with a write lease on a parent may change these names until it returns the lease.
             let hidden = |parent: &&InodeNo| link.namespace.tables().leases.is_hidden(link.session, **parent);
             let hidden: Vec<InodeNo> = change.parents.iter().filter(hidden).copied().collect();
             let touched = match behind {
-                // What these names stand for may not be applied yet. If it is something else then, the change is refused.
+                // The operations that bind these names may not be applied yet. If a name then has another inode, the change is
+                // refused.
                 Some(behind) => Ok(op.describe().changed_inodes(behind)),
                 None => state::touched(&*link.namespace.kv(), op),
             };
@@ -127,8 +128,8 @@ impl Change {
         Ok(())
     }
 
-    /// Proposes the change. Whoever stops waiting for it leaves it to itself: what it holds is let go when it was applied.
-    /// `turn` is dropped as soon as those that come later can only be applied after it.
+    /// Proposes the change. If the caller stops waiting, the change goes on and releases what it holds once it is applied. `turn`
+    /// is dropped as soon as later changes can only be applied after this one.
     pub async fn propose<T: Send + 'static>(
         self,
         command: Box<Command>,
@@ -139,8 +140,8 @@ impl Change {
         Proposed { proposal: Some(Box::pin(proposal)), change: Some(self) }.await
     }
 
-    /// It was applied. Answers since when nobody else has changed what it touched, and the inodes of which the session gets
-    /// leases with the answer.
+    /// Ends an applied change. Returns the clock since which no other session has changed its inodes, and the inodes on which the
+    /// response grants leases.
     pub fn end(mut self, answer: &Answer, opened: bool) -> (Clock, Vec<InodeNo>) {
         let mut tables = self.link.namespace.tables();
         let now = self.link.namespace.now();
@@ -149,7 +150,7 @@ impl Change {
         }
         let mut granted = Vec::new();
         let mut grant = |tables: &mut SessionTables, ino: InodeNo, kind: Kind| {
-            // A stream that was replaced tells nobody of a lease.
+            // A replaced stream cannot deliver a lease.
             let given = tables.serves(self.link.session, self.link.generation)
                 && tables.leases.grant(self.link.session, ino, kind, self.seen);
             if given {
@@ -170,7 +171,7 @@ impl Change {
             let _ = (writes && grant(&mut tables, ino, Kind::Write)) || grant(&mut tables, ino, Kind::Read);
         }
         for ino in attrs.into_iter().flatten().filter(|attr| attr.nlink == 0).map(|attr| InodeNo(attr.ino)) {
-            // The client knows it from the answer.
+            // The client infers the end of the lease from the response.
             if !tables.opens.is_open(ino) {
                 tables.leases.forget(self.link.session, ino, now);
             }

@@ -24,12 +24,12 @@ use dfs_proto::{FsError, InodeNo, SessionId};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked whether the earlier sessions of a client have ended.
+/// How often a mutation checks whether its client's earlier sessions have ended.
 const EARLIER_TICK: Duration = Duration::from_millis(50);
 
 // ---- mutations ----
 
-/// What comes with a change.
+/// The request fields that accompany a mutation.
 pub struct Asked {
     pub seq: u64,
     pub lowest_unanswered: u64,
@@ -39,7 +39,7 @@ pub struct Asked {
     pub wish: Names,
 }
 
-/// Has a change applied.
+/// Checks and proposes a mutation, and builds its response.
 pub async fn mutate(
     link: Arc<SessionLink>,
     asked: Asked,
@@ -55,11 +55,11 @@ pub async fn mutate(
         let (ino, now) = (InodeNo(commit.ino), link.namespace.now());
         link.namespace.tables().leases.progress(link.session, ino, now);
     }
-    // They are polled in the order in which they came, so they get their turns in that order.
+    // Requests are polled in order of arrival, so they get their turns in that order.
     let turn = if behind.is_some() { Some(Arc::clone(&link.lane).lock_owned().await) } else { None };
-    // In its turn, as what was sent before may open the file.
+    // Check only after taking the turn, because an earlier operation may open the file.
     if let Err(error) = check_opens(&link, op) {
-        // What was to open it may have been held back with this.
+        // The operation that opens the file may have been held back too.
         let needs = behind.as_ref().map_or(0, |behind| behind.needs);
         let held_back =
             needs != 0 && !state::is_made(&*link.namespace.kv(), link.session, needs).unwrap_or(true);
@@ -67,13 +67,13 @@ pub async fn mutate(
         return Ok(Done::Reply(reply(seq, failed(error))));
     }
     if behind.is_some() {
-        // Sent again one by one they would lose their order.
+        // Wait here: resent one by one, the operations would lose their order.
         ended(&link, &earlier).await;
     }
     let makes = match (&behind, op) {
         (Some(behind), mutation::Op::Create(_)) => {
             let ino = InodeNo(behind.ino);
-            // Whoever names another one gets no right to it.
+            // A client that names a number it has not reserved gets no right to that inode.
             let may = state::may_number(&*link.namespace.kv(), link.session, &earlier, seq, ino);
             match may {
                 Ok(may) => may.then_some(ino),
@@ -99,9 +99,9 @@ pub async fn mutate(
             Err(error) => return Ok(Done::Reply(reply(seq, failed(error)))),
         },
     };
-    // What it answers then may be old: others have changed things since.
+    // The recorded response of a repeated mutation may be stale: other sessions may have made changes since.
     let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
-    // What is changed alone brings no leases, old or new.
+    // An operation under the session's own write leases grants no leases, repeated or not.
     let repeated =
         match if alone { Ok(false) } else { state::is_answered(&*link.namespace.kv(), sessions, seq) } {
             Ok(repeated) => repeated,
@@ -188,7 +188,7 @@ pub async fn mutate(
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
 }
 
-/// Refuses to prepare what could not be made later, or what others would miss.
+/// Refuses to prepare a commit that could not be applied later, or that other sessions would miss.
 fn check_prepared(link: &SessionLink, commit: &v1::Commit, repeated: bool) -> Result<(), FsError> {
     if overlap(&commit.slices) {
         // Its chunk could never be sealed.
@@ -196,7 +196,7 @@ fn check_prepared(link: &SessionLink, commit: &v1::Commit, repeated: bool) -> Re
     }
     let held = || link.namespace.tables().leases.held(link.session, InodeNo(commit.ino));
     if !repeated && held() != Some(Kind::Write) {
-        // They would look at the file as it is without what is prepared.
+        // Other sessions would read the file without the prepared data.
         return Err(FsError::new(
             ErrorCode::ErrorWouldBlock,
             "a commit is prepared under a write lease only",
@@ -213,7 +213,7 @@ fn overlap(slices: &[v1::CommitSlice]) -> bool {
     places.windows(2).any(|pair| pair[0].0 == pair[1].0 && pair[0].1.saturating_add(pair[0].2) > pair[1].1)
 }
 
-/// Waits until the sessions that a client had before have ended: a silent one does so by itself.
+/// Waits until a client's earlier sessions have ended. A silent session expires by itself.
 async fn ended(link: &SessionLink, earlier: &[v1::EarlierSession]) {
     let kv = link.namespace.kv();
     let lives = |before: &v1::EarlierSession| {
@@ -224,8 +224,8 @@ async fn ended(link: &SessionLink, earlier: &[v1::EarlierSession]) {
     }
 }
 
-/// The session makes an inode under a number of its own, and has the lease on it from before it is there. The log keeps its
-/// note of the bucket while there are numbers left in it; so none is used up while notes of the session are being taken back.
+/// Grants the lease on an inode that the session is about to create under a reserved number. The log keeps a bucket's hint while
+/// reserved numbers are left in it. So this waits while hints of the session are being removed: no number may be used up then.
 async fn born(link: &SessionLink, ino: InodeNo) -> Result<(), NotLeading> {
     loop {
         let mut forgotten = {
@@ -240,7 +240,7 @@ async fn born(link: &SessionLink, ino: InodeNo) -> Result<(), NotLeading> {
     }
 }
 
-/// The log has noted where the session will make inodes.
+/// Records the hints that the log added for a session's reserved inode numbers.
 fn note_reserved(link: &SessionLink, range: &v1::InoRange) {
     let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
     for first in (range.from..range.to).step_by(usize::try_from(NEIGHBOURS).unwrap_or(usize::MAX)) {
@@ -251,7 +251,7 @@ fn note_reserved(link: &SessionLink, range: &v1::InoRange) {
     tables.dispatch();
 }
 
-/// Refuses what only an open file allows, and this session has not opened it for that.
+/// Refuses an operation that needs an open file if the session has not opened the file with that access.
 fn check_opens(link: &SessionLink, op: &mutation::Op) -> Result<(), FsError> {
     let has = |ino: u64, wanted: fn(Access) -> bool| {
         if wanted(opened(link, ino)?) { Ok(()) } else { Err(not_opened(ino)) }
@@ -291,7 +291,7 @@ fn settle(link: &SessionLink, answer: &Answer, creating: Option<Creating>, linki
 struct Creating {
     link: Arc<SessionLink>,
     ticket: Option<Ticket>,
-    /// What it makes, if that is known: then its open is counted from the beginning, for what the client sends after it.
+    /// The new inode, if its number is known. Its open is then counted from the start, for the client's subsequent requests.
     opened: Option<InodeNo>,
 }
 
@@ -311,12 +311,13 @@ impl Creating {
         Self { link: Arc::clone(link), ticket: Some(ticket), opened }
     }
 
-    /// `created`: it was made, not found: who made it may do everything. (Who found it has yet to ask.)
+    /// `created`: the inode is new, so its creator gets full access. A client that found an existing one must still request
+    /// access.
     fn end(mut self, attr: &v1::Attr, created: bool) {
         let Some(ticket) = self.ticket.take() else { return };
         let (session, ino) = (self.link.session, InodeNo(attr.ino));
         let mut tables = self.link.namespace.tables();
-        // A stream that was replaced meanwhile counts nothing: its client asks again through the new one.
+        // A stream that was replaced meanwhile counts no open: its client resends the request on the new one.
         let serves = tables.serves(session, self.link.generation);
         if serves && (self.opened == Some(ino) || tables.opens.open(session, ino)) {
             tables.opens.allow(session, ino, Access { read: created, write: created });

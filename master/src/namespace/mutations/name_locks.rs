@@ -18,7 +18,7 @@ pub type Name = (InodeNo, Bytes);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Turn(u64);
 
-/// All turns that were taken and not given back.
+/// All turns that were taken and not released.
 #[derive(Debug, Default)]
 pub struct NameLockTable {
     next: u64,
@@ -26,25 +26,25 @@ pub struct NameLockTable {
     turns: BTreeMap<Turn, Taken>,
 }
 
-/// Who waits for a name, in order.
+/// The queue for one name.
 #[derive(Debug, Default)]
 struct Line {
     turns: VecDeque<Turn>,
-    /// Whose turn it is: the first, and those right behind it that share its turn.
+    /// How many hold the name: the first, and those right behind it that share its turn.
     leading: usize,
 }
 
 #[derive(Debug)]
 struct Taken {
     names: Vec<Name>,
-    /// It shares its turn with others of this session.
+    /// For an asynchronous operation, its session. Such operations of one session share a turn.
     told: Option<SessionId>,
-    /// Names for which it is not its turn yet.
+    /// The number of names that it still waits for.
     awaits: usize,
 }
 
 impl NameLockTable {
-    /// Lines up for names; `told`: the session whose programs were told of the change. True: it is this one's turn for all of them already.
+    /// Queues for names; `told`: the session, if this is an asynchronous operation. True: it holds all of them already.
     pub fn take(&mut self, mut names: Vec<Name>, told: Option<SessionId>) -> (Turn, bool) {
         let turn = Turn(self.next);
         self.next += 1;
@@ -65,7 +65,7 @@ impl NameLockTable {
         (turn, awaits == 0)
     }
 
-    /// Gives a turn back, whether it had come or not. Answers those whose turn it is now.
+    /// Releases a turn, granted or still waiting. Returns the turns that are granted as a result.
     pub fn give_back(&mut self, turn: Turn) -> Vec<Turn> {
         let mut next = Vec::new();
         for name in self.turns.remove(&turn).map_or_else(Vec::new, |taken| taken.names) {
@@ -86,7 +86,7 @@ impl NameLockTable {
     }
 }
 
-/// It is the next ones' turn in a line. Those of them that wait for no other name.
+/// Grants a name to the next turns in its queue. Returns those that wait for no other name.
 fn lead(line: &mut Line, turns: &mut BTreeMap<Turn, Taken>) -> Vec<Turn> {
     let mut come = Vec::new();
     let mut first = None;
@@ -151,7 +151,7 @@ mod tests {
             let mut waits: BTreeSet<Turn> = BTreeSet::new();
             for (wanted, give_back, which) in steps {
                 let came = if give_back {
-                    // Also those who wait may give up.
+                    // A waiter may give up too.
                     let all: Vec<Turn> = has.union(&waits).copied().collect();
                     let Some(turn) = all.get(which % all.len().max(1)).copied() else { continue };
                     has.remove(&turn);

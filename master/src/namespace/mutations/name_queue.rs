@@ -13,7 +13,7 @@ pub struct NameQueue {
 }
 
 impl NameQueue {
-    /// Lines up for names; `told`: the session whose programs were told of the change. None: it is its turn already.
+    /// Queues for names; `told`: the session, if this is an asynchronous operation. None: it holds them already.
     pub fn take_names(
         &mut self,
         names: Vec<Name>,
@@ -28,12 +28,12 @@ impl NameQueue {
         (turn, waiting)
     }
 
-    /// Gives names back, or stops waiting for them.
+    /// Releases names, or stops waiting for them.
     pub fn give_back_names(&mut self, turn: Turn) {
         self.turns.remove(&turn);
         for next in self.names.give_back(turn) {
             if let Some(sender) = self.turns.remove(&next) {
-                // Whoever has gone gives it back by himself.
+                // A cancelled mutation releases its turn itself.
                 let _gone = sender.send(());
             }
         }

@@ -32,7 +32,7 @@ struct Step {
     rest: Op,
 }
 
-/// Has a change applied; `turn` as in [`Change::propose`].
+/// Proposes a change, in steps if it is large; `turn` as in [`Change::propose`].
 pub async fn propose<T: Send + 'static>(
     link: &SessionLink,
     mut change: Change,
@@ -44,7 +44,7 @@ pub async fn propose<T: Send + 'static>(
         let (applied, after) = change.propose(Box::new(step), ()).await?;
         change = after;
         if !matches!(applied, Applied::Answer(Answer { body: Some(Body::Entry(_)) })) {
-            // What is left hears why.
+            // The final command reports the error.
             break;
         }
         (command.body, command.begun) = (Some(body_of(rest)), true);
@@ -59,7 +59,7 @@ fn body_of(op: Op) -> command::Body {
 /// The steps of a change before its last one.
 async fn steps(link: &SessionLink, command: &Command) -> Vec<Step> {
     let Some(command::Body::Mutation(Mutation { op: Some(op) })) = &command.body else { return Vec::new() };
-    // An earlier session of the client may have made it, or may yet: then nothing is done now.
+    // An earlier session of the client may have applied the change, or still may. Then no step is taken now.
     let waits = || state::is_undecided(&*link.namespace.kv(), command).unwrap_or(true);
     let steps = match op {
         Op::SetAttr(whole) if whole.size.is_some() && !waits() => cuts(link, whole).await,
@@ -79,17 +79,17 @@ async fn steps(link: &SessionLink, command: &Command) -> Vec<Step> {
         | Op::ReserveInos(_) => return Vec::new(),
     };
     steps.unwrap_or_else(|error| {
-        // The change itself will meet it, too.
+        // The change itself will hit the same error.
         store_failed("reading a file's slices", &error);
         Vec::new()
     })
 }
 
-/// Of a truncation.
+/// The steps of a truncation.
 async fn cuts(link: &SessionLink, whole: &v1::SetAttr) -> io::Result<Vec<Step>> {
     let others = (whole.mode, whole.uid, whole.gid, whole.flags);
     let times = (whole.atime, whole.mtime);
-    // Whether anything else may be set is judged each time.
+    // Split only a plain truncation: the permission to set other attributes would be checked at every step.
     let is_plain = others == (None, None, None, None) && !whole.sets_policy() && times == (None, None);
     let Some(size) = whole.size.filter(|_| is_plain) else { return Ok(Vec::new()) };
     let cut =
@@ -98,7 +98,7 @@ async fn cuts(link: &SessionLink, whole: &v1::SetAttr) -> io::Result<Vec<Step>> 
     Ok(ends.into_iter().rev().map(cut).collect())
 }
 
-/// Of a hole that is made.
+/// The steps of a hole punch.
 async fn holes(link: &SessionLink, whole: &v1::Fallocate) -> io::Result<Vec<Step>> {
     let to = whole.offset.checked_add(whole.length).filter(|to| *to <= FILE_SIZE_MAX);
     let Some(mut to) = to.filter(|_| whole.punch_hole || whole.zero_range) else { return Ok(Vec::new()) };
@@ -111,7 +111,7 @@ async fn holes(link: &SessionLink, whole: &v1::Fallocate) -> io::Result<Vec<Step
     Ok(steps)
 }
 
-/// Where a range of a file is to be parted so that no part has too many pieces for one command.
+/// The offsets at which to split a range of a file, so that no part has too many slices for one command.
 async fn ends(link: &SessionLink, ino: u64, mut from: u64, to: u64) -> io::Result<Vec<u64>> {
     let (kv, mut ends) = (link.namespace.kv(), Vec::new());
     let next = |from| state::slice_after(&*kv, InodeNo(ino), ByteOffset(from), ByteOffset(to), REAP_ROWS_MAX);

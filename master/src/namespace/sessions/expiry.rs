@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 
-/// How often silent sessions are looked for.
+/// How often the job checks for silent sessions.
 const EXPIRY_TICK: Duration = Duration::from_millis(250);
-/// How often sessions are looked for that nobody watches.
+/// How often the job checks for sessions that are in the state but not in the session tables.
 const STRAYS_SCAN: Duration = Duration::from_secs(10);
-/// A leader that was not running for this long cannot tell who was silent meanwhile.
+/// After a pause this long, the leader cannot tell which sessions were silent meanwhile.
 const STALL: Duration = Duration::from_secs(2);
 /// What a session gets on top of its time to live: clients give up before the master does.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
-/// Sessions closed side by side: a network may take thousands along at once, and others wait for what each of them held.
+/// Sessions closed concurrently: a network failure may end thousands at once, and other sessions wait for what each of them held.
 const CLOSED_AT_ONCE: usize = 64;
-/// How long a session may take to give a lease back without any sign of being at it.
+/// How long a session may go without progress on a recall.
 const RECALL_WAIT: Duration = Duration::from_millis(limits::RECALL_MS);
 
 /// The job that closes silent sessions and fences those that do not return a recalled lease.
@@ -37,7 +37,7 @@ impl BackgroundJob for SessionExpiry {
         let mut next_scan = last + STRAYS_SCAN;
         let mut tick = tokio::time::interval(EXPIRY_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The log may take its time with these: that is no standstill.
+        // Closes run beside the loop, so that a slow log is not mistaken for a pause of the leader.
         let mut closing: Fuse<BoxFuture<'static, Result<(), NotLeading>>> = Fuse::terminated();
         loop {
             tokio::select! {
@@ -84,7 +84,7 @@ impl BackgroundJob for SessionExpiry {
     }
 }
 
-/// Closes the sessions that were not heard since before `before`.
+/// Closes the sessions that have been silent since before `before`.
 async fn close_silent(namespace: Arc<Namespace>, before: Duration) -> Result<(), NotLeading> {
     let namespace = &*namespace;
     let mut closings = futures::stream::iter(silent(namespace, before))
@@ -96,8 +96,8 @@ async fn close_silent(namespace: Arc<Namespace>, before: Duration) -> Result<(),
     Ok(())
 }
 
-/// Has sessions expire like others that the state knows and the leader does not: whoever opened one was gone when it was applied.
-/// Else each would live until the next election, and hold up everybody then who waits for what it may hold.
+/// Starts tracking sessions that are in the state but not in the tables, so that they expire. Their clients disconnected before
+/// the open was applied. Otherwise each would live until the next election, and then block requests that wait for its reclaim.
 fn watch_strays(namespace: &Namespace, now: Duration) {
     let kv = namespace.kv();
     let rows = match state::sessions(&*kv) {

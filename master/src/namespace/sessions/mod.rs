@@ -16,16 +16,16 @@ pub(crate) struct Session {
     pub seen: Duration,
     /// Counts the streams that attached it; only the newest one serves.
     pub generation: watch::Sender<u64>,
-    /// It is being closed: nobody attaches it any more.
+    /// It is being closed, and can no longer be attached.
     pub closing: bool,
     pub attached: bool,
-    /// It did not give back a lease in time, or is evicted: it is not listened to any more, and expires when it cannot believe
-    /// any longer that it holds one.
+    /// It did not return a lease in time, or was evicted. The leader ignores it, and expires it once its client can no longer
+    /// assume that it holds a lease.
     pub fenced: bool,
-    /// Leases to ask it for, and inodes to ask it about, when its stream sends next.
+    /// Recalls and getattr callbacks for its stream's next frame.
     pub(crate) recalls: Vec<Recall>,
     pub(crate) asks: Vec<v1::Ask>,
-    /// How many leases it is to give back, whichever it needs least.
+    /// How many of its least needed leases it must return.
     pub(crate) surplus: usize,
     /// How many requests it has made of this leader.
     pub requests: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// A session that nothing serves yet.
+    /// A session without a stream yet.
     pub fn new(row: SessionRow, now: Duration) -> Self {
         Self {
             row,

@@ -28,7 +28,7 @@ impl LeaseHints {
         }
     }
 
-    /// The log has noted a bucket.
+    /// Adds a hint that the log has recorded.
     pub fn add(&mut self, kind: Kind, bucket: u32) {
         match kind {
             Kind::Read => self.read.add(bucket),
@@ -36,7 +36,7 @@ impl LeaseHints {
         }
     }
 
-    /// The log is to forget one.
+    /// Removes a hint that the log is about to drop.
     pub(super) fn remove(&mut self, kind: Kind, bucket: u32) {
         match kind {
             Kind::Read => self.read.remove(bucket),
@@ -46,7 +46,7 @@ impl LeaseHints {
 }
 
 impl LeaseTable {
-    /// The log has noted a bucket of a session.
+    /// Records that the log has a hint for a session's bucket.
     pub fn noted(&mut self, session: SessionId, kind: Kind, bucket: u32, now: Duration) {
         let Some(holder) = self.holders.get_mut(&session) else { return };
         holder.notes.add(kind, bucket);
@@ -56,14 +56,14 @@ impl LeaseTable {
         }
     }
 
-    /// Whether the log knows that the session may hold such a lease here; if not, that is asked for.
+    /// Whether the log has a hint that covers such a lease. If not, requests one.
     pub fn is_noted(&mut self, session: SessionId, ino: InodeNo, kind: Kind) -> bool {
         let Some(holder) = self.holders.get(&session) else { return true };
         let (bucket, noted) = (bucket_of(ino), holder.notes.of(kind));
         if noted.has(bucket) {
             return true;
         }
-        // Those beside it were asked for together with it.
+        // If this hint is already requested, so are its neighbours.
         if !self.actions.notes.contains(&(session, kind, bucket)) {
             let wanted = match kind {
                 Kind::Read if noted.count() >= MANY_BUCKETS => neighbours_of(bucket),
@@ -75,8 +75,8 @@ impl LeaseTable {
         false
     }
 
-    /// Looks again at the claims that a session may have been in the way of, by what the log has noted for it: after an election
-    /// thousands of sessions come back, and thousands of claims wait.
+    /// Rechecks only the claims that a session's hints may have blocked: after an election thousands of sessions return while
+    /// thousands of claims wait.
     pub(super) fn settle_noted(&mut self, notes: &LeaseHints, now: Duration) {
         let noted = |ino: &InodeNo| {
             let bucket = bucket_of(*ino);

@@ -45,14 +45,14 @@ use unused_hints::Look;
 
 pub use hints::LeaseHints;
 
-/// Counters of ended changes; inodes that share one only lose a chance to be cached.
+/// The number of change stamps. Inodes that share one only lose a chance to be cached.
 const STAMPS: usize = 4096;
-/// Beyond nine tenths of the limit a tenth of all leases is asked back.
+/// Above nine tenths of the limit, a tenth of all leases is recalled.
 const CROWDED: (usize, usize) = (9, 10);
 /// Memory that one lease takes, in bytes, where every inode has one holder: the most that `tests::size` computes.
 pub const BYTES_PER_LEASE: usize = 160;
 
-/// Holds the write leases on inodes that nobody may look at before sealing has decided what they are.
+/// A pseudo-session that holds write leases on inodes that are hidden until a seal decides their contents.
 const SEALING: SessionId = SessionId(u64::MAX);
 
 /// What a lease allows; each allows what those before it do.
@@ -62,11 +62,11 @@ pub enum Kind {
     Write,
 }
 
-/// Why somebody needs an inode.
+/// The kind of a claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum What {
     Change,
-    /// A change of names, or the end of what has none: it does not wait for sealing.
+    /// A change of names, or the freeing of an orphan. It does not wait for a seal.
     Names,
     See,
     Take(Kind),
@@ -78,7 +78,7 @@ impl What {
         matches!(self, Self::Change | Self::Names)
     }
 
-    /// Whether a lease of another session is in the way.
+    /// Whether another session's lease conflicts with this claim.
     fn is_barred_by(self, lease: Kind) -> bool {
         match self {
             Self::Change | Self::Names | Self::Take(Kind::Write) => true,
@@ -86,7 +86,7 @@ impl What {
         }
     }
 
-    /// What a holder may keep of a lease that is in the way.
+    /// What the holder of a conflicting lease may keep.
     fn leaves(self) -> Option<Kind> {
         match self {
             Self::Change | Self::Names | Self::Take(Kind::Write) => None,
@@ -105,7 +105,7 @@ impl What {
         }
     }
 
-    /// Whether leases of this kind are given to others while the claim is there.
+    /// Whether other sessions may be granted this kind of lease while the claim exists.
     fn lets_others_take(self, kind: Kind) -> bool {
         match self {
             Self::Change | Self::Names | Self::Take(Kind::Write) => false,
@@ -123,30 +123,30 @@ pub struct ClaimId(u64);
 pub struct Clock(u64);
 
 impl Clock {
-    /// As an answer tells of it.
+    /// The value that a response carries.
     #[must_use]
     pub fn to_proto(self) -> u64 {
         self.0 + 1
     }
 }
 
-/// A holder is to give a lease back, down to `keep`.
+/// A request to a holder to return a lease, or to downgrade it to `keep`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct Recall {
     pub session: SessionId,
     pub ino: InodeNo,
-    /// The number under which it was given.
+    /// The lease's grant number.
     pub grant: u64,
     pub keep: Option<Kind>,
 }
 
-/// What follows from events, to be carried out in this order.
+/// The consequences of events, which the caller carries out in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Actions {
-    /// Claims that have passed. A `Take` has ended and holds its lease, to be sent with the answer; others last.
+    /// Claims that have passed. A `Take` has ended and holds its lease, to be sent with the response; other claims last.
     pub passed: Vec<ClaimId>,
     pub recalls: Vec<Recall>,
-    /// Buckets that the log has to note before leases in them can be given.
+    /// Hints that the log must record before leases in their buckets can be granted.
     pub notes: Vec<(SessionId, Kind, u32)>,
 }
 
@@ -154,11 +154,11 @@ pub struct Actions {
 struct Lease {
     session: SessionId,
     kind: Kind,
-    /// What its holder was told of.
+    /// The kind of lease that was sent to the holder.
     sent: Option<Kind>,
     /// The number of the last grant that was sent; 0: it was asserted.
     grant: u64,
-    /// Its holder believes nothing any more, and commits what is left.
+    /// The holder has invalidated its cache and is committing its remaining writes.
     flushing: bool,
 }
 
@@ -186,7 +186,7 @@ struct Holder {
 #[derive(Clone, Copy, Debug)]
 struct Recalled {
     keep: Option<Kind>,
-    /// When it was asked for, or when the holder was last seen to be at it.
+    /// The time of the recall, or of the holder's last progress on it.
     since: Duration,
 }
 
@@ -205,12 +205,12 @@ pub struct LeaseTable {
     nodes: HashMap<InodeNo, Node>,
     holders: BTreeMap<SessionId, Holder>,
     claims: BTreeMap<ClaimId, Claim>,
-    /// Those of them that have not passed: few, while a client alone makes thousands of changes.
+    /// The claims that have not passed. They are few, even while a lone client has thousands of changes in flight.
     waiting: BTreeSet<ClaimId>,
     recalled: BTreeMap<(SessionId, InodeNo), Recalled>,
-    /// Sessions of before the election that have not said what they hold.
+    /// Sessions from before the election that have not reclaimed their leases.
     unclaimed: BTreeMap<SessionId, LeaseHints>,
-    /// Whose leases are being looked through for notes that the log need not keep.
+    /// The position of the scan for unused hints.
     look: Option<Look>,
     stamps: Vec<Stamp>,
     changes: u64,
@@ -222,7 +222,7 @@ pub struct LeaseTable {
 }
 
 impl LeaseTable {
-    /// No leases; at most `limit` are given at a time. `unclaimed`: the sessions of before the election.
+    /// An empty table that grants at most `limit` leases at a time. `unclaimed`: the sessions from before the election.
     #[must_use]
     pub fn new(limit: usize, unclaimed: impl IntoIterator<Item = (SessionId, LeaseHints)>) -> Self {
         let no_grace = defect::has(Defect::NoGrace);
@@ -245,13 +245,13 @@ impl LeaseTable {
         }
     }
 
-    /// What is to be done since the last call.
+    /// Takes the actions that have accumulated since the last call.
     #[must_use]
     pub fn take_actions(&mut self) -> Actions {
         std::mem::take(&mut self.actions)
     }
 
-    /// To be taken before the state is looked at.
+    /// The current clock. The caller takes it before reading the state.
     #[must_use]
     pub fn clock(&self) -> Clock {
         Clock(self.changes)
@@ -264,7 +264,7 @@ impl LeaseTable {
         (lease.kind == Kind::Write).then_some(lease.session)
     }
 
-    /// Whether nobody sees an inode before sealing has decided what it is, which takes as long as chunk daemons are away.
+    /// Whether an inode is hidden until a seal decides its contents, which takes as long as chunk daemons are away.
     #[must_use]
     pub fn awaits_sealing(&self, ino: InodeNo) -> bool {
         self.writer(ino) == Some(SEALING)
@@ -288,14 +288,14 @@ impl LeaseTable {
         self.total
     }
 
-    /// Whether a session can be given no lease on one inode more, not even one that it waits for: these have a tenth more.
+    /// Whether the table is too full for a new lease on this inode, even for a `Take`, which may exceed the limit by a tenth.
     #[must_use]
     pub fn is_full(&self, session: SessionId, ino: InodeNo) -> bool {
         self.total >= self.limit + self.limit / CROWDED.1 && self.held(session, ino).is_none()
     }
 
-    /// When nearly all leases that there may be are given: how many each session is to give back, in proportion, so that
-    /// nobody has to do without.
+    /// When the table is nearly full: how many leases each session must return, in proportion to its count, so that every session
+    /// can still get some.
     #[must_use]
     pub fn surplus(&self) -> Vec<(SessionId, usize)> {
         if self.total <= self.limit / CROWDED.1 * CROWDED.0 {
@@ -307,8 +307,8 @@ impl LeaseTable {
 
     // ---- sessions ----
 
-    /// A session takes leases, or says again after a lost stream or an election which ones it holds: those it does not name
-    /// it has none of. What it names without right it is told to drop.
+    /// Registers a session that takes leases, or reclaims its leases after a lost stream or an election. Leases that it does not
+    /// list end. Leases that it lists without right are recalled.
     pub fn assert_session(
         &mut self,
         session: SessionId,
@@ -349,7 +349,7 @@ impl LeaseTable {
         }
     }
 
-    /// A holder has said that it holds `kind`: it is asked for the lease again unless that is little enough.
+    /// Repeats a pending recall after the holder has reclaimed `kind`, unless that already satisfies the recall.
     fn recall_again(&mut self, session: SessionId, ino: InodeNo, kind: Kind, now: Duration) {
         let Some(recalled) = self.recalled.get_mut(&(session, ino)) else { return };
         if recalled.keep >= Some(kind) {
@@ -361,8 +361,8 @@ impl LeaseTable {
         self.actions.recalls.push(recall);
     }
 
-    /// The session is gone, or takes no leases, with its leases and claims that wait. Changes that have passed last until they end: they may
-    /// still be applied.
+    /// Ends the leases and waiting claims of a session that has ended or takes no leases. Changes that have passed last until
+    /// they end, because they may still be applied.
     pub fn end_session(&mut self, session: SessionId, now: Duration) {
         self.end_waiting(session, now);
         let inos = self.holders.remove(&session).map(|holder| holder.inos).unwrap_or_default();
@@ -377,7 +377,7 @@ impl LeaseTable {
         }
     }
 
-    /// A session that is about to end, or has long ended, has prepared commits for these: nobody sees them before [`LeaseTable::decided`].
+    /// Hides inodes until [`LeaseTable::decided`], because an ending or ended session has prepared commits for them.
     pub fn undecided(&mut self, inos: &[InodeNo]) {
         self.holders.entry(SEALING).or_default();
         for ino in inos {
@@ -386,7 +386,7 @@ impl LeaseTable {
         }
     }
 
-    /// Sealing has decided what they are.
+    /// Reveals inodes whose contents a seal has decided.
     pub fn decided(&mut self, inos: &[InodeNo], now: Duration) {
         let (change, _) = self.claim(SEALING, What::Change, inos.to_vec(), now);
         self.end(change, now);
@@ -395,7 +395,7 @@ impl LeaseTable {
         }
     }
 
-    /// The claims of a session that wait are given up.
+    /// Cancels the waiting claims of a session.
     pub fn end_waiting(&mut self, session: SessionId, now: Duration) {
         let waiting: Vec<ClaimId> = self.waiting_of(session).map(|(id, _)| id).collect();
         for id in waiting {
@@ -403,7 +403,7 @@ impl LeaseTable {
         }
     }
 
-    /// The claims of a session that wait.
+    /// The waiting claims of a session.
     fn waiting_of(&self, session: SessionId) -> impl Iterator<Item = (ClaimId, &Claim)> {
         let waiting = self.waiting.iter().filter_map(|id| Some((*id, self.claims.get(id)?)));
         waiting.filter(move |(_, claim)| claim.session == session)
@@ -415,7 +415,7 @@ impl LeaseTable {
         self.claims.contains_key(&id)
     }
 
-    /// Whether another session may buffer changes of an inode: what the state says of it may be old.
+    /// Whether another session may buffer changes of an inode, so that the state may be stale.
     #[must_use]
     pub fn is_hidden(&self, session: SessionId, ino: InodeNo) -> bool {
         self.writer(ino).is_some_and(|writer| writer != session)
@@ -430,8 +430,8 @@ impl LeaseTable {
         changed > since.0
     }
 
-    /// Sessions that were asked to give a lease back before `before` and were not seen to be at it since. Whose change of the inode is on
-    /// its way into the log is at it, however long the log takes.
+    /// Sessions that have made no progress on a recall since `before`. A session whose change of the inode is on its way into the
+    /// log counts as making progress, however long the log takes.
     #[must_use]
     pub fn overdue(&self, before: Duration) -> BTreeSet<SessionId> {
         let late = self.recalled.iter().filter(|(_, recalled)| recalled.since < before);
@@ -447,8 +447,7 @@ impl LeaseTable {
         node.claims.iter().any(|id| passed(id) && self.claims.get(id).is_some_and(is_its_change))
     }
 
-    /// Leases that somebody waits for since before `before`, and that their holders were never told of, end: the answers that
-    /// were to tell of them are lost.
+    /// Ends leases that were recalled before `before` and never sent to their holders: the responses that carried them are lost.
     pub fn end_untold(&mut self, before: Duration, now: Duration) {
         let late = self.recalled.iter().filter(|(_, recalled)| recalled.since < before).map(|(of, _)| *of);
         for (session, ino) in late.collect::<Vec<_>>() {
@@ -458,7 +457,7 @@ impl LeaseTable {
         }
     }
 
-    /// A holder commits what it buffered of an inode, or has changed it: a recall of it goes on well.
+    /// Records progress on a recall: the holder is committing its buffered writes to the inode, or has changed it.
     pub fn progress(&mut self, session: SessionId, ino: InodeNo, now: Duration) {
         if let Some(recalled) = self.recalled.get_mut(&(session, ino)) {
             recalled.since = now;
@@ -467,8 +466,8 @@ impl LeaseTable {
 
     // ---- leases ----
 
-    /// Gives a lease if nothing is in the way and nobody has changed the inode since `seen`; it is to be sent with the answer
-    /// that was looked up then. False: what the answer says must not be cached, or the session holds the lease already.
+    /// Grants a lease if nothing conflicts and no other session has changed the inode since `seen`. The caller sends it with the
+    /// response that it read then. False: the response must not be cached, or the session holds the lease already.
     #[must_use]
     pub fn grant(&mut self, session: SessionId, ino: InodeNo, kind: Kind, seen: Clock) -> bool {
         if !self.holders.contains_key(&session) || self.recalled.contains_key(&(session, ino)) {
@@ -487,8 +486,8 @@ impl LeaseTable {
         true
     }
 
-    /// A session is about to make an inode under a number of its own: it holds the write lease from before it is there, as nobody
-    /// else can know of it.
+    /// Grants the write lease on an inode that a session is about to create under a reserved number. No other session can know of
+    /// the inode yet.
     pub fn born(&mut self, session: SessionId, ino: InodeNo) {
         let known = self.nodes.get(&ino).is_some_and(|node| !node.leases.is_empty());
         if self.holders.contains_key(&session) && !known {
@@ -497,7 +496,7 @@ impl LeaseTable {
         }
     }
 
-    /// The answers that carry these grants are about to be sent. Says which of them hold, and under which number: leases
+    /// Marks grants as sent, just before their responses go out. Returns the grant number and the leases that still hold: those
     /// that ended meanwhile are left out.
     pub fn sent(&mut self, session: SessionId, inos: &[InodeNo]) -> (u64, Vec<(InodeNo, Kind)>) {
         let number = self.next_grant;
@@ -517,7 +516,7 @@ impl LeaseTable {
         (number, grants)
     }
 
-    /// A session and the master know both that a lease has ended: the inode lost its last name, and nobody has it open.
+    /// Ends a lease without a recall. Both sides know that it has ended: the inode lost its last name and is not open.
     pub fn forget(&mut self, session: SessionId, ino: InodeNo, now: Duration) {
         if self.lease(session, ino).is_some() {
             self.end_lease(session, ino);
@@ -532,8 +531,8 @@ impl LeaseTable {
         }
     }
 
-    /// A session holds no more than `keep` of what it was given under this number. A later grant that it has not seen yet is
-    /// not meant.
+    /// Handles the return of the lease with this grant number, down to `keep`. A later grant that the session has not seen yet is
+    /// unaffected.
     pub fn returned(
         &mut self,
         session: SessionId,
@@ -559,8 +558,8 @@ impl LeaseTable {
         self.settle(ino, now);
     }
 
-    /// A session gives a lease back that is recalled, but commits something before. Those who do this on one inode do not wait
-    /// for each other: they hold nothing that another one's commit could make old.
+    /// Records that a session is flushing before it returns a recalled lease. Sessions that flush one inode do not wait for each
+    /// other: they cache nothing that another's commit could make stale.
     pub fn flushing(&mut self, session: SessionId, ino: InodeNo, grant: u64, now: Duration) {
         let Some(lease) = lease_mut(&mut self.nodes, session, ino) else { return };
         if lease.grant == grant && lease.sent.is_some() {
@@ -590,14 +589,14 @@ impl LeaseTable {
         self.waiting.insert(id);
         let passed = self.try_pass(id, now);
         if passed && what == What::See {
-            // Whoever need not wait looks at once.
+            // A query that need not wait reads at once.
             self.remove(id);
         }
         (id, passed)
     }
 
-    /// A change was applied, or will never be; a question is answered; a claim that waits is given up. One that has ended by
-    /// itself is left alone.
+    /// Ends a claim: its change was applied or never will be, its query was answered, or its wait was cancelled. Does nothing if
+    /// the claim has already ended.
     pub fn end(&mut self, id: ClaimId, now: Duration) {
         let passed = !self.waiting.contains(&id);
         let Some(claim) = self.remove(id) else { return };
@@ -626,7 +625,7 @@ impl LeaseTable {
         Some(claim)
     }
 
-    /// Lets a claim pass if nothing is in its way; else asks for what is.
+    /// Passes a claim if nothing conflicts with it; otherwise recalls the conflicting leases.
     fn try_pass(&mut self, id: ClaimId, now: Duration) -> bool {
         let Some(claim) = self.claims.get(&id) else { return false };
         let (session, what, inos) = (claim.session, claim.what, claim.inos.clone());
@@ -654,29 +653,29 @@ impl LeaseTable {
             if self.holders.contains_key(&session) && self.held(session, ino) < Some(kind) {
                 self.give(session, ino, kind);
             } else if let Some(lease) = lease_mut(&mut self.nodes, session, ino) {
-                // It would not ask if it knew: it is told again.
+                // The session would not ask if it knew of its lease, so send the grant again.
                 lease.sent = None;
             }
         }
         true
     }
 
-    /// Whether no earlier claim is to be waited for.
+    /// Whether the claim need not wait for an earlier one.
     fn is_its_turn(&self, id: ClaimId, session: SessionId, what: What, ino: InodeNo) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return true };
-        // Claims that want its lease back wait for the holder, not the other way round.
+        // Claims that recall a lease wait for its holder, not the other way round.
         if what.is_change() && node.leases.iter().any(|lease| lease.session == session) {
             return true;
         }
         node.claims.iter().all(|other| {
             let Some(claim) = self.claims.get(other) else { return true };
-            // Of those that came later, changes of holders have passed all the same.
+            // A lease holder's change may have passed although it came later.
             let before = *other < id || !self.waiting.contains(other);
             !before || claim.session == session || !what.yields_to(claim.what)
         })
     }
 
-    /// Recalls the leases of others that are in the way. True: there are some.
+    /// Recalls the conflicting leases of other sessions. True: there are some.
     fn recall_others(&mut self, session: SessionId, what: What, ino: InodeNo, now: Duration) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return false };
         let mut barred = false;
@@ -705,7 +704,7 @@ impl LeaseTable {
                     more
                 }
             };
-            // A holder that was not told of it yet is asked for it right after.
+            // If the grant has not been sent yet, the recall follows right after it.
             if news && lease.sent == Some(lease.kind) {
                 self.actions.recalls.push(Recall { session: lease.session, ino, grant: lease.grant, keep });
             }
@@ -713,7 +712,7 @@ impl LeaseTable {
         barred
     }
 
-    /// Whether a session that has not said what it holds may be in the way.
+    /// Whether a session that has not reclaimed yet may hold a conflicting lease.
     fn unclaimed_bar(&self, session: SessionId, what: What, ino: InodeNo) -> bool {
         let bucket = bucket_of(ino);
         let bars = |notes: &LeaseHints| {
@@ -721,7 +720,7 @@ impl LeaseTable {
                 .into_iter()
                 .any(|kind| what.is_barred_by(kind) && notes.of(kind).has(bucket))
         };
-        // Where it may write itself, nobody else has anything.
+        // If this session holds the write lease, no other session holds any.
         !self.unclaimed.is_empty()
             && self.held(session, ino) != Some(Kind::Write)
             && self.unclaimed.iter().any(|(other, notes)| *other != session && bars(notes))
@@ -737,7 +736,7 @@ impl LeaseTable {
         self.others_allow(session, ino, kind, |claim| !self.waiting.contains(claim))
     }
 
-    /// Whether a lease for a session goes with those of others, and with those of their claims that count.
+    /// Whether a lease for a session is compatible with other sessions' leases, and with their claims that `counts` selects.
     fn others_allow(
         &self,
         session: SessionId,
@@ -752,7 +751,7 @@ impl LeaseTable {
         !node.leases.iter().any(bars) && !claims.any(refuses)
     }
 
-    /// Looks again at the claims of an inode, in their order.
+    /// Retries the waiting claims of an inode, in order.
     fn settle(&mut self, ino: InodeNo, now: Duration) {
         let Some(node) = self.nodes.get(&ino) else { return };
         if node.leases.is_empty() && node.claims.is_empty() {
@@ -775,7 +774,7 @@ impl LeaseTable {
         self.nodes.get(&ino)?.leases.iter().find(|lease| lease.session == session)
     }
 
-    /// A session has a lease now that it is to be told of.
+    /// Grants a lease, which has yet to be sent.
     fn give(&mut self, session: SessionId, ino: InodeNo, kind: Kind) {
         let before = self.lease(session, ino).copied();
         let (sent, grant) = before.map_or((None, 0), |lease| (lease.sent, lease.grant));
@@ -790,7 +789,7 @@ impl LeaseTable {
         match node.leases.iter_mut().find(|held| held.session == lease.session) {
             Some(held) => *held = lease,
             None => {
-                // Mostly there is one: the table is full of these.
+                // Most inodes have one lease, and the table holds very many inodes.
                 node.leases.reserve_exact(1);
                 node.leases.push(lease);
                 self.total += 1;

@@ -199,7 +199,7 @@ fn the_log_forgets_where_nothing_is_held_and_notes_it_before_the_next_lease() {
     assert_eq!(leases.take_actions().notes, [(a, Kind::Read, far)]);
     leases.noted(a, Kind::Read, far, NOW);
     assert!(leases.grant(a, other, Kind::Read, leases.clock()));
-    // What it gets while its leases are being looked through counts.
+    // A lease that is granted during the scan counts.
     leases.noted(a, Kind::Write, near, NOW);
     assert_eq!(leases.take_unused(1), Some(Vec::new()));
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
@@ -363,7 +363,7 @@ fn size() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A question: looks at the state, is granted a lease if possible.
+    /// A query: reads the state, and is granted a lease if possible.
     Ask(usize, usize, Kind),
     /// Makes a claim on one inode or both.
     Claim(usize, What, bool, bool),
@@ -371,15 +371,15 @@ enum Step {
     End(usize),
     /// The oldest message to a client arrives.
     Deliver(usize),
-    /// A client gives back what it was asked for, or what it holds on an inode.
+    /// A client returns a lease, recalled or not.
     Return(usize, usize, bool),
-    /// A client drops what it believes of an inode that it was asked for, to commit something before it gives it back.
+    /// A client invalidates its cache of a recalled inode, and flushes before it returns the lease.
     Flush(usize, usize),
-    /// A client's stream breaks: messages are lost, and it says what it holds.
+    /// A client's stream breaks: messages are lost, and it reclaims its leases.
     Reattach(usize),
     /// A client is gone for good, and comes back as if new.
     Expire(usize),
-    /// So many leases are looked through for notes that the log need not keep.
+    /// Scans this many leases for unused hints.
     Forget(usize),
     /// Another leader.
     Elect,
@@ -398,14 +398,14 @@ struct Belief {
     /// The version of the inode in its cache.
     version: u64,
     recalled: Option<Option<Kind>>,
-    /// It is not believed any more, but not given back yet.
+    /// The cache is invalidated, but the lease is not returned yet.
     flushing: bool,
 }
 
 /// The master, its clients and the messages between them.
 struct World {
     leases: LeaseTable,
-    /// What the log has noted of each session.
+    /// The lease hints in the log, for each session.
     log: Vec<LeaseHints>,
     /// How often each inode was changed, and what each session did not see of it.
     versions: BTreeMap<InodeNo, u64>,
@@ -501,7 +501,7 @@ impl World {
                 if what == What::Change && passed {
                     for ino in inos {
                         *self.versions.get_mut(&ino).expect("known") += 1;
-                        // Whoever changes it knows what it is now, if he knew before.
+                        // The client that makes the change updates its own cache, if it has one.
                         if let Some(belief) = self.beliefs[who].get_mut(&ino) {
                             belief.version += 1;
                         }
@@ -580,7 +580,7 @@ impl World {
     fn reattach(&mut self, who: usize) {
         self.inbox[who].clear();
         self.attached[who] = true;
-        // What it was still to be answered it asks again.
+        // The client resends its unanswered requests.
         let waiting = self
             .claims
             .iter()
@@ -637,7 +637,7 @@ impl World {
         }
     }
 
-    /// Everybody does what he is asked for: then nobody may be left waiting.
+    /// Every client obeys its recalls. Then no claim may be left waiting.
     fn finish(&mut self) {
         for who in 0..3 {
             if !self.attached[who] {

@@ -21,15 +21,15 @@ use super::{Kind, LeaseHints, LeaseTable, SEALING};
 use crate::state::lease_hints::bucket_of;
 use dfs_proto::{InodeNo, SessionId};
 
-/// The most notes that one command takes back. The rest follows when the session is looked at again.
+/// The most hints that one command removes. The session's next scan finds the rest.
 const FORGOTTEN_AT_ONCE: usize = 1024;
 
-/// How far the leases of a session are looked through.
+/// The position of the scan in a session's leases.
 #[derive(Clone, Debug)]
 pub(super) struct Look {
     session: SessionId,
     next: InodeNo,
-    /// Where it holds leases: those before `next`, and all that it got since the look began.
+    /// The buckets in which it holds leases: those before `next`, and all granted since the scan began.
     seen: LeaseHints,
 }
 
@@ -47,7 +47,7 @@ impl Look {
 }
 
 impl LeaseHints {
-    /// Those that say more than what was `seen`. One to write is kept where it stands for read leases, too.
+    /// The hints that cover no lease in `seen`. A write hint is kept if it is the only cover for read leases.
     fn beyond(&self, seen: &Self) -> Vec<(Kind, u32)> {
         let reads = |bucket: u32| seen.read.has(bucket);
         let writes = |bucket: u32| seen.write.has(bucket);
@@ -59,8 +59,8 @@ impl LeaseHints {
 }
 
 impl LeaseTable {
-    /// Looks on, through `most` leases at most. Answers notes of one session that the log is to forget now; until
-    /// [`LeaseTable::noted`] no lease is given there. None: all sessions have been looked at, and the next call begins anew.
+    /// Scans at most `most` more leases. Returns hints of one session that the log must now remove; no lease is granted in their
+    /// buckets until [`LeaseTable::noted`]. None: all sessions have been scanned, and the next call starts over.
     #[must_use]
     pub fn take_unused(&mut self, most: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
         let before = self.look.take();
@@ -70,7 +70,7 @@ impl LeaseTable {
         let mut look = before.filter(|look| look.session == session).unwrap_or_else(|| Look::at(session));
         let mut looked = 0;
         for ino in holder.inos.range(look.next..).take(most) {
-            // Whoever may write an inode is alone with it.
+            // A writer is the inode's only lease holder.
             let kind = if self.writer(*ino).is_some() { Kind::Write } else { Kind::Read };
             look.saw(session, kind, *ino);
             look.next = InodeNo(ino.get().saturating_add(1));
