@@ -9,7 +9,8 @@ use dfs_proto::{FsError, FsResult};
 use lru::LruCache;
 use std::num::NonZeroUsize;
 
-/// Inodes that are remembered for each kind of listener, those of the latest failures: of most nobody ever asks again, as they were never made.
+/// How many inodes are remembered for each kind of caller, those of the latest failures. Most are never accessed again,
+/// because they were never created.
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 /// Unreported failures, kept separately for the next change, the next sync and the shutdown.
@@ -18,9 +19,9 @@ pub(crate) struct DeferredErrors {
     changes: LruCache<u64, FsError>,
     syncs: LruCache<u64, FsError>,
     sync_of_all: Option<FsError>,
-    /// What no program was told of in any way: the inodes that each was to change.
+    /// Failures that no program has received in any way, each with the inodes that it would have changed.
     unheard: Vec<(Vec<u64>, FsError)>,
-    /// How many things were not done, and why not the last one.
+    /// How many operations failed, and the last error.
     count: u64,
     last: Option<FsError>,
 }
@@ -33,14 +34,14 @@ impl Default for DeferredErrors {
 }
 
 impl DeferredErrors {
-    /// Something was not done to these inodes.
+    /// Records that an operation on these inodes failed.
     pub fn add(&mut self, inos: &[u64], error: &FsError) {
         self.is_to_hear(inos, error);
         self.count += 1;
         self.last = Some(error.clone());
     }
 
-    /// Whoever changes or syncs these inodes next is to hear of something that was not done to them.
+    /// Defers an error to the next change and the next sync of these inodes.
     pub fn is_to_hear(&mut self, inos: &[u64], error: &FsError) {
         for listeners in [&mut self.changes, &mut self.syncs] {
             for ino in inos {
@@ -53,22 +54,22 @@ impl DeferredErrors {
         }
     }
 
-    /// Whether whoever is about to change an inode is to be told of nothing.
+    /// Whether no error is pending for the next change of an inode.
     pub fn lets_change(&self, ino: u64) -> bool {
         !self.changes.contains(&ino)
     }
 
-    /// Tells whoever is about to change an inode, once.
+    /// Reports the pending error to a change of an inode, once.
     pub fn tell_change(&mut self, ino: u64) -> FsResult<()> {
         let error = self.changes.pop(&ino);
         self.heard(ino, error)
     }
 
-    /// Tells whoever syncs an inode, or everything, once.
+    /// Reports the pending error to a sync of an inode or of everything, once.
     pub fn tell_sync(&mut self, ino: Option<u64>) -> FsResult<()> {
         match ino {
             Some(ino) => {
-                // Most likely it is the same program that would hear it again.
+                // The next change most likely comes from the same program, which would get the error twice.
                 self.changes.pop(&ino);
                 let error = self.syncs.pop(&ino);
                 self.heard(ino, error)
@@ -80,12 +81,12 @@ impl DeferredErrors {
         }
     }
 
-    /// Tells, when all ends, of what nobody has heard of.
+    /// Reports at shutdown an error that no program has received.
     pub fn tell_end(&mut self) -> FsResult<()> {
         told(self.unheard.drain(..).next().map(|(_, error)| error))
     }
 
-    /// Somebody was told of an error of an inode: that was it.
+    /// A program has received an error for an inode, so the shutdown need not report one.
     pub fn heard_of(&mut self, ino: u64) {
         self.unheard.retain(|(inos, _)| !inos.contains(&ino));
     }
@@ -101,7 +102,7 @@ impl DeferredErrors {
         self.count
     }
 
-    /// Tells whether anything was not done since there were so many.
+    /// Returns the last error if any operation has failed since the failure count was `count`.
     pub fn since(&self, count: u64) -> FsResult<()> {
         told(self.last.clone().filter(|_| self.count != count))
     }
@@ -148,7 +149,7 @@ mod tests {
     #[test]
     fn there_is_a_bound_on_what_is_remembered_and_what_came_last_is_told() {
         let (mut untold, most) = (DeferredErrors::default(), INODES_MAX.get());
-        // Files that were not made in one directory after another.
+        // Failed creates in one directory after another.
         for ino in 0..2 * most as u64 {
             untold.add(&[1_000_000 + ino / 1000, ino], &ErrorCode::ErrorIo.into());
         }

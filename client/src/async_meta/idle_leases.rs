@@ -4,24 +4,24 @@
 use dfs_proto::InodeNo;
 use std::collections::{HashMap, HashSet};
 
-/// So many there are at most.
+/// The maximum number of idle leases.
 const MAX: usize = 65_536;
-/// It is worth a look at all of them to get rid of so many.
+/// A full scan is worthwhile if it removes this many.
 const WORTH: usize = MAX / 8;
 
 /// Inodes with an idle write lease, by directory.
 #[derive(Debug, Default)]
 pub(crate) struct IdleLeases {
     by_dir: HashMap<InodeNo, HashSet<InodeNo>>,
-    /// The other way round; of what is in several directories the last.
+    /// The reverse index. For an inode in several directories, the last one.
     homes: HashMap<InodeNo, InodeNo>,
     count: usize,
-    /// So many more are turned away before it is looked again which are leased no more.
+    /// How many more additions are refused before the next scan for ended leases.
     full_for: usize,
 }
 
 impl IdleLeases {
-    /// Something in a directory stays leased. False: there are too many of these, even without those that are leased no more.
+    /// Records an idle lease on an inode in a directory. False: there are too many, even after removing the ended ones.
     pub fn add(&mut self, dir: InodeNo, ino: InodeNo, is_leased: impl Fn(InodeNo) -> bool) -> bool {
         if self.count >= MAX && !self.make_room(is_leased) {
             return false;
@@ -46,17 +46,18 @@ impl IdleLeases {
         self.count < MAX
     }
 
-    /// The directory for which something was kept when it was closed last, if nobody else has looked into that since.
+    /// The directory under which an inode's lease was retained at its last close, unless another client has read that
+    /// directory since.
     pub fn home(&self, ino: InodeNo) -> Option<InodeNo> {
         self.homes.get(&ino).copied()
     }
 
-    /// Whether anything in this directory does.
+    /// Whether any inode in this directory has an idle lease.
     pub fn has_in(&self, dir: InodeNo) -> bool {
         self.by_dir.contains_key(&dir)
     }
 
-    /// What is in a directory is kept no more.
+    /// Removes and returns the inodes recorded for a directory.
     pub fn take(&mut self, dir: InodeNo) -> HashSet<InodeNo> {
         let kept = self.by_dir.remove(&dir).unwrap_or_default();
         self.count -= kept.len();

@@ -6,8 +6,8 @@ use dfs_proto::limits::RESERVED_BUCKETS_MAX;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// More are asked for when so few are left, or fewer than came last: the answer stands in line behind all that is made of them
-/// meanwhile.
+/// The client reserves more when fewer than this are left, or fewer than the last reservation gave. The request queues
+/// behind all the creates that use numbers meanwhile.
 const FEW: u64 = 256;
 
 /// The reserved inode numbers of the current session, and the state of the next reservation.
@@ -15,14 +15,14 @@ const FEW: u64 = 256;
 pub(crate) struct InodeNumbers {
     ranges: VecDeque<Range<u64>>,
     session: Option<SessionId>,
-    /// How many buckets are asked for, or were last.
+    /// How many buckets the current or last reservation requested.
     buckets: u32,
     asking: bool,
     came_last: u64,
 }
 
 impl InodeNumbers {
-    /// The next number, which is used when [`InodeNumbers::used`] is called, and how many buckets to ask for now.
+    /// The next number, which [`InodeNumbers::used`] consumes, and how many buckets to reserve now.
     pub fn next(&mut self, session: SessionId) -> (Option<u64>, Option<u32>) {
         if self.session != Some(session) {
             self.ranges.clear();
@@ -36,7 +36,7 @@ impl InodeNumbers {
         (self.ranges.front().map(|range| range.start), ask.then_some(self.buckets))
     }
 
-    /// What [`InodeNumbers::next`] said last is somebody's now.
+    /// Consumes the number that [`InodeNumbers::next`] returned last.
     pub fn used(&mut self) {
         if let Some(range) = self.ranges.front_mut() {
             range.start += 1;
@@ -46,7 +46,7 @@ impl InodeNumbers {
         }
     }
 
-    /// More were asked for, and came for this session or did not.
+    /// Takes the result of a reservation for this session. `range` is `None` if it failed.
     pub fn answered(&mut self, session: SessionId, range: Option<Range<u64>>) {
         self.asking = false;
         let Some(range) = range else { return };
@@ -70,7 +70,7 @@ mod tests {
         let (mut numbers, mut end) = (InodeNumbers::default(), 0);
         let (none, mut wanted) = numbers.next(SESSION);
         assert_eq!((none, wanted), (None, Some(1)));
-        // The answer comes when there is but a quarter left of what there was when they were asked for.
+        // The answer arrives when only a quarter is left of the numbers that were available at the request.
         let mut due = 0;
         for made in 0..40_000 {
             if made == due

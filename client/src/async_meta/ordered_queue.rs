@@ -22,7 +22,7 @@ pub struct QueuePosition(pub u64);
 
 #[derive(Debug)]
 struct Queued<T> {
-    /// None: a commit, or whatever else a file needs that is not made yet.
+    /// None: a commit, or another request for a file that may not be created yet.
     place: Option<QueuePosition>,
     touches: Vec<u64>,
     /// The inode whose bytes have to be committed first.
@@ -47,17 +47,17 @@ impl<T> OrderedQueue<T> {
         self.held.is_empty()
     }
 
-    /// Takes a change of these inodes; `awaits`: one whose bytes have to be committed before.
+    /// Appends an operation on these inodes. `awaits`: the inode whose data must be committed first.
     pub fn push(&mut self, place: QueuePosition, touches: Vec<u64>, awaits: Option<u64>, request: T) {
         self.held.push_back(Queued { place: Some(place), touches, awaits, request });
     }
 
-    /// Takes one back that comes before all others.
+    /// Returns an operation to the front of the queue.
     pub fn push_first(&mut self, place: QueuePosition, touches: Vec<u64>, awaits: Option<u64>, request: T) {
         self.held.push_front(Queued { place: Some(place), touches, awaits, request });
     }
 
-    /// Takes what is done to a file regardless of its names: a commit of its bytes.
+    /// Inserts a request on a file that is independent of its names, such as a commit of its data.
     pub fn push_for(&mut self, ino: u64, request: T) {
         let end = self.first_after_bytes(ino).unwrap_or(self.held.len());
         let last = self.held.range(..end).rposition(|held| held.touches.contains(&ino));
@@ -69,26 +69,27 @@ impl<T> OrderedQueue<T> {
         self.held.iter().position(|held| held.awaits == Some(ino))
     }
 
-    /// The first change that waits for the bytes of an inode.
+    /// The first operation that waits for an inode's data.
     pub fn after_bytes_of(&self, ino: u64) -> Option<QueuePosition> {
         self.held.get(self.first_after_bytes(ino)?)?.place
     }
 
-    /// What a change waited for is committed. None: it is not held.
+    /// The data that an operation waited for is committed. None: the operation is not queued.
     pub fn committed(&mut self, place: QueuePosition) -> Option<&mut T> {
         let held = self.held.iter_mut().find(|held| held.place == Some(place))?;
         held.awaits = None;
         Some(&mut held.request)
     }
 
-    /// Changes that were to go together with a commit, which was not made, wait for the bytes again: `of` says for whose.
+    /// Makes operations wait for their data again, after the commit that they were to accompany failed. `of` returns
+    /// the awaited inode.
     pub fn wait_again(&mut self, of: impl Fn(&T) -> Option<u64>) {
         for held in &mut self.held {
             held.awaits = held.awaits.or_else(|| of(&held.request));
         }
     }
 
-    /// How many changes wait for bytes.
+    /// How many operations wait for data.
     pub fn awaiting(&self) -> usize {
         self.held.iter().filter(|held| held.awaits.is_some()).count()
     }
@@ -97,7 +98,7 @@ impl<T> OrderedQueue<T> {
         self.held.iter().find(|held| held.place == Some(place)).map(|held| &held.request)
     }
 
-    /// Takes out a change, and those that were told after it, as far as they rely on it.
+    /// Removes an operation, and the later operations that rely on it.
     pub fn give_up(&mut self, place: QueuePosition, relies: impl Fn(&T) -> bool) -> Vec<(QueuePosition, T)> {
         let Some(at) = self.held.iter().position(|held| held.place == Some(place)) else { return Vec::new() };
         let given_up =
@@ -108,7 +109,7 @@ impl<T> OrderedQueue<T> {
         lost.into_iter().filter_map(|held| Some((held.place?, held.request))).collect()
     }
 
-    /// Takes out all of a kind.
+    /// Removes all requests that match.
     pub fn take(&mut self, wanted: impl Fn(&T) -> bool) -> Vec<T> {
         let held = std::mem::take(&mut self.held).into_iter();
         let (taken, kept) = held.partition(|held| wanted(&held.request));
@@ -121,7 +122,7 @@ impl<T> OrderedQueue<T> {
         self.held.iter_mut().map(|held| &mut held.request)
     }
 
-    /// What may be sent next.
+    /// Takes the next request that may be sent.
     pub fn next(&mut self) -> Option<T> {
         self.held.pop_front_if(|held| held.awaits.is_none()).map(|held| held.request)
     }

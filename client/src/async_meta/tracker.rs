@@ -15,29 +15,29 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Programs are told early only while the master was heard so lately: a cluster that has just lost its power says nothing.
+/// Operations are asynchronous only if the master sent a frame this recently. A cluster that has just lost power is silent.
 const HEARD: Duration = Duration::from_millis(200);
-/// After a refusal programs wait for so long: they are told of the next one themselves.
+/// After a refusal, operations are synchronous for this long, so that programs get the next error directly.
 const CAREFUL: Duration = Duration::from_secs(10);
-/// When there are too many changes, so many are waited for: the master goes on with the others while programs make new ones.
+/// At the limit, callers wait for this many operations. The master works on the rest while programs submit new ones.
 const ROOM: usize = BEHIND_MAX / 4;
-/// Inodes that were never made, of which it is remembered why.
+/// The maximum number of failed creates whose cause is remembered.
 const UNBORN_MAX: usize = 4096;
-/// Inodes that are remembered beyond those that matter, before they are looked through.
+/// The size of the inode index above which stale entries are pruned.
 const STALE_MAX: usize = 4 * BEHIND_MAX;
 
 /// The asynchronous operations that must be answered before a request may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Barrier {
     Nothing,
-    /// All of this session up to this place.
+    /// All operations of this session up to this position.
     Own(QueuePosition),
-    /// All up to this place.
+    /// All operations up to this position.
     All(QueuePosition),
 }
 
 impl Barrier {
-    /// All that come before this place.
+    /// All operations before this position.
     pub fn before(QueuePosition(place): QueuePosition) -> Self {
         place.checked_sub(1).map_or(Self::Nothing, |last| Self::All(QueuePosition(last)))
     }
@@ -47,43 +47,44 @@ impl Barrier {
 #[derive(Debug, Default)]
 pub(crate) struct OpTracker {
     unanswered: BTreeSet<QueuePosition>,
-    /// Those before this place programs were told of in sessions that are over. They rely on no lease, and keep nobody waiting for one.
+    /// Operations before this position were acknowledged in sessions that have ended. They rely on no lease and delay
+    /// no lease return.
     own_from: QueuePosition,
-    /// The last one that touches an inode, the one that makes it, and the last that tells of an open.
+    /// By inode: the last operation that touches it, the one that creates it, and the last one that registers an open.
     touched: HashMap<u64, QueuePosition>,
     born: HashMap<u64, QueuePosition>,
     opened: HashMap<u64, QueuePosition>,
     heard: Option<Instant>,
     refused: Option<Instant>,
     pub untold: DeferredErrors,
-    /// What was never made, and why.
+    /// Inodes whose create failed, with the cause.
     unborn: HashMap<u64, FsError>,
 }
 
 impl OpTracker {
-    /// The master has said something.
+    /// Records that a frame arrived from the master.
     pub fn heard(&mut self, now: Instant) {
         self.heard = Some(now);
     }
 
-    /// Whether the master has said something lately.
+    /// Whether a frame arrived from the master recently.
     pub fn hears(&self, now: Instant) -> bool {
         self.heard.is_some_and(|at| now < at + HEARD)
     }
 
-    /// Whether a program may be told of a change before it is made.
+    /// Whether the client may acknowledge an operation before the master applies it.
     pub fn is_allowed(&self, now: Instant) -> bool {
         let careful = self.refused.is_some_and(|at| now < at + CAREFUL);
         let made_up = self.unanswered.first().is_none_or(|oldest| *oldest >= self.own_from);
         self.unanswered.len() < BEHIND_MAX && self.hears(now) && !careful && made_up
     }
 
-    /// The session is over, and this is the next place.
+    /// The session has ended. `next` is the next position.
     pub fn session_ended(&mut self, next: QueuePosition) {
         self.own_from = next;
     }
 
-    /// What is to be answered before programs are told of more; nothing, if there is room.
+    /// Backpressure: the barrier to wait for before more operations are acknowledged. `Nothing` below the limit.
     pub fn crowd(&self) -> Barrier {
         if self.unanswered.len() < BEHIND_MAX {
             return Barrier::Nothing;
@@ -91,19 +92,19 @@ impl OpTracker {
         self.unanswered.iter().nth(ROOM).map_or(Barrier::Nothing, |place| Barrier::All(*place))
     }
 
-    /// A change is about to be sent that touches these inodes.
+    /// Records an operation on these inodes that is about to be sent.
     pub fn add(&mut self, place: QueuePosition, touched: impl IntoIterator<Item = u64>, born: Option<u64>) {
         self.unanswered.insert(place);
         self.touched.extend(touched.into_iter().chain(born).map(|ino| (ino, place)));
         self.born.extend(born.map(|ino| (ino, place)));
     }
 
-    /// One tells the master that a file is open.
+    /// Records that an operation registers an open with the master.
     pub fn opens(&mut self, place: QueuePosition, ino: u64) {
         self.opened.insert(ino, place);
     }
 
-    /// One was answered, or never will be.
+    /// An operation was answered, or never will be.
     pub fn ended(&mut self, place: QueuePosition) {
         if !self.unanswered.remove(&place) {
             return;
@@ -123,7 +124,7 @@ impl OpTracker {
         [&mut self.touched, &mut self.born, &mut self.opened].into_iter()
     }
 
-    /// One that touches these inodes was not made.
+    /// An operation on these inodes failed.
     pub fn refused(&mut self, touched: &[u64], born: Option<u64>, error: &FsError, now: Instant) {
         self.refused = Some(now);
         if self.unborn.len() >= UNBORN_MAX {
@@ -144,22 +145,22 @@ impl OpTracker {
         }
     }
 
-    /// All that there are.
+    /// The barrier for all unanswered operations.
     pub fn all(&self) -> Barrier {
         self.unanswered.last().map_or(Barrier::Nothing, |place| Barrier::All(*place))
     }
 
-    /// Whether one touches an inode.
+    /// Whether an unanswered operation touches an inode.
     pub fn touches(&self, ino: u64) -> bool {
         self.touched.get(&ino).is_some_and(|place| self.unanswered.contains(place))
     }
 
-    /// Those that touch an inode.
+    /// The barrier for the operations that touch an inode.
     pub fn of(&self, ino: u64) -> Barrier {
         self.last(&self.touched, [ino])
     }
 
-    /// Those that touch an inode and rely on a lease: it is given back after them.
+    /// The barrier for the operations that touch an inode and rely on a lease. The lease is returned after them.
     pub fn leased(&self, ino: u64) -> Barrier {
         match self.of(ino) {
             Barrier::All(place) => Barrier::Own(place),
@@ -167,12 +168,12 @@ impl OpTracker {
         }
     }
 
-    /// What makes an inode.
+    /// The barrier for the create of an inode.
     pub fn birth(&self, ino: u64) -> Barrier {
         self.last(&self.born, [ino])
     }
 
-    /// Whether one tells the master that an inode is open.
+    /// Whether an unanswered operation registers an open of the inode.
     pub fn is_being_opened(&self, ino: u64) -> bool {
         self.opened.get(&ino).is_some_and(|place| self.unanswered.contains(place))
     }
@@ -185,14 +186,14 @@ impl OpTracker {
         match Needs::of(op) {
             Needs::Nothing => Barrier::Nothing,
             Needs::Born(ino) => self.birth(ino),
-            // Whoever makes a file has it open.
+            // A create also opens the file.
             Needs::Opened(ino) => self.birth(ino).max(self.last(&self.opened, [ino])),
             Needs::Settled(inos) => self.last(&self.touched, inos),
             Needs::All(_) => self.all(),
         }
     }
 
-    /// Why what a request is about was never made, if a program was told that it was.
+    /// The cause, if a request refers to an inode whose acknowledged create failed.
     pub fn unborn(&self, op: &request::Op) -> Option<&FsError> {
         match Needs::of(op) {
             _ if self.unborn.is_empty() => None,
@@ -208,28 +209,28 @@ impl OpTracker {
     }
 }
 
-/// What a request finds only after programs were told of it and the master has heard.
+/// The effects of asynchronous operations that must have reached the master before a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
     Nothing,
     /// An inode, whatever its names and attributes are.
     Born(u64),
-    /// An inode, and that the master knows that it is open here.
+    /// An inode, and this client's opens of it.
     Opened(u64),
-    /// These inodes as programs know them.
+    /// These inodes in the state that programs have seen.
     Settled([u64; 2]),
-    /// Everything, and that these inodes were made.
+    /// All operations, and the existence of these inodes.
     All([u64; 2]),
 }
 
 impl Needs {
     fn of(op: &request::Op) -> Self {
         let one = |ino: u64| Self::Settled([ino, ino]);
-        // What a crash leaves has no change without all that were made before it.
+        // After a crash, no change may survive without all earlier ones.
         let last = |ino: u64| Self::All([ino, ino]);
         match op {
             request::Op::Mutation(v1::Mutation { op: Some(op) }) => match op {
-                // Others may wait for bytes.
+                // Other clients may be waiting for the data.
                 mutation::Op::Commit(op) => Self::Born(op.ino),
                 mutation::Op::Create(op) => last(op.parent),
                 mutation::Op::Unlink(op) => last(op.parent),
@@ -259,7 +260,7 @@ impl Needs {
             },
             request::Op::Hold(v1::Hold { op: Some(op) }) => match op {
                 hold::Op::Open(op) => one(op.ino),
-                // The open that it gives back comes with the file.
+                // The open that it closes may be part of the file's create.
                 hold::Op::Close(op) => Self::Opened(op.ino),
                 hold::Op::Lock(op) => Self::Opened(op.ino),
                 hold::Op::GetLock(op) => Self::Opened(op.ino),
@@ -274,7 +275,7 @@ impl Needs {
     }
 }
 
-/// The inodes that a change touches which a program was told of already, and the one that it makes.
+/// The inodes that an asynchronous operation touches, and the one that it creates.
 pub(crate) fn touched(op: &mutation::Op, made: &Made) -> (Vec<u64>, Option<u64>) {
     let description = op.describe();
     if description.write_path {

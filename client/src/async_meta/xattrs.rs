@@ -10,14 +10,14 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, PoisonError};
 
-/// The least recently changed are forgotten.
+/// The least recently changed are evicted.
 const INODES: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
-/// Names of one inode, in bytes: any inode has room for them.
+/// The maximum total length of an inode's xattr names, in bytes. Any inode can hold this much.
 const NAMES_MAX: usize = 1024;
-/// Longer values are sent on their own: many changes wait in memory.
+/// Longer values are set synchronously, because many operations may be queued in memory.
 const VALUE_MAX: usize = 4096;
 
-/// The names, since the lease was got in this term.
+/// An inode's xattr names, and the lease term in which they are valid.
 type Names = (LeaseTerm, BTreeSet<Bytes>);
 
 /// The complete xattr names of recently changed inodes.
@@ -30,7 +30,8 @@ impl Default for KnownXattrs {
 }
 
 impl KnownXattrs {
-    /// Sets or removes an attribute of this inode if that is certain to be done, and `tell` takes it. `term`: of its write lease.
+    /// Sets or removes an xattr if the outcome is certain and `tell` accepts the operation. `term`: that of the inode's
+    /// write lease.
     pub fn change<T>(
         &self,
         attr: &Attr,
@@ -63,7 +64,7 @@ impl KnownXattrs {
         }
     }
 
-    /// They were changed otherwise.
+    /// Invalidates an inode's names, because its xattrs were changed another way.
     pub fn forget(&self, ino: InodeNo) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).pop(&ino);
     }

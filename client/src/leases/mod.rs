@@ -25,11 +25,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Locks that leases of different inodes share.
+/// The number of mutexes over which the inodes' leases are spread.
 const SHARDS: usize = 16;
-/// How long a lease is kept for whoever waited for it.
+/// How long a recall is delayed so that the caller that waited for the lease can use it.
 const USE: Duration = Duration::from_millis(20);
-/// How long before the master may give a session up its client does.
+/// How much earlier than the master the client treats its session as expired.
 const MARGIN: Duration = Duration::from_millis(limits::LEASE_MARGIN_MS);
 
 /// What a lease allows; each allows what those before it do.
@@ -40,7 +40,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// What may be kept of a lease that is asked for.
+    /// The kind that a recall lets the client keep.
     #[must_use]
     pub fn from_proto(kind: LeaseKind) -> Option<Self> {
         match kind {
@@ -50,7 +50,7 @@ impl Kind {
         }
     }
 
-    /// As the protocol says it.
+    /// The wire representation.
     #[must_use]
     pub fn to_proto(kind: Option<Self>) -> LeaseKind {
         match kind {
@@ -80,7 +80,7 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// Whether what was seen now holds under a lease that has been there since then.
+    /// Whether state read at `self` is covered by a lease held since `since`.
     fn is_under(self, since: Self) -> bool {
         self.stream == since.stream && self.clock >= since.clock
     }
@@ -91,20 +91,20 @@ struct HeldLease {
     kind: Kind,
     /// The number of its last grant.
     grant: u64,
-    /// Nobody else has changed the inode since then.
+    /// No other client has changed the inode since then.
     since: Seen,
     term: LeaseTerm,
     /// The inode's version when it was last seen under it.
     version: u64,
-    /// Somebody here has waited for it and has not used it yet: so long it is not given up, if that is wanted (and how far).
-    /// Else two clients would hand it to each other for ever.
+    /// A caller waited for this lease and has not used it yet. Until then a recall is only recorded in `wanted`, with
+    /// the kind to keep. Otherwise two clients would pass the lease back and forth forever.
     reserved: bool,
     wanted: Option<Option<Kind>>,
-    /// It is being given up, down to this.
+    /// It is being returned, or downgraded to this kind.
     leaving: Option<Option<Kind>>,
-    /// The kernel wrote back pages under it: bytes may be kept under a read lease.
+    /// The kernel wrote back pages under it, so data may be buffered even under a read lease.
     kept: bool,
-    /// The inode was made here under it, and nobody else has wanted to look at it since: to open a file is to look.
+    /// This client created the inode under this lease, and no other client has accessed it since. An open counts as an access.
     alone: bool,
 }
 
@@ -114,7 +114,7 @@ impl HeldLease {
         Self { kind, grant, since, term, version: 0, reserved, wanted: None, leaving: None, kept, alone }
     }
 
-    /// Whether what was learned in a term is as good as the lease.
+    /// Whether this lease covers data cached in `term`.
     fn is_believed_in(&self, term: LeaseTerm) -> bool {
         self.leaving != Some(None) && self.term == term
     }
@@ -129,7 +129,7 @@ impl HeldLease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unclean;
 
-/// Inodes on which leases are asserted.
+/// The inodes whose leases a hello reclaims.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Asserted {
     pub read: Vec<u64>,
@@ -140,13 +140,13 @@ pub struct Asserted {
 pub struct Leases {
     clock: Arc<dyn Clock>,
     shards: Vec<Mutex<LruCache<InodeNo, HeldLease>>>,
-    /// Of one shard.
+    /// The maximum number of leases in one shard.
     most: usize,
     next_term: AtomicU64,
-    /// Until when they count, in milliseconds since boot.
+    /// Until when the leases are valid, in milliseconds since boot.
     deadline: AtomicU64,
-    /// Leases that ended with their session and under which bytes may be kept, and the version that the inode had then: these
-    /// bytes are shown to nobody, and committed only if nobody else has changed the inode since.
+    /// Leases that ended with their session and may have buffered data, with the inode's version at that time. That
+    /// data is not visible to any program, and is committed only if no other client has changed the inode since.
     lost: Mutex<HashMap<InodeNo, u64>>,
     lost_count: AtomicUsize,
     /// A reserved lease was used.
@@ -154,7 +154,7 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// None. More than `most` are given back, the least used first.
+    /// An empty table. Leases beyond `most` are returned, the least recently used first.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, most: usize) -> Self {
         Self {
@@ -170,33 +170,32 @@ impl Leases {
     }
 
     fn shard(&self, ino: InodeNo) -> MutexGuard<'_, LruCache<InodeNo, HeldLease>> {
-        // Every change is a single step: a poisoned shard is whole.
+        // Every update is a single step, so a poisoned shard is consistent.
         self.shards[usize::try_from(ino.get() % SHARDS as u64).expect("below SHARDS")]
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The master has confirmed a message that was sent at `sent` (since boot): leases count for `ttl` from then, less a
-    /// margin.
+    /// The master has confirmed a message that was sent at `sent` (since boot). Leases are valid for `ttl` from then,
+    /// less a margin.
     pub fn confirmed(&self, sent: Duration, ttl: Duration) {
         let until = (sent + ttl).saturating_sub(MARGIN.min(ttl / 3));
         self.deadline.fetch_max(millis(until), Ordering::SeqCst);
     }
 
-    /// For how long what is cached under a lease may still be believed without another word from the master.
+    /// How long data cached under a lease stays valid without another confirmation from the master.
     #[must_use]
     pub fn left(&self) -> Duration {
         let now = millis(self.clock.boot());
         Duration::from_millis(self.deadline.load(Ordering::SeqCst).saturating_sub(now))
     }
 
-    /// A lease was granted with an answer that was seen then. Answers one that is to be given up for it, if there are too
-    /// many.
+    /// Records a lease granted with an answer that the master read at `since`. Returns a lease to evict, if there are too many.
     pub fn granted(&self, ino: InodeNo, kind: Kind, grant: u64, since: Seen) -> Option<(InodeNo, Kind)> {
         let term = LeaseTerm(self.next_term.fetch_add(1, Ordering::Relaxed));
         let mut shard = self.shard(ino);
         match shard.get_mut(&ino) {
-            // One lease goes on as another: what was learned under it is as good as before.
+            // A new grant continues the term, so the cached data stays valid.
             Some(held) => (held.kind, held.grant) = (kind, grant),
             None => drop(shard.put(ino, HeldLease::new(kind, grant, since, term))),
         }
@@ -209,19 +208,19 @@ impl Leases {
         Some((idle, held.kind))
     }
 
-    /// The term under which something that is learned of an inode now may be kept, and believed until it ends.
+    /// The term under which an inode's data may be cached now. The data is valid until that term ends.
     #[must_use]
     pub fn term(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.believed(ino).map(|held| held.term)
     }
 
-    /// The lease under which what is known of an inode may be believed now.
+    /// The inode's lease, if cached data may be used under it now.
     fn believed(&self, ino: InodeNo) -> Option<HeldLease> {
         let held = self.shard(ino).get(&ino).copied().filter(|held| held.leaving != Some(None))?;
         (!self.left().is_zero()).then_some(held)
     }
 
-    /// The term under which what the master saw then may be kept.
+    /// The term under which state that the master read at `seen` may be cached.
     #[must_use]
     pub fn term_at(&self, ino: InodeNo, seen: Seen) -> Option<LeaseTerm> {
         self.believed(ino).filter(|held| seen.is_under(held.since)).map(|held| held.term)
@@ -240,14 +239,14 @@ impl Leases {
         }
     }
 
-    /// An inode was taken to be of a version after a change of this client's own, and is of this one.
+    /// Corrects the version after one of this client's own changes: `taken` was predicted, and `version` is the actual one.
     pub fn corrected(&self, ino: InodeNo, taken: u64, version: u64) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
             held.version = if held.version == taken { version } else { held.version.max(version) };
         }
     }
 
-    /// The version that an inode had when its lease was lost with the session, if bytes may be kept from before.
+    /// The version that an inode had when its lease was lost with the session, if data may still be buffered from then.
     #[must_use]
     pub fn lost_at(&self, ino: InodeNo) -> Option<u64> {
         if self.lost_count.load(Ordering::SeqCst) == 0 {
@@ -256,7 +255,7 @@ impl Leases {
         self.lost().get(&ino).copied()
     }
 
-    /// Under the lease that is held, or was until it was lost, this client itself has brought the inode to this version.
+    /// Records that this client itself advanced the inode to this version, under its current or lost lease.
     pub fn was_brought_to(&self, ino: InodeNo, version: u64) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
             held.version = version.max(held.version);
@@ -266,7 +265,7 @@ impl Leases {
         }
     }
 
-    /// What was kept under a lease that was lost at this version may be committed, or is gone.
+    /// The data buffered under a lease that was lost at this version may now be committed, or is gone.
     pub fn settle_lost(&self, ino: InodeNo, version: u64) {
         let mut lost = self.lost();
         if lost.get(&ino) == Some(&version) {
@@ -279,63 +278,63 @@ impl Leases {
         self.lost.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether what was learned in a term may be believed.
+    /// Whether data cached in a term is valid.
     #[must_use]
     pub fn is_current(&self, ino: InodeNo, term: LeaseTerm) -> bool {
         self.term(ino) == Some(term)
     }
 
-    /// For how long what was learned of an inode in a term may still be believed; None: not any more.
+    /// How long an inode's data cached in a term stays valid. None: it is no longer valid.
     #[must_use]
     pub fn left_in(&self, ino: InodeNo, term: LeaseTerm) -> Option<Duration> {
         let is_current = self.shard(ino).get(&ino).is_some_and(|held| held.is_believed_in(term));
         is_current.then(|| self.left()).filter(|left| !left.is_zero())
     }
 
-    /// Whether it may be believed, for whoever does not use the lease by asking.
+    /// Whether data cached in a term is valid, without marking the lease as recently used.
     #[must_use]
     pub fn lasts(&self, ino: InodeNo, term: LeaseTerm) -> bool {
         let is_current = self.shard(ino).peek(&ino).is_some_and(|held| held.is_believed_in(term));
         is_current && !self.left().is_zero()
     }
 
-    /// What is held on an inode and not being given up.
+    /// The kind of lease held on an inode, unless it is being returned.
     #[must_use]
     pub fn kind(&self, ino: InodeNo) -> Option<Kind> {
         let held = self.shard(ino).peek(&ino).copied()?;
         if held.leaving.is_none() { Some(held.kind) } else { None }
     }
 
-    /// This client is about to make an inode under a number of its own, on this stream: nobody else knows of it, so it may write it.
-    /// Answers as [`Leases::granted`].
+    /// Takes the write lease on an inode that this client is about to create with a reserved number, on this stream. No
+    /// other client knows of the inode. Returns the same as [`Leases::granted`].
     pub fn born(&self, ino: InodeNo, stream: u64) -> Option<(InodeNo, Kind)> {
         let surplus = self.granted(ino, Kind::Write, 0, Seen { stream, clock: 0 });
         self.made_unseen(ino);
         surplus
     }
 
-    /// This client has made an inode of which nobody else can know yet.
+    /// This client has created an inode that no other client can know of yet.
     pub fn made_unseen(&self, ino: InodeNo) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
             held.alone = held.kind == Kind::Write;
         }
     }
 
-    /// Whether nobody else can have an inode open.
+    /// Whether no other client can have an inode open.
     #[must_use]
     pub fn is_ours_alone(&self, ino: InodeNo) -> bool {
         let held = self.shard(ino).peek(&ino).copied();
         held.is_some_and(|held| held.alone && held.leaving.is_none()) && !self.left().is_zero()
     }
 
-    /// Whether an inode may be changed here without asking.
+    /// Whether this client may change an inode without asking the master.
     #[must_use]
     pub fn may_write(&self, ino: InodeNo) -> bool {
         self.kind(ino) == Some(Kind::Write) && self.lost_at(ino).is_none() && !self.left().is_zero()
     }
 
-    /// Does something that takes a write lease, if there is one, and in this term if one is given. While it is being done,
-    /// the lease does not end; it must not look at leases itself.
+    /// Runs `act` if the client holds a write lease, in `term` if one is given. The lease cannot end while `act` runs.
+    /// `act` must not access the lease table.
     pub fn writing<T>(&self, ino: InodeNo, term: Option<LeaseTerm>, act: impl FnOnce() -> T) -> Option<T> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
@@ -348,8 +347,9 @@ impl Leases {
         Some(done)
     }
 
-    /// Keeps what the kernel writes back of a shared mapping, under any lease, also one that is being given up: it ends only
-    /// when that is committed. While it is being done, the lease does not end; it must not look at leases itself.
+    /// Runs `act` to buffer the kernel's write-back of a shared mapping. Any lease suffices, even one that is being
+    /// returned, which then ends only after the commit. The lease cannot end while `act` runs. `act` must not access
+    /// the lease table.
     pub fn keeping<T>(&self, ino: InodeNo, act: impl FnOnce() -> T) -> Option<T> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
@@ -357,7 +357,7 @@ impl Leases {
         Some(act())
     }
 
-    /// Whoever waited for a lease has used it.
+    /// The caller that waited for a lease has used it.
     pub fn used(&self, ino: InodeNo) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
             self.spend(held);
@@ -370,11 +370,11 @@ impl Leases {
         }
     }
 
-    /// Leases to be given up because the master is short of memory: so many, the least used first.
+    /// Picks about `count` leases to return because the master is short of memory, the least recently used first.
     pub fn shed(&self, count: usize) -> Vec<(InodeNo, Kind)> {
         let mut chosen = Vec::new();
         if count == 0 {
-            // So it is with nearly every frame, and programs want the locks.
+            // This is the case for nearly every frame, and programs contend for the shard locks.
             return chosen;
         }
         for shard in &self.shards {
@@ -391,15 +391,15 @@ impl Leases {
         chosen
     }
 
-    /// Somebody here has waited for this lease, and is about to be told that he has it.
+    /// Reserves a lease for the caller that waited for it and is about to get the answer.
     pub fn reserve(&self, ino: InodeNo) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
             held.reserved = true;
         }
     }
 
-    /// A lease that was recalled is to be given up now, or when whoever waited for it has used it. Answers the kind that is
-    /// held; None: nothing any more.
+    /// Starts returning a recalled lease, at once or after the caller that waited for it has used it. Returns the kind
+    /// that is held. None: no lease is held any more.
     pub async fn depart(&self, ino: InodeNo) -> Option<Kind> {
         let used = async {
             loop {
@@ -410,7 +410,7 @@ impl Leases {
                 used.await;
             }
         };
-        // Whoever does not use it has given up himself.
+        // A caller that does not use the lease in time has given up.
         let _in_time = tokio::time::timeout(USE, used).await;
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
@@ -420,14 +420,15 @@ impl Leases {
         Some(held.kind)
     }
 
-    /// In which term the inode is leased, be the lease given up or not: what was kept under it is shown until it is gone.
+    /// The term of the inode's lease, even if it is being returned. Data buffered under it stays visible until the
+    /// lease is gone.
     #[must_use]
     pub fn tenure(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.shard(ino).peek(&ino).map(|held| held.term)
     }
 
-    /// Somebody else needs the inode. What is to be given up: the kind that is held. `Err`: nothing is held under this
-    /// grant, and that is what the master is to be told; or it is being given up as far already (None).
+    /// Records a recall and returns the kind that is held. `Err(Some)`: nothing is held under this grant, which the
+    /// client must report to the master. `Err(None)`: the lease is already being returned that far.
     pub fn recalled(&self, ino: InodeNo, grant: u64, keep: Option<Kind>) -> Result<Kind, Option<u64>> {
         let mut shard = self.shard(ino);
         let Some(held) = shard.peek_mut(&ino).filter(|held| held.grant == grant) else {
@@ -447,8 +448,8 @@ impl Leases {
         }
     }
 
-    /// The master and this client know both that a lease has ended: the inode lost its last name, and nobody has it open. One
-    /// that the master has asked for is given back all the same: it waits for that.
+    /// Drops a lease that both the master and this client know has ended: the inode lost its last name and is not open.
+    /// A recalled lease is still returned, because the master waits for it.
     pub fn forget(&self, ino: InodeNo) {
         let mut shard = self.shard(ino);
         if shard.peek(&ino).is_some_and(|held| held.leaving.is_none() && held.wanted.is_none()) {
@@ -456,8 +457,7 @@ impl Leases {
         }
     }
 
-    /// A lease that nobody asks for is to be given up: the one of this term. None: there is none, or it is being given up
-    /// already.
+    /// Starts returning a lease voluntarily, and returns its term. None: there is no lease, or it is already being returned.
     pub fn surrender(&self, ino: InodeNo) -> Option<LeaseTerm> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino).filter(|held| held.leaving.is_none())?;
@@ -465,17 +465,18 @@ impl Leases {
         Some(held.term)
     }
 
-    /// Nothing is believed of an inode any more that is being given up as a whole, but something is to be committed before: the
-    /// number of the grant, for the master.
+    /// The grant number of a lease that is being returned entirely, for the master. Its cached data is invalid, but a
+    /// commit must precede the return.
     #[must_use]
     pub fn flushing(&self, ino: InodeNo) -> Option<u64> {
         let held = self.shard(ino).peek(&ino).copied()?;
         (held.leaving == Some(None)).then_some(held.grant)
     }
 
-    /// Nothing is cached or kept any more beyond what remains of the lease of this term, if it is `clean`, which must not look at
-    /// leases. What to tell the master: the number of the grant. None: there is more to give up meanwhile, or that lease is gone:
-    /// it was lost with its session, and one that came after it is given up by whoever was told to.
+    /// Finishes returning the lease of this term, or downgrading it to `keep`, if it is `clean`. Nothing is cached or
+    /// buffered beyond `keep` any more. `clean` must not access the lease table. Returns the grant number for the
+    /// master. None: a stricter recall has arrived meanwhile, or the lease was lost with its session; a later lease is
+    /// returned by its own recall.
     ///
     /// # Errors
     /// It is not clean.
@@ -503,8 +504,8 @@ impl Leases {
         Ok(Some(grant))
     }
 
-    /// A write lease that nobody waits for becomes a read lease, if it is `clean`, which must not look at leases. Answers the
-    /// number of the grant, for the master.
+    /// Downgrades a write lease that no caller waits for to a read lease, if it is `clean`. `clean` must not access the
+    /// lease table. Returns the grant number for the master.
     pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) -> Option<u64> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
@@ -515,7 +516,7 @@ impl Leases {
         Some(held.grant)
     }
 
-    /// What is held, to be asserted to a master on a stream that begins; grants are numbered 0 from here on.
+    /// The leases to reclaim on a new stream. Their grant numbers are 0 from here on.
     #[must_use]
     pub fn assert(&self, begins: Seen) -> Asserted {
         let mut asserted = Asserted::default();
@@ -531,7 +532,7 @@ impl Leases {
         asserted
     }
 
-    /// The session is over: nothing is held. Answers what was.
+    /// The session has ended: drops all leases and returns them.
     pub fn end(&self) -> Vec<(InodeNo, Kind)> {
         self.deadline.store(0, Ordering::SeqCst);
         let mut held = Vec::new();
@@ -541,7 +542,7 @@ impl Leases {
             let writes = shard.iter().filter(|(_, lease)| lease.kind == Kind::Write || lease.kept);
             let mut lost = self.lost();
             for (ino, lease) in writes {
-                // What is kept from the session before that counts from what it was then.
+                // Data that is still buffered from an earlier session keeps the version recorded then.
                 lost.entry(*ino).or_insert(lease.version);
             }
             self.lost_count.store(lost.len(), Ordering::SeqCst);
@@ -551,7 +552,7 @@ impl Leases {
         held
     }
 
-    /// Every inode on which one is held.
+    /// Every inode on which a lease is held.
     #[must_use]
     pub fn all(&self) -> Vec<InodeNo> {
         let mut inos = Vec::new();

@@ -3,7 +3,7 @@
 use super::*;
 use std::time::SystemTime;
 
-/// When answers and leases of tests were seen.
+/// When the answers and leases in tests were read.
 pub const SEEN: Seen = Seen { stream: 1, clock: 1 };
 
 pub struct TestClock(AtomicU64);
@@ -24,7 +24,7 @@ impl Clock for TestClock {
     }
 }
 
-/// No leases, which count for the next 18 seconds.
+/// An empty lease table whose leases are valid for the next 18 seconds.
 pub fn leases() -> (Arc<Leases>, Arc<TestClock>) {
     let clock = Arc::new(TestClock(AtomicU64::new(1_000_000)));
     let leases = Leases::new(Arc::clone(&clock) as Arc<dyn Clock>, 1_000_000);

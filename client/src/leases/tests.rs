@@ -19,7 +19,7 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
     assert_eq!(leases.recalled(INO, 2, Some(Kind::Read)), Ok(Kind::Write));
     assert_eq!(leases.writing(INO, None, || ()), None);
     assert!(leases.is_current(INO, term));
-    // More is wanted before as much was given.
+    // A stricter recall arrives before the first one is completed.
     assert_eq!(leases.recalled(INO, 2, Some(Kind::Read)), Err(None));
     assert_eq!(leases.recalled(INO, 2, None), Ok(Kind::Write));
     assert!(!leases.is_current(INO, term));
@@ -132,7 +132,7 @@ async fn a_lease_that_was_waited_for_is_used_before_it_is_given_up() {
     assert_eq!((held, written), (Some(Kind::Write), Some(7)));
     assert_eq!(leases.writing(INO, None, || ()), None);
     assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
-    // Nobody comes to use it.
+    // No caller uses the lease.
     leases.granted(INO, Kind::Write, 2, SEEN);
     leases.reserve(INO);
     assert!(leases.recalled(INO, 2, None).is_ok());

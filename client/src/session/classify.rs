@@ -3,7 +3,7 @@
 
 use dfs_proto::v1::{self, Reply, Request, answer::Body, hold, mutation, request};
 
-/// The attributes that an answer shows with a lease to write.
+/// The attributes in a reply that may grant a write lease.
 pub(super) fn attr_in(reply: &Reply) -> Option<v1::Attr> {
     match reply.answer.as_ref()?.body.as_ref()? {
         Body::Entry(v1::Entry { attr, .. })
@@ -13,14 +13,14 @@ pub(super) fn attr_in(reply: &Reply) -> Option<v1::Attr> {
     }
 }
 
-/// The directories whose names a change is about; None: it is about no names.
+/// The directories whose entries a mutation changes. None: it changes no entries.
 pub(super) fn parents_of(op: &request::Op) -> Option<Vec<u64>> {
     let request::Op::Mutation(v1::Mutation { op: Some(op) }) = op else { return None };
     let parents: Vec<u64> = op.describe().names().map(|name| name.parent.get()).collect();
     (!parents.is_empty()).then_some(parents)
 }
 
-/// What bytes need on their way to disk: others may wait for them.
+/// Whether a request is on the write path. Other clients may be waiting for the data.
 pub(super) fn is_urgent(op: &request::Op) -> bool {
     match op {
         request::Op::Mutation(v1::Mutation { op }) => op.as_ref().is_some_and(|op| op.describe().write_path),
@@ -66,7 +66,7 @@ pub(super) fn gives_up_locks(op: &request::Op) -> bool {
     }
 }
 
-/// Whether a request opens a file: whoever gets the answer has to close it.
+/// Whether a request opens a file, which the receiver of the answer must close.
 pub(super) fn opens_file(request: &Request) -> bool {
     match &request.op {
         Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(_)) })) => true,
@@ -78,7 +78,7 @@ pub(super) fn is_wait(request: &Request) -> bool {
     lock_in(request).is_some_and(|lock| lock.wait)
 }
 
-/// Whoever asks for a lock is to be answered at once.
+/// Turns a blocking lock request into a non-blocking one.
 pub(super) fn take_out_wait(op: &mut request::Op) {
     if let request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock)) }) = op {
         lock.wait = false;
@@ -89,24 +89,24 @@ pub(super) fn is_cancel(request: &Request) -> bool {
     matches!(&request.op, Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::CancelLock(_)) })))
 }
 
-/// A commit that names no bytes: of attributes that were set under a write lease.
+/// Whether a request is a commit without data, of attributes that were set under a write lease.
 pub(super) fn is_bare_commit(request: &Request) -> bool {
     matches!(change_in(request), Some(mutation::Op::Commit(commit)) if commit.slices.is_empty())
 }
 
-/// Whether a request takes something its name or its bytes, which may be all that is left of them.
+/// Whether a request removes a name or data, which may be the only copy left.
 pub(super) fn takes_away(op: &request::Op) -> bool {
     let request::Op::Mutation(v1::Mutation { op: Some(change) }) = op else { return false };
     change.describe().destructive
 }
 
-/// What a request changes.
+/// The mutation in a request.
 pub(super) fn change_in(request: &Request) -> Option<&mutation::Op> {
     let Some(request::Op::Mutation(v1::Mutation { op })) = &request.op else { return None };
     op.as_ref()
 }
 
-/// Whether a request may be given to a new session although the old one may have carried it out.
+/// Whether a request is idempotent: it may be resent in a new session although the old one may have applied it.
 pub(super) fn harmless_twice(request: &Request) -> bool {
     let Some(request::Op::Mutation(change)) = &request.op else { return true };
     change.op.as_ref().is_some_and(|op| op.describe().idempotent)

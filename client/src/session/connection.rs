@@ -19,25 +19,25 @@ use tokio::time::{Instant, timeout};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// How long a master may take to welcome a session: a new one goes through its log.
+/// How long a master may take to welcome a session. A new session goes through the Raft log.
 const WELCOME: Duration = Duration::from_secs(5);
-/// A master that said nothing for this long, keep-alives included, is given up.
+/// The client drops a master that sends nothing, not even keep-alives, for this long.
 const SILENCE: Duration = Duration::from_millis(2 * limits::KEEP_ALIVE_MS + 1_000);
-/// How often silence and keep-alives are looked after.
+/// How often the connection task checks for silence and due keep-alives.
 const TICK: Duration = Duration::from_millis(500);
-/// How long an address is waited for before the next one is tried beside it: one that nobody answers, a machine that is off, must not
-/// cost the whole time-out of a connection.
+/// How long the client waits for an address before it also dials the next one. An address that does not answer, such as
+/// a machine that is off, must not cost a whole connection time-out.
 const STAGGER: Duration = Duration::from_millis(250);
 /// A stream that ended sooner is not replaced at once.
 const SHORT: Duration = Duration::from_secs(1);
 
 /// How an attempt or a stream ended.
 enum End {
-    /// The session is over, by our own wish.
+    /// The client closed the session.
     Closed,
-    /// Nothing came of it, or it broke.
+    /// The attempt failed, or the stream broke.
     Failed(String),
-    /// The master does not want us; `leader`: where it says to go.
+    /// The master refused the session. `leader`: the address that it redirects to.
     Refused { error: FsError, leader: Option<String> },
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for End {
     }
 }
 
-/// Keeps the session connected until it is closed or hopeless.
+/// Keeps the session connected until it is closed or permanently refused.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut route = LeaderDiscovery::new(shared.masters.clone());
     loop {
@@ -95,8 +95,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Connects to an address, or to another master if that one takes long or fails: the first connection that stands. The last
-/// failure when there is none.
+/// Dials an address, and other masters if that one is slow or fails. Returns the first established connection, or the
+/// last failure.
 async fn dial(
     shared: &Arc<Shared>,
     first: String,
@@ -144,7 +144,7 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
         Err(_) => return End::Failed(format!("connected, but no welcome within {WELCOME:?}")),
     };
     if let Err(cause) = shared.of_this_history(&first) {
-        // Whatever it says is of the past, also that the session is unknown. The same is told once, not each second.
+        // Everything that this master says is stale, including that the session is unknown. Log that once, not every second.
         if route.is_news(address) {
             tracing::warn!(%address, %cause, "ignoring this master");
         }
@@ -233,8 +233,8 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
     }
 }
 
-/// What a stream sends. The connection asks for the next frame when it can take one, and a frame takes everything that
-/// waits at that moment: batches form by themselves, without a task in between, and without a timer unless nobody waits.
+/// The outbound half of a stream. The connection polls for a frame when it can send one, and the frame takes everything
+/// that is queued. Batches thus form without an extra task, and without a timer unless no caller waits.
 struct Outbound {
     shared: Arc<Shared>,
     stream: u64,
@@ -264,7 +264,7 @@ impl futures::Stream for Outbound {
         if state.connection.stream != self.stream || state.lifecycle.goodbye_sent() {
             return Poll::Ready(None);
         }
-        // The connection asks whenever it has room, too: that does not end what is being gathered.
+        // The connection also polls whenever it has capacity. That must not end the current batch.
         let waits = state.connection.gathers && !state.connection.hurries;
         let frame = if waits { None } else { state.frame(self.shared.env.clock.boot()) };
         match frame {

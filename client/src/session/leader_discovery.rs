@@ -7,27 +7,27 @@ use std::time::Duration;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// While masters answer that they are electing a leader, that is over soon.
+/// The longest pause while masters report an election, which ends soon.
 const ELECTION_PAUSE: Duration = Duration::from_millis(200);
-/// How many times in a row one master may name another before that counts as a failure.
+/// How many redirects in a row the client follows before they count as a failure.
 const REDIRECTS_MAX: u32 = 3;
 
-/// What came of an attempt.
+/// The result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Tried {
-    /// Nothing answered there, or nothing that made sense.
+    /// The address gave no answer, or an invalid one.
     Failed(String),
     /// A master answered that it does not lead.
     NotLeader(String),
-    /// A master refused this client for good.
+    /// A master refused this client permanently.
     Refused(FsError),
 }
 
 /// The masters' addresses, and the result of each attempt since the last success.
 pub(super) struct LeaderDiscovery {
-    /// Those of the settings, which are tried whatever the cluster says.
+    /// The configured addresses, which are always tried, whatever the cluster reports.
     settings: Vec<String>,
-    /// All that are tried, in turn: what the cluster said last comes first.
+    /// All addresses, tried in turn. Those that the cluster reported last come first.
     masters: Vec<String>,
     next: usize,
     /// Where a master says the leader is.
@@ -35,9 +35,9 @@ pub(super) struct LeaderDiscovery {
     redirects: u32,
     failures: u32,
     tried: BTreeMap<String, Tried>,
-    /// Masters of an earlier history, as was told.
+    /// Masters of an earlier cluster history that were already logged.
     outdated: BTreeSet<String>,
-    /// There was a session already: that a master refuses it may be a passing state of an upgrade.
+    /// The client has had a session, so a refusal may be a transient state of an upgrade.
     had_session: bool,
 }
 
@@ -56,7 +56,7 @@ impl LeaderDiscovery {
         }
     }
 
-    /// The leader says who the masters are.
+    /// Takes the list of masters from the leader.
     pub fn learn(&mut self, masters: &[String]) {
         if !masters.is_empty() {
             let known = self.settings.clone();
@@ -64,7 +64,7 @@ impl LeaderDiscovery {
         }
     }
 
-    /// A master that does not lead says who the masters are: it may be one that was removed, so nobody is forgotten for that.
+    /// Merges the list of masters from a non-leader. That master may have been removed, so no address is dropped.
     pub fn hear(&mut self, masters: &[String]) {
         let known = self.masters.clone();
         self.set(known.into_iter().chain(masters.iter().cloned()));
@@ -116,7 +116,7 @@ impl LeaderDiscovery {
         pause * u32::try_from(192 + random % 65).unwrap_or(256) / 256
     }
 
-    /// A stream was welcomed there and then lost. `short`: at once; trying again must not become a busy loop.
+    /// A welcomed stream was lost. `short`: it ended at once, so the retry must not become a busy loop.
     pub fn lost(&mut self, short: bool) {
         self.had_session = true;
         self.tried.clear();
@@ -129,12 +129,12 @@ impl LeaderDiscovery {
         self.tried.insert(address.to_owned(), Tried::Failed(cause));
     }
 
-    /// Whether it is yet to be told that a master is of an earlier history; from here on it is not.
+    /// Whether a master of an earlier history has yet to be logged. True at most once for each address.
     pub fn is_news(&mut self, address: &str) -> bool {
         self.outdated.len() < limits::MASTER_ADDRESSES_MAX && self.outdated.insert(address.to_owned())
     }
 
-    /// A master refused the session. `leader`: where it says to go.
+    /// A master refused the session. `leader`: the address that it redirects to.
     pub fn refused(&mut self, address: &str, error: FsError, leader: Option<String>) {
         self.failures = self.failures.saturating_add(1);
         let tried = match error.code {
@@ -151,8 +151,8 @@ impl LeaderDiscovery {
         self.tried.insert(address.to_owned(), tried);
     }
 
-    /// The error of a client that no master will ever take. At the first connect: every master was tried, and those
-    /// that answered refused for good. Later every single one must have done so.
+    /// The error for a client that no master will ever accept. At the first connect, every master must have been tried,
+    /// and all that answered must have refused permanently. Later, every master must have refused permanently.
     pub fn hopeless(&self) -> Option<FsError> {
         let tried: Vec<_> = self.masters.iter().filter_map(|address| self.tried.get(address)).collect();
         let refused = |tried: &&Tried| matches!(tried, Tried::Refused(_));
@@ -171,7 +171,7 @@ impl LeaderDiscovery {
         })
     }
 
-    /// The addresses tried since the last success and what came of each, in one line.
+    /// The addresses tried since the last success and the result of each, in one line.
     pub fn causes(&self) -> String {
         let cause = |(address, tried): (&String, &Tried)| match tried {
             // Most causes name the address themselves.

@@ -3,7 +3,7 @@
 use dfs_proto::v1::Timestamp;
 use std::time::Duration;
 
-/// Frames are late by different times: only whoever was ahead of all of them for so long is ahead of the master.
+/// Frame delays vary. The estimate is ahead of the master only if it was ahead of every frame for this long.
 const LONG: Duration = Duration::from_secs(5);
 
 /// Never runs backwards, and is never behind a time that the master has reported. While it is ahead of the master,
@@ -11,16 +11,16 @@ const LONG: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MasterClock {
     then: Timestamp,
-    /// When that was, on the boot clock.
+    /// The boot clock's reading at `then`.
     at: Duration,
     ahead: Duration,
-    /// By how much this was ahead of every frame since a moment, at least.
+    /// The smallest lead of this estimate over any frame since `since`.
     least: Duration,
     since: Duration,
 }
 
 impl MasterClock {
-    /// It is `then` at `boot` of the boot clock.
+    /// A clock that reads `then` when the boot clock reads `boot`.
     pub const fn at(then: Timestamp, boot: Duration) -> Self {
         Self { then, at: boot, ahead: Duration::ZERO, least: Duration::MAX, since: boot }
     }
@@ -35,7 +35,7 @@ impl MasterClock {
         }
     }
 
-    /// The master has said what time it was when it sent what arrives now.
+    /// Takes the master's time from a frame that has just arrived; `now` is when the master sent it.
     pub fn heard(&mut self, now: Timestamp, boot: Duration) {
         let ours = self.now(boot);
         let Ok(ahead) = ours.to_system().duration_since(now.to_system()) else {

@@ -93,7 +93,7 @@ impl Session {
         }
     }
 
-    /// Ends the session cleanly: its locks and opens are given up at once. Later calls fail.
+    /// Ends the session cleanly, which releases its locks and opens at once. Later calls fail.
     pub async fn goodbye(&self, bound: Duration) {
         let mut finished = self.shared.finished.subscribe();
         let connected = {
@@ -114,25 +114,25 @@ impl Session {
         self.shared.state().identity.cluster_id.clone()
     }
 
-    /// Whether the master takes what root does here for nobody's.
+    /// Whether the master maps this client's root to the user `nobody`.
     #[must_use]
     pub fn squashes_root(&self) -> bool {
         self.shared.root_squash.load(Ordering::Relaxed)
     }
 
-    /// Whether somebody else wanted a directory lately that this client could change on its own: it would not keep it for long.
+    /// Whether another client recently caused a recall of this directory's write lease. A new lease would not last long.
     #[must_use]
     pub fn is_contested(&self, dir: InodeNo) -> bool {
         self.shared.state().leasing.is_contested(dir.get(), Instant::now())
     }
 
-    /// Whether the master knows commits that are only to be noted.
+    /// Whether the master supports prepared commits.
     #[must_use]
     pub fn may_prepare(&self) -> bool {
         self.shared.prepares.load(Ordering::Relaxed)
     }
 
-    /// What the cluster makes cookies of names with (`dfs_proto::cookie`); None: this client is not to know.
+    /// The cluster's key for hashing names into cookies (`dfs_proto::cookie`). None: the master withholds it from this client.
     #[must_use]
     pub fn hash_key(&self) -> Option<[u8; 16]> {
         self.shared.hash_key.get().copied()
@@ -150,37 +150,37 @@ impl Session {
         self.shared.state().connection.welcomed
     }
 
-    /// Whether an owner has locks on an inode, or an answer that is on its way may give him some.
+    /// Whether an owner has locks on an inode, or a pending request may grant some.
     #[must_use]
     pub fn has_locks(&self, ino: InodeNo, owner: u64) -> bool {
         self.shared.state().may_have_locks(ino.get(), owner)
     }
 
-    /// Takes a lock or gives one up without asking the master. None: it is to be asked.
+    /// Acquires or releases a lock locally. None: ask the master.
     #[must_use]
     pub fn lock_alone(&self, lock: &v1::Lock) -> Option<FsResult<()>> {
         self.shared.state().lock_alone(lock)
     }
 
-    /// How many locks were taken or given up without asking the master.
+    /// How many locks were acquired or released locally.
     #[must_use]
     pub fn locked_alone(&self) -> u64 {
         self.shared.state().handles.delegated_locks.decided
     }
 
-    /// The lock that is in the way of this one, as is known here. None: the master is to be asked.
+    /// The lock that conflicts with this one, determined locally. None: ask the master.
     #[must_use]
     pub fn conflict_alone(&self, lock: &v1::Lock) -> Option<v1::LockState> {
         self.shared.state().conflict_alone(lock)
     }
 
-    /// Gives up everything that an owner has on an inode without asking the master. False: it is to be asked.
+    /// Releases all of an owner's locks on an inode locally. False: ask the master.
     #[must_use]
     pub fn release_alone(&self, ino: InodeNo, owner: u64) -> bool {
         self.shared.state().release_alone(ino.get(), owner)
     }
 
-    /// Whether anybody here has locks on an inode.
+    /// Whether any owner in this client has locks on an inode.
     #[must_use]
     pub fn has_locks_on(&self, ino: InodeNo) -> bool {
         self.shared.state().handles.has_locks_on(ino.get())
@@ -192,14 +192,15 @@ impl Session {
         &self.shared.leases
     }
 
-    /// Nothing is believed under a read lease any more, which comes back after a commit of what the kernel wrote back under it.
+    /// Informs the master that the caches under a read lease are invalidated. The client returns the lease after it
+    /// commits the pages that the kernel wrote back under it.
     pub fn flush_first(&self, ino: InodeNo) {
         self.shared.state().leasing.flush_first(ino);
         self.shared.wake();
     }
 
-    /// The lease of this term was given up, down to `keep`: what was kept under the rest is committed, which `clean` tells (and
-    /// looks at no leases), what was cached is dropped.
+    /// Returns the lease of this term, or downgrades it to `keep`. The caller has committed the buffered writes and
+    /// invalidated the caches. `clean` confirms that nothing is buffered, and must not access the lease table.
     ///
     /// # Errors
     /// It is not clean: bytes have come.
@@ -215,35 +216,35 @@ impl Session {
         Ok(())
     }
 
-    /// Nobody here has a file open: its write lease becomes a read lease if it is `clean`, and the master hears of it with
-    /// the next frame.
+    /// Downgrades the write lease of a file that is not open here to a read lease, if it is `clean`. The next frame
+    /// informs the master.
     pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) {
         self.shared.state().write_no_more(ino, clean);
     }
 
-    /// Answers a question of the master about a file.
+    /// Replies to a getattr callback.
     pub fn tell(&self, told: v1::Told) {
         self.shared.state().leasing.tell(told);
         self.shared.wake();
     }
 
-    /// How many changes were sent again, as bytes that come before them were not committed with them.
+    /// How many operations were replayed because the data before them was not committed with them.
     pub fn sent_again(&self) -> u64 {
         self.shared.state().async_meta.replay.sent_again
     }
 
-    /// How many requests there were.
+    /// How many requests this client has submitted.
     pub fn requests(&self) -> u64 {
         self.shared.state().requests.count()
     }
 
-    /// Opens a file to read without telling the master, if a lease keeps its inode. False: the master is to be asked.
+    /// Opens a file for reading as a delegated open, if a lease keeps its inode alive. False: ask the master.
     #[must_use]
     pub fn open_quietly(&self, cred: &Cred, ino: InodeNo) -> bool {
         self.shared.state().open_quietly(cred, ino)
     }
 
-    /// Gives an open back, sooner or later.
+    /// Closes one open without waiting for the master.
     ///
     /// # Errors
     /// As [`Session::hold_later`].
@@ -267,7 +268,8 @@ impl Session {
                 Err(TryAcquireError::NoPermits) => {}
             }
         }
-        // What it is about may not be made before the master is back, and so long all places may be taken. Nobody waits for that.
+        // The inode may not be created until the master is back, and the window may be full until then. The caller does
+        // not wait for that.
         let (shared, cred) = (Arc::clone(&self.shared), cred.clone());
         tokio::spawn(async move {
             let caught_up = shared.catch_up(|state| state.before(&op), None).await;
@@ -282,8 +284,8 @@ impl Session {
         Ok(())
     }
 
-    /// Sends a change that is certain, under write leases on all that it touches: its program may be told of it now. Answers its place.
-    /// None: the program is to wait for the answer.
+    /// Submits an asynchronous operation whose outcome is certain, under write leases on every inode that it touches.
+    /// The caller may acknowledge it at once. Returns its position. None: the caller must wait for the master.
     #[must_use]
     pub fn change_behind(
         &self,
@@ -301,7 +303,7 @@ impl Session {
         Some(place)
     }
 
-    /// Makes stored bytes part of a file, before the changes that were told to come after them.
+    /// Commits stored data to a file, ahead of the asynchronous operations that follow that data.
     pub async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[QueuePosition]) -> Response {
         let (shared, ino) = (&self.shared, commit.ino);
         let deadline = shared.deadline();
@@ -326,13 +328,13 @@ impl Session {
         answer.unwrap_or_else(Response::nothing)
     }
 
-    /// The bytes that a change was told to come after are committed, and the inode is like this since; or they are lost.
+    /// The data that an asynchronous operation follows is committed, with these attributes as the result, or is lost.
     pub fn followed(&self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
         let outcome = self.shared.state().followed(place, committed);
         self.shared.settle(outcome);
     }
 
-    /// Waits until all changes are made that programs have been told of.
+    /// Waits until the master has answered all asynchronous operations.
     ///
     /// # Errors
     /// When the session is broken, or the master does not answer within the operation time-out.
@@ -340,9 +342,9 @@ impl Session {
         self.shared.catch_up(|state| state.async_meta.tracker.all(), self.shared.deadline()).await
     }
 
-    /// To be called before a change that may be told early. Whoever is about to change these directories is told, once, of a change of them that
-    /// was not made although a program was told so. Then he waits while programs have been told of more than they may be; `takes_away`:
-    /// he may remove a name or bytes.
+    /// Call this before an operation that may be asynchronous. It reports a deferred error of these directories, once.
+    /// Then it waits while too many asynchronous operations are unanswered. `takes_away`: the operation may remove a
+    /// name or data.
     ///
     /// # Errors
     /// Why the change was not made. When the session is broken, or the master does not answer within the operation time-out. For what takes
@@ -360,7 +362,7 @@ impl Session {
         if takes_away { self.shared.state().async_meta.tracker.untold.since(untold) } else { Ok(()) }
     }
 
-    /// Whether [`Session::before_change`] of a directory has nothing to tell, and nothing to wait for.
+    /// Whether [`Session::before_change`] on a directory would neither report an error nor wait.
     #[must_use]
     pub fn lets_change(&self, dir: InodeNo) -> bool {
         let state = self.shared.state();
@@ -368,7 +370,7 @@ impl Session {
             && state.async_meta.tracker.crowd() == Barrier::Nothing
     }
 
-    /// Tells whoever syncs an inode, or everything, of a change that was not made although a program was told so, once.
+    /// Reports a deferred error, once, to a sync of an inode or of everything.
     ///
     /// # Errors
     /// Why it was not made.
@@ -376,17 +378,17 @@ impl Session {
         self.shared.state().async_meta.tracker.untold.tell_sync(ino.map(InodeNo::get))
     }
 
-    /// The program that [`Session::tell_sync`] was for is not there any more: somebody else is to hear it.
+    /// Defers the error again, because the program that [`Session::tell_sync`] was for is no longer waiting.
     pub fn not_heard(&self, ino: InodeNo, error: &FsError) {
         self.shared.state().async_meta.tracker.untold.is_to_hear(&[ino.get()], error);
     }
 
-    /// A program was told of an error of an inode, whatever the error was.
+    /// Records that a program received an error for an inode, whichever error it was.
     pub fn heard_of(&self, ino: InodeNo) {
         self.shared.state().async_meta.tracker.untold.heard_of(ino.get());
     }
 
-    /// Tells, when the client ends, of a change that was not made although a program was told so, if no program has heard of it since.
+    /// Reports at shutdown a deferred error that no program has received.
     ///
     /// # Errors
     /// Why it was not made.
@@ -394,7 +396,7 @@ impl Session {
         self.shared.state().async_meta.tracker.untold.tell_end()
     }
 
-    /// Waits until those are made that touch an inode, as long as it takes.
+    /// Waits, without a deadline, for the asynchronous operations that touch an inode.
     ///
     /// # Errors
     /// When the session is broken.
@@ -402,7 +404,7 @@ impl Session {
         self.shared.catch_up(|state| state.async_meta.tracker.of(ino.get()), None).await
     }
 
-    /// Waits until those are made that touch an inode and rely on a lease of this session.
+    /// Waits for the asynchronous operations that touch an inode and rely on a lease of this session.
     ///
     /// # Errors
     /// When the session is broken.
@@ -415,7 +417,7 @@ impl Session {
         self.call(cred, request::Op::Mutation(v1::Mutation { op: Some(change) })).await
     }
 
-    /// As [`Session::change`]. Calls `overdue` when there is no answer so long after the change was sent, and waits on.
+    /// As [`Session::change`]. Calls `overdue` if there is no answer within `bound` after sending, and keeps waiting.
     pub async fn change_within(
         &self,
         cred: &Cred,
@@ -449,13 +451,14 @@ impl Session {
         self.call(cred, request::Op::Hold(v1::Hold { op: Some(hold) })).await
     }
 
-    /// Asks how an inode is whose bytes are about to be committed. Does not wait for the changes that wait for these bytes.
+    /// Fetches the attributes of an inode whose data is about to be committed. Does not wait for the operations that
+    /// wait for this data.
     pub async fn ask_before_commit(&self, cred: &Cred, op: request::Op, ino: InodeNo) -> Response {
         let after = |state: &mut SessionState, op: &request::Op| state.before_commit(op, ino.get());
         self.try_call(cred, op, after).await.unwrap_or_else(Response::nothing)
     }
 
-    /// Waits until it is known which of the changes were made that were sent together with an inode's bytes.
+    /// Waits until the outcome is known of the operations that were sent together with an inode's data.
     ///
     /// # Errors
     /// As [`Session::change`].
@@ -477,7 +480,7 @@ impl Session {
         self.send(cred, op, after).await?.answer().await
     }
 
-    /// Has a request sent, when those are answered that come before it.
+    /// Submits a request once the requests that must precede it are answered.
     async fn send(
         &self,
         cred: &Cred,
@@ -491,8 +494,8 @@ impl Session {
         };
         let deadline = shared.deadline();
         if classify::gives_up_locks(&op) {
-            // Nobody else does, and others may wait for the lock and have taken all places: it is sent sooner or later, whatever its program
-            // is told.
+            // Nothing else releases the lock, and requests that wait for it may fill the window. The request therefore
+            // bypasses the window and is sent eventually, whatever result the program gets.
             let (reply, answer) = oneshot::channel();
             shared.take(cred, op, Some(reply), deadline, false)?;
             shared.wake();
@@ -505,12 +508,12 @@ impl Session {
             if let Some(error) = state.async_meta.tracker.unborn(&op) {
                 return Err(error.clone());
             }
-            // It may rely on what was not made meanwhile: what it takes away may be all that is left.
+            // The request may rely on an operation that failed meanwhile, and may remove the only copy left.
             if classify::takes_away(&op) {
                 state.async_meta.tracker.untold.since(untold)?;
             }
         }
-        // What is urgent has places of its own, whatever programs wait for.
+        // Urgent requests have reserved slots, whatever programs are waiting for.
         let reserved = if classify::is_urgent(&op) {
             Some(shared.place(&shared.reserve, deadline).await?)
         } else {
@@ -522,7 +525,7 @@ impl Session {
             waits = Some(false);
         }
         let (reply, answer) = oneshot::channel();
-        // A waiting lock is not bounded in time; who drops the future takes it back.
+        // A blocking lock request has no deadline. Dropping the future cancels it.
         let deadline = deadline.filter(|_| waits != Some(true));
         let seq = shared.take(cred, op, Some(reply), deadline, reserved.is_none())?;
         shared.wake();
@@ -530,13 +533,13 @@ impl Session {
     }
 }
 
-/// A request that is on its way.
+/// A request in flight.
 struct Sent<'s> {
     shared: &'s Shared,
     answer: oneshot::Receiver<Response>,
-    /// Its number if it asks for a lock, and whether it waits for that.
+    /// For a lock request: its sequence number, and whether it blocks.
     lock: Option<(u64, bool)>,
-    /// Its place, if that is not one of the window.
+    /// Its reserved slot, if it does not use a slot of the window.
     _reserved: Option<SemaphorePermit<'s>>,
 }
 
@@ -551,10 +554,10 @@ impl Sent<'_> {
 }
 
 impl Drop for Sent<'_> {
-    /// Takes a lock back that nobody waits for any more.
+    /// Cancels a lock request that the caller no longer waits for.
     fn drop(&mut self) {
         let Some((seq, waits)) = self.lock.take() else { return };
-        // An answer that comes from here on finds nobody, and says so.
+        // From here on, delivering an answer fails, and the sender notices.
         self.answer.close();
         let mut freed = 0;
         {

@@ -9,9 +9,10 @@ pub(super) struct ReclaimSet {
     opens: BTreeMap<u64, OpenFile>,
     /// By inode and owner; the ranges of one owner never overlap and are in order.
     locks: BTreeMap<(u64, u64), Vec<Range>>,
-    /// Granted when nobody waited for them any more, but their owners had asked for others in the same range.
+    /// Locks granted after their callers stopped waiting, while their owners had other requests pending in the same range.
     unwanted: Vec<Lock>,
-    /// Locks that programs were given who may not be there any more, by the numbers of their requests, and what they had there before.
+    /// Locks granted to callers that may have stopped waiting, by sequence number, with the owner's previous state of
+    /// the range.
     handed: BTreeMap<u64, (Lock, Vec<Lock>)>,
 }
 
@@ -20,7 +21,7 @@ pub(super) fn overlap(one: &Lock, other: &Lock) -> bool {
     (one.ino, one.owner) == (other.ino, other.owner) && one.start <= other.end && other.start <= one.end
 }
 
-/// What is left of a lock beside another one.
+/// The parts of `lock` that lie outside `other`.
 pub(super) fn beside(lock: &Lock, other: &Lock) -> impl Iterator<Item = Lock> {
     let before = other.start.checked_sub(1).filter(|end| *end >= lock.start);
     let after = other.end.checked_add(1).filter(|start| *start <= lock.end);
@@ -46,7 +47,7 @@ impl Range {
 }
 
 impl ReclaimSet {
-    /// One open more. `reader`, `writer`: on whose behalf, if it is to read, or to write.
+    /// Counts one more open. `reader`, `writer`: the opener's credential, if the open is for reading or for writing.
     pub fn opened(&mut self, ino: u64, reader: Option<&Cred>, writer: Option<&Cred>) {
         let open = self.opens.entry(ino).or_insert_with(|| OpenFile { ino, ..OpenFile::default() });
         open.count += 1;
@@ -62,17 +63,17 @@ impl ReclaimSet {
             open.count -= 1;
             if open.count == 0 {
                 self.opens.remove(&ino);
-                // As the master does: nobody can give them up any more.
+                // As the master does: nothing can release these locks any more.
                 self.locks.retain(|(locked, _), _| *locked != ino);
                 self.handed.retain(|_, (lock, _)| lock.ino != ino);
             }
         }
     }
 
-    /// A lock was granted, or given up: it takes the place of whatever its owner had in its range.
+    /// Records a lock or an unlock. It replaces whatever its owner held in the range.
     pub fn set_lock(&mut self, lock: &Lock) {
         for (_, before) in self.handed.values_mut() {
-            // From here on that is what its owner wants there.
+            // This lock now supersedes the saved state of its range.
             let (under, others): (Vec<Lock>, Vec<Lock>) =
                 before.drain(..).partition(|old| overlap(old, lock));
             before.extend(others);
@@ -108,17 +109,18 @@ impl ReclaimSet {
         self.handed.retain(|_, (lock, _)| (lock.ino, lock.owner) != (ino, owner));
     }
 
-    /// A request for a lock is answered with it, in the place of these. Whoever asked may not be there any more: [`Self::taken_back`].
+    /// Records a granted lock and the state that it replaced, in case the caller has stopped waiting: [`Self::taken_back`].
     pub fn hand_over(&mut self, seq: u64, lock: Lock, before: Vec<Lock>) {
         self.handed.insert(seq, (lock, before));
     }
 
-    /// He was there.
+    /// The caller received the lock.
     pub fn taken(&mut self, seq: u64) {
         self.handed.remove(&seq);
     }
 
-    /// He was not: the lock, and what he is to have in its place, as far as he has asked for nothing else there since. None: he was given none.
+    /// The caller had stopped waiting. Returns the lock and the state to restore, except where the owner has set other
+    /// locks since. None: no lock was granted.
     pub fn taken_back(&mut self, seq: u64) -> Option<(Lock, Vec<Lock>)> {
         self.handed.remove(&seq)
     }
@@ -136,7 +138,7 @@ impl ReclaimSet {
         self.locks.values().map(Vec::len).sum()
     }
 
-    /// The lock of somebody else, the first by where it begins, that is in the way of this one.
+    /// The conflicting lock of another owner that has the lowest start offset.
     pub fn conflict(&self, lock: &Lock) -> Option<LockState> {
         if lock.r#type == Type::Unlock as i32 {
             return None;
@@ -168,29 +170,29 @@ impl ReclaimSet {
         self.on_file(ino).map(|(owner, range)| range.told(ino, owner)).collect()
     }
 
-    /// How many owners have locks; all of them are forgotten.
+    /// Drops all locks. Returns how many owners had some.
     pub fn drop_locks(&mut self) -> usize {
         self.handed.clear();
         std::mem::take(&mut self.locks).len()
     }
 
-    /// After a hello the master knows no others than those that it tells of.
+    /// After a hello, the master knows only the locks that the hello lists.
     pub fn forget_unwanted(&mut self) {
         self.unwanted.clear();
     }
 
-    /// A lock was granted that nobody waits for; what becomes of another one in its range is to be heard first.
+    /// Records a granted lock that no caller waits for. Its release waits for the outcome of another request in its range.
     pub fn is_unwanted(&mut self, lock: Lock) {
         self.unwanted.push(lock);
     }
 
-    /// The other one was answered. Those in its range.
+    /// That other request was answered. Takes the unwanted locks in its range.
     pub fn unwanted_under(&mut self, later: &Lock) -> Vec<Lock> {
         self.unwanted.extract_if(.., |lock| overlap(later, lock)).collect()
     }
 
-    /// What brings the range of a lock back to what is held there: the way out when a lock is granted to a program that
-    /// no longer waits for it.
+    /// The requests that restore a lock's range to the recorded state. They undo a lock that was granted to a program
+    /// that no longer waits for it.
     pub fn restore(&self, lock: &Lock) -> Vec<Lock> {
         let mut steps = Vec::new();
         let mut step = |start: u64, end: u64, kind: i32, pid: u32| {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 impl SessionState {
-    /// This process did not run for so long: that is nobody's time.
+    /// This process was paused for `away`. That time does not count against any deadline.
     pub fn was_away(&mut self, away: Duration, now: Instant, bound: Option<Duration>) {
         self.connection.silent_since = (self.connection.silent_since + away).min(now);
         let Some(latest) = bound.map(|bound| now + bound) else { return };
@@ -34,8 +34,8 @@ impl SessionState {
         }
     }
 
-    /// Those whose time is up. One that was sent may still be carried out; the master will not be asked again. Who waits for
-    /// a lock may do so for as long as its holder likes, but no longer than `silence` for a master.
+    /// Fails the requests whose deadline has passed. The master may still apply one that was sent, but the session does
+    /// not resend it. A blocking lock request waits for the holder indefinitely, but for a master at most `silence`.
     pub fn overdue(
         &mut self,
         now: Instant,
@@ -59,7 +59,7 @@ impl SessionState {
         let mut outcome = Outcome::default();
         let leads = |seq: &&u64| self.requests.pending.get(seq).is_some_and(|pending| pending.leads);
         if let Some(first) = late.iter().find(leads) {
-            // Nobody will say whether it was made.
+            // The outcome of this commit will never be known.
             self.come_back(*first + 1);
         }
         let mut callers = Vec::new();
@@ -67,15 +67,15 @@ impl SessionState {
             let Some(pending) = self.requests.pending.get_mut(&seq) else { continue };
             let may_be_done = pending.sent && self.connection.welcomed;
             if pending.request.op.as_ref().is_some_and(gives_up_locks) {
-                // Nobody else does: they would be asserted for as long as anybody here has the file open.
+                // Keep the request. Otherwise the session would reclaim the locks for as long as this client has the file open.
                 pending.deadline = None;
                 callers.extend(pending.reply.take());
             } else if may_be_done && opens_file(&pending.request) {
-                // What the master may yet open is closed then.
+                // If the master still opens the file, the session closes it.
                 (pending.deadline, pending.cancelled) = (None, true);
                 callers.extend(pending.reply.take());
             } else if may_be_done && lock_in(&pending.request).is_some() {
-                // A lock that the master may yet give is given back then.
+                // If the master still grants the lock, the session releases it.
                 pending.deadline = None;
                 callers.extend(pending.reply.take());
                 self.cancel(seq, &mut outcome.freed);
@@ -84,7 +84,7 @@ impl SessionState {
             }
         }
         if self.connection.welcomed {
-            // They wait for bytes of other files, whose time is bounded: their own begins when they are sent.
+            // Queued requests wait for other files' data, which has its own deadline. Their time-out starts when they are sent.
             for deadline in self.async_meta.queue.iter_mut().filter_map(|pending| pending.deadline.as_mut()) {
                 *deadline = silence.map_or(*deadline, |bound| now + bound);
             }
@@ -108,7 +108,7 @@ impl SessionState {
         outcome
     }
 
-    /// A new stream: its first frame. From here the old one is silent.
+    /// Starts a new stream and builds its first frame. The old stream sends nothing more.
     pub fn hello(&mut self, name: &str, host: &str, now: Duration) -> Hello {
         self.connection.stream += 1;
         self.connection.welcomed = false;
@@ -119,10 +119,10 @@ impl SessionState {
         for open in self.handles.delegated_opens.take(Opens::All) {
             (0..open.count).for_each(|_| self.handles.reclaim.opened(open.ino, open.reader.as_ref(), None));
         }
-        // What was given back is not asserted.
+        // Returned leases are not reclaimed.
         self.leasing.returned.clear();
         self.leasing.getattr_replies.clear();
-        // The hello tells of all locks.
+        // The hello lists all locks.
         self.handles.delegated_locks.news.clear();
         self.handles.reclaim.forget_unwanted();
         let held = self.leasing.leases.assert(Seen { stream: self.connection.stream, clock: 0 });
@@ -152,7 +152,7 @@ impl SessionState {
         self.identity.chunk_size = welcome.chunk_size;
         self.keep_alive.ttl = Duration::from_millis(welcome.ttl_ms);
         self.leasing.leases.confirmed(self.keep_alive.hello_at, self.keep_alive.ttl);
-        // The master forgot the waits of the lost stream: what was cancelled is over, and so is the cancelling.
+        // The master dropped the lock waits of the lost stream, so cancelled requests and their cancellations are finished.
         let over: Vec<u64> = self
             .requests
             .pending
@@ -169,10 +169,11 @@ impl SessionState {
         self.connection.welcomed = true;
     }
 
-    /// The master closed the session, because it was silent too long. A mutation that was sent may or may not have been carried
-    /// out: it is sent again in the new session with the name of the old one, whose answers the master has kept, and is done only if
-    /// it was not. A commit without bytes is answered that it was not made: it sets attributes for a program that was told long ago, under
-    /// a lease that is lost, and whether they may still be set is to be found out first. Locks are lost. Files stay open: the next hello asserts them, for the new session.
+    /// The master expired the session, because it was silent for too long. A mutation that was sent may or may not have
+    /// been applied. The client resends it in the new session with the old session's identity; the master has kept that
+    /// session's answers and applies it at most once. A commit without data fails: it sets attributes that were
+    /// acknowledged long ago under a lease that is now lost, so the client must first check whether they may still be
+    /// set. Locks are lost. Files stay open: the next hello reclaims them for the new session.
     pub fn expired(&mut self, nonce: u64) -> Outcome {
         let ended = EarlierSession { session: self.identity.session, nonce: self.identity.nonce };
         self.identity.session = 0;
@@ -193,7 +194,7 @@ impl SessionState {
                 unmade.push(*seq);
                 continue;
             }
-            // What was made under a number of the old session is known by its name, sent or not.
+            // An asynchronous operation may use inode numbers of the old session, so it names that session, sent or not.
             let is_told = pending.promise.is_some();
             if !is_told && (!pending.sent || harmless_twice(&pending.request)) {
                 continue;
@@ -205,7 +206,7 @@ impl SessionState {
             }
         }
         for pending in self.async_meta.queue.iter_mut().filter(|pending| pending.promise.is_some()) {
-            // Surely not made. The first sessions are those in which its inodes got their numbers.
+            // Certainly not applied. Keep the first sessions, because they reserved its inode numbers.
             pending.request.earlier.truncate(limits::EARLIER_SESSIONS_MAX - 1);
             pending.request.earlier.push(ended);
         }
@@ -214,7 +215,7 @@ impl SessionState {
         outcome.leaving.extend(ended.into_iter().map(|(ino, held)| self.leasing.leaving(ino, held, None)));
         let unmade = unmade.into_iter().filter_map(|seq| self.remove(seq, &mut outcome.freed));
         let mut unmade: Vec<PendingRequest> = unmade.collect();
-        // Commits that were never sent: of chunks which are fenced now.
+        // Commits that were never sent refer to chunks that are now fenced.
         unmade.extend(self.async_meta.queue.take(|pending| pending.reply.is_some()));
         for mut pending in unmade {
             if let Some(reply) = pending.reply.take() {
@@ -233,12 +234,12 @@ impl SessionState {
                 outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
             }
         }
-        // To the new session they are new.
+        // The new session has not sent any of them.
         self.requests.pending.values_mut().for_each(|pending| pending.sent = false);
         outcome
     }
 
-    /// Nothing will be answered any more.
+    /// Fails every request: the session is permanently broken.
     pub fn fail_all(&mut self, error: &FsError) -> Outcome {
         self.lifecycle.broken.get_or_insert_with(|| error.clone());
         self.requests.unsent.clear();

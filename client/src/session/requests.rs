@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The master ends a stream on which more requests are not answered.
+/// The master ends a stream that has more unanswered requests than this.
 const UNDER_WAY_MAX: usize = 2 * limits::SESSION_WINDOW;
 
 pub(super) type Answered = oneshot::Sender<Response>;
@@ -42,14 +42,14 @@ pub(super) type Answered = oneshot::Sender<Response>;
 #[derive(Debug)]
 pub struct Response {
     pub result: FsResult<Body>,
-    /// When it looked at what it says; None: that is not to be cached, or the master said nothing at all.
+    /// When the master read the state behind the result. None: the result must not be cached, or the master did not answer.
     pub seen: Option<Seen>,
-    /// The master has answered: a change was carried out, or never will be.
+    /// The master has answered: a mutation was applied, or never will be.
     pub answered: bool,
 }
 
 impl Response {
-    /// Nothing, for this reason.
+    /// A response for a request that the master did not answer.
     pub fn nothing(error: FsError) -> Self {
         Self { result: Err(error), seen: None, answered: false }
     }
@@ -59,7 +59,7 @@ impl Response {
 pub(super) struct Completion {
     pub reply: Answered,
     pub heard: Response,
-    /// He is given a lock, by the request of this number: to be taken back if he is not there any more.
+    /// The sequence number of the request, if it was granted a lock. The lock is undone if the caller has stopped waiting.
     pub got: Option<u64>,
 }
 
@@ -67,17 +67,17 @@ pub(super) struct Completion {
 #[derive(Default)]
 pub(super) struct Outcome {
     pub completions: Vec<Completion>,
-    /// How many places in the window became free.
+    /// How many slots of the window became free.
     pub freed: usize,
     /// The master no longer leads: reconnect.
     pub not_leader: bool,
-    /// Leases to be given up.
+    /// Leases to return.
     pub leaving: Vec<LeaseRecall>,
-    /// Questions of the master about files that are written here.
+    /// Getattr callbacks for files that this client writes.
     pub asks: Vec<v1::Ask>,
-    /// Changes that were not made although their programs were told so.
+    /// Asynchronous operations that failed after they were acknowledged.
     pub undone: Vec<FailedOp>,
-    /// Inodes that are not what is known of them.
+    /// Inodes whose cached attributes are wrong.
     pub mistaken: Vec<InodeNo>,
 }
 
@@ -85,13 +85,13 @@ pub(super) struct Outcome {
 #[derive(Clone, Debug, PartialEq)]
 pub enum SessionEvent {
     Leave(LeaseRecall),
-    /// To know what a file looks like whose changes are kept here.
+    /// A getattr callback: the master needs the attributes of a file whose changes are buffered here.
     Tell(v1::Ask),
-    /// That it is known what did not happen.
+    /// An asynchronous operation failed: invalidate its effects.
     Undo(Box<FailedOp>),
-    /// That bytes are stored for which changes of names wait.
+    /// Flush the data that namespace operations are waiting for.
     Store,
-    /// That nothing known of an inode is believed.
+    /// Invalidate the cached attributes of an inode.
     Doubt(InodeNo),
 }
 
@@ -109,35 +109,35 @@ pub struct LeaseRecall {
 /// A request that has not been answered yet.
 pub(super) struct PendingRequest {
     pub request: Request,
-    /// `None`: nobody waits for the answer.
+    /// `None`: no caller waits for the answer.
     pub reply: Option<Answered>,
     pub deadline: Option<Instant>,
-    /// It was in a frame at least once: it may have been carried out.
+    /// It was in a frame at least once, so the master may have applied it.
     pub sent: bool,
     pub since: Instant,
-    /// A waiting lock, or an open, that nobody waits for any more.
+    /// A blocking lock request, or an open, whose caller has stopped waiting.
     pub cancelled: bool,
-    /// It has a place in the window.
+    /// It holds a slot of the window.
     pub counted: bool,
-    /// What its program was told of already.
+    /// The predicted outcome, if this is an asynchronous operation.
     pub promise: Option<PendingOp>,
-    /// Its place among those that others wait for ([`OpTracker`]).
+    /// Its position among the operations that other requests wait for ([`OpTracker`]).
     pub place: Option<QueuePosition>,
-    /// What makes its inode, if that was not answered when it was sent.
+    /// The create of its inode, if that was unanswered when this request was sent.
     pub birth: Barrier,
-    /// The inode after whose bytes it comes, until these are known to be committed.
+    /// The inode whose data it follows, until that data is known to be committed.
     pub awaits: Option<u64>,
-    /// A commit: changes that come after it may be sent with it.
+    /// It is a commit, and the operations that follow it may be sent with it.
     pub leads: bool,
 }
 
 impl PendingRequest {
-    /// One that was sent and was not carried out, to be sent anew.
+    /// Resets a request that was sent but not applied, for replay.
     pub fn again(self) -> Self {
         Self { sent: false, leads: false, ..self }
     }
 
-    /// One for which nobody waits.
+    /// A request that no caller waits for.
     pub fn new(request: Request, since: Instant) -> Self {
         let (reply, deadline, promise, place) = (None, None, None, None);
         let (sent, cancelled, counted) = (false, false, false);
@@ -160,7 +160,7 @@ impl PendingRequest {
 }
 
 impl SessionState {
-    /// Takes a request. `counted`: it has a place in the window, to be given back when it is done.
+    /// Queues a request. `counted`: it holds a slot of the window, which is freed when it completes.
     pub fn submit(
         &mut self,
         cred: &Cred,
@@ -185,7 +185,8 @@ impl SessionState {
         })
     }
 
-    /// Opens a file to read without telling the master, under a lease on its inode. False: there is none, or the master is silent.
+    /// Opens a file for reading as a delegated open, under a lease on its inode. False: there is no lease, or the
+    /// master is silent.
     pub fn open_quietly(&mut self, cred: &Cred, ino: InodeNo) -> bool {
         let may = self.connection.welcomed
             && self.async_meta.tracker.hears(Instant::now())
@@ -205,7 +206,7 @@ impl SessionState {
         let mut bytes = 0;
         let newest = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
         while let Some(seq) = self.requests.unsent.front().copied() {
-            // Further ahead, the master would forget the answer of the oldest mutation that is still under way.
+            // Beyond `newest`, the master would drop its recorded answer to the oldest mutation in flight.
             if frame.requests.len() >= limits::FRAME_REQUESTS_MAX
                 || seq >= newest
                 || self.connection.under_way >= UNDER_WAY_MAX
@@ -229,7 +230,7 @@ impl SessionState {
             frame.keep_alive = self.keep_alive.last;
             self.keep_alive.alive_at.push_back((self.keep_alive.last, now));
         }
-        // A lease that a change relies on which is not answered is given back after it.
+        // A lease is returned only after the answers to the operations that rely on it.
         let behind = &self.async_meta.tracker;
         let settled =
             |returned: &mut LeaseReturn| returned.flushing || behind.is_over(behind.leased(returned.ino));
@@ -264,8 +265,8 @@ impl SessionState {
             .min(self.async_meta.replay.oldest_needed().unwrap_or(u64::MAX))
     }
 
-    /// A frame has come: the leases that come with its answers count before anybody is told of these, and what is recalled
-    /// ends after.
+    /// Handles a frame. Granted leases take effect before callers get the answers that carry them; recalls take effect
+    /// afterwards.
     pub fn received(&mut self, frame: MasterFrame) -> Outcome {
         let mut outcome = Outcome::default();
         let now = Instant::now();
@@ -289,7 +290,7 @@ impl SessionState {
                     .filter_map(|ino| self.leasing.leases.granted(InodeNo(*ino), kind, reply.grant, since));
                 outcome.leaving.extend(surplus.map(|(ino, held)| self.leasing.leaving(ino, held, None)));
             }
-            // What is written under it counts from this version on.
+            // Writes under this lease are based on this version.
             if let Some(attr) = attr_in(reply).filter(|attr| reply.write_leases.contains(&attr.ino))
                 && let Some(term) = self.leasing.leases.tenure(InodeNo(attr.ino))
             {
@@ -317,7 +318,7 @@ impl SessionState {
                     }
                     outcome.leaving.push(self.leasing.leaving(ino, held, keep));
                 }
-                // Nothing is held under it.
+                // The client holds nothing under this grant.
                 Err(Some(grant)) => {
                     self.leasing.returned.push(LeaseReturn {
                         ino: recall.ino,
@@ -340,7 +341,7 @@ impl SessionState {
         outcome
     }
 
-    /// A lease was given up, as far as it was asked for, if it is clean.
+    /// Returns or downgrades a lease as far as requested, if the inode is clean.
     pub fn give_back(
         &mut self,
         ino: InodeNo,
@@ -352,7 +353,7 @@ impl SessionState {
             tracing::trace!(%ino, grant, ?keep, "returning a lease");
             self.tell_locks(ino.get());
             if keep.is_none() {
-                // Nothing else keeps the inode for those who have it open.
+                // Nothing else keeps the inode alive for the delegated opens.
                 self.tell_opens(Opens::Of(ino.get()));
             }
             let keep = Kind::to_proto(keep).into();
@@ -361,7 +362,7 @@ impl SessionState {
         Ok(())
     }
 
-    /// A write lease becomes a read lease without being asked for, if it is clean.
+    /// Voluntarily downgrades a write lease to a read lease, if the inode is clean.
     pub fn write_no_more(&mut self, ino: InodeNo, clean: impl FnOnce() -> bool) {
         if !self.async_meta.tracker.is_over(self.async_meta.tracker.of(ino.get())) {
             return;
@@ -381,7 +382,7 @@ impl SessionState {
                 _ => Err(FsError::new(ErrorCode::ErrorIo, "the master's answer is empty")),
             };
             match result.as_ref().err().map(|error| error.code) {
-                // Not answers of the file system: the request was not carried out.
+                // Not file system errors: the master did not apply the request.
                 Some(ErrorCode::ErrorNotLeader | ErrorCode::ErrorSessionExpired) => {
                     outcome.not_leader = true;
                     continue;
@@ -405,7 +406,7 @@ impl SessionState {
                 }
                 _ => {}
             }
-            // An unknown one was answered before, or its time was up.
+            // An unknown request was already answered, or has timed out.
             if let Some(pending) = self.remove(reply.seq, &mut outcome.freed) {
                 if let Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::TakeLease(take)) })) =
                     &pending.request.op
@@ -424,7 +425,7 @@ impl SessionState {
         self.go_on(outcome);
     }
 
-    /// Whether a request came before what it is about was made: they may go in one frame.
+    /// Whether a request arrived before its inode was created. The two may travel in one frame.
     fn is_too_early(&mut self, seq: u64) -> bool {
         let Some(pending) = self.requests.pending.get_mut(&seq) else { return false };
         let birth = std::mem::replace(&mut pending.birth, Barrier::Nothing);
@@ -438,7 +439,7 @@ impl SessionState {
         if let (Err(error), Some(op)) = (&mut heard.result, &pending.request.op)
             && let Some(cause) = self.async_meta.tracker.unborn(op)
         {
-            // It came right after what was to make its inode.
+            // The request directly followed the failed create of its inode.
             error.clone_from(cause);
         }
         let result = &heard.result;
@@ -480,7 +481,7 @@ impl SessionState {
         }
     }
 
-    /// A program got a lock, or not.
+    /// A lock request was granted or refused. Undoes the unwanted locks in its range that it did not replace.
     fn lock_answered(&mut self, lock: &v1::Lock, got: bool) {
         for before in self.handles.reclaim.unwanted_under(lock) {
             if got {
@@ -491,7 +492,8 @@ impl SessionState {
         }
     }
 
-    /// A lock was granted that nobody waits for any more. Its owner may have asked for another one there, and is to have that.
+    /// Undoes a granted lock whose caller has stopped waiting. The owner may have requested another lock in that range,
+    /// and must keep that one.
     fn take_back_lock(&mut self, lock: v1::Lock) {
         let mut locks = self.requests.pending.values().filter_map(|later| lock_in(&later.request));
         if let Some(later) = locks.find(|later| overlap(later, &lock)).copied() {
@@ -505,7 +507,7 @@ impl SessionState {
         }
     }
 
-    /// A program was given a lock at the moment at which it stopped waiting: it has what it had before. False: it was given none.
+    /// A lock was granted just as its caller stopped waiting: restores the owner's previous locks. False: none was granted.
     pub fn was_not_taken(&mut self, seq: u64) -> bool {
         let Some((lock, before)) = self.handles.reclaim.taken_back(seq) else { return false };
         if !before.iter().all(|old| self.lock_alone(old).is_some()) {
@@ -515,7 +517,7 @@ impl SessionState {
         true
     }
 
-    /// Keeps in mind what an answered request opened, closed, locked. Answers the inode it opened.
+    /// Records the opens, closes and locks of an answered request. Returns the inode that it opened.
     fn note(&mut self, request: &Request, result: &FsResult<Body>) -> Option<u64> {
         match (&request.op, result) {
             (
@@ -533,7 +535,7 @@ impl SessionState {
                     self.handles.reclaim.opened(open.ino, by(open.read || open.exec), by(open.write));
                     return Some(open.ino);
                 }
-                // Also when it failed: nobody here has it open any more.
+                // Even if the close failed: the open no longer exists in this client.
                 hold::Op::Close(close) => self.handles.reclaim.closed(close.ino),
                 hold::Op::Lock(lock) => {
                     let Ok(body) = result else { return None };
@@ -552,12 +554,12 @@ impl SessionState {
         None
     }
 
-    /// A request of the session itself, for which nobody waits.
+    /// Submits a request of the session itself, which no caller waits for.
     pub fn submit_hold(&mut self, op: hold::Op) {
         self.submit(&Cred::default(), request::Op::Hold(v1::Hold { op: Some(op) }), None, None, false);
     }
 
-    /// Nobody waits for this lock any more.
+    /// Cancels a lock request whose caller has stopped waiting.
     pub fn cancel(&mut self, seq: u64, freed: &mut usize) {
         let Some(pending) = self.requests.pending.get_mut(&seq) else { return };
         pending.cancelled = true;
@@ -568,7 +570,7 @@ impl SessionState {
         }
     }
 
-    /// Nobody will hear the answer to a request, if there is one.
+    /// Abandons a request: its answer, if one comes, is ignored.
     pub fn give_up(&mut self, seq: u64, freed: &mut usize) -> Option<PendingRequest> {
         let pending = self.remove(seq, freed)?;
         if let Some(lock) = lock_in(&pending.request) {
@@ -580,7 +582,7 @@ impl SessionState {
     /// Sends again what was answered "not now".
     pub fn retry_deferred(&mut self) {
         self.requests.deferred.sort_unstable();
-        // Ahead of what has to wait until they are answered.
+        // Insert them ahead of the requests that must wait for their answers.
         let newest = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
         let at =
             self.requests.unsent.iter().position(|seq| *seq >= newest).unwrap_or(self.requests.unsent.len());
@@ -601,20 +603,20 @@ impl SessionState {
         self.keep_alive.due || news || self.lifecycle.goodbye == Some(false)
     }
 
-    /// Whether the stream will be woken in a moment, and there is nothing to send whose answer somebody waits for.
+    /// Whether the batching timer is running and no caller waits for anything that is unsent.
     pub fn only_gathers(&self) -> bool {
         let is_awaited =
             |seq: &u64| self.requests.pending.get(seq).is_some_and(|pending| pending.reply.is_some());
         self.connection.gathers && !self.has_news() && !self.requests.unsent.iter().any(is_awaited)
     }
 
-    /// What has to be answered before a request may be sent; the master is told of the opens that it relies on.
+    /// The barrier that a request must wait for. Also registers the delegated opens that the request relies on.
     pub fn before(&mut self, op: &request::Op) -> Barrier {
         self.tell_opens(Opens::needed_for(op));
         self.async_meta.tracker.before(op)
     }
 
-    /// Whether the owner has locks on the inode, or may get one by an answer that is on its way.
+    /// Whether the owner has locks on the inode, or a pending request may grant one.
     pub fn may_have_locks(&self, ino: u64, owner: u64) -> bool {
         let asks =
             |request: &Request| lock_in(request).is_some_and(|lock| (lock.ino, lock.owner) == (ino, owner));

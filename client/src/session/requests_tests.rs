@@ -150,7 +150,7 @@ fn what_an_expired_session_did_not_answer_is_asked_for_in_the_next_ones() {
         let commit = v1::Commit { slices, set: Some(v1::SetAttr::default()), ..v1::Commit::default() };
         request::Op::Mutation(v1::Mutation { op: Some(mutation::Op::Commit(commit)) })
     };
-    // Its chunk is fenced. Without one it would set attributes that others may have set since.
+    // The chunk fences a commit with data. One without data could overwrite attributes that other clients have set since.
     let (with_bytes, _b) = submit(&mut state, commit(vec![v1::CommitSlice::default()]));
     let (without, mut e) = submit(&mut state, commit(vec![]));
     let (asked, _c) = submit(&mut state, query());
@@ -176,11 +176,11 @@ fn what_an_expired_session_did_not_answer_is_asked_for_in_the_next_ones() {
         let error = answer.try_recv().expect("answered").result.expect_err("not made");
         assert_eq!(error.code, ErrorCode::ErrorSessionExpired);
     }
-    // It may not have ended yet, for the master.
+    // The master may not have ended the old session yet.
     assert_eq!(done(answered(&mut state, vec![failure(change, ErrorCode::ErrorUnavailable)])), 0);
     state.retry_deferred();
     assert_eq!(state.frame(NOW).expect("again").requests[0].earlier, before);
-    // That is bounded.
+    // The number of earlier sessions is bounded.
     let outcome = state.expired(99);
     assert_eq!((outcome.freed, done(outcome)), (1, 1));
     let error = a.try_recv().expect("answered").result.expect_err("failed");
@@ -259,7 +259,7 @@ fn an_open_nobody_waits_for_is_closed_again() {
     assert_eq!(frame.requests[0].op, Some(hold(hold::Op::Close(v1::Close { ino: 5 }))));
 }
 
-/// Has a request sent whose time is up before there is an answer.
+/// Sends a request that times out before its answer.
 fn too_late(state: &mut SessionState, op: request::Op) -> u64 {
     let ((caller, mut told), now) = (oneshot::channel(), Instant::now());
     let seq = state.submit(&Cred::default(), op, Some(caller), Some(now), true);
@@ -308,7 +308,7 @@ fn locks_are_given_up_however_long_the_masters_are_silent() {
 fn a_program_that_is_not_there_for_its_lock_has_what_it_had_or_has_asked_for_since() {
     let (read, write, unlock) = (v1::lock::Type::Read, v1::lock::Type::Write, v1::lock::Type::Unlock);
     let of = |end: u64, kind: v1::lock::Type| v1::Lock { end, r#type: kind.into(), wait: false, ..lock(2) };
-    // Nothing else, or another one meanwhile.
+    // The owner takes no other lock meanwhile, or takes one.
     for (since, expected) in
         [(None, vec![of(4, read), v1::Lock { start: 5, ..of(9, unlock) }]), (Some(of(9, write)), vec![])]
     {
@@ -449,7 +449,7 @@ fn leases_count_from_when_a_message_was_sent_that_the_master_confirmed() {
     state.hello("n", "h", NOW);
     state.welcome(&ttl, &mut 0);
     let left = |state: &SessionState| state.leasing.leases.left();
-    // NOW, the time to live and no margin yet: the clock of the test stands still there.
+    // The time to live minus the margin, counted from `NOW`, where the test's clock stands still.
     assert_eq!(left(&state), Duration::from_secs(18));
     state.keep_alive.request();
     let alive = state.frame(NOW + Duration::from_secs(2)).expect("a keep-alive").keep_alive;
@@ -472,7 +472,7 @@ fn the_master_hears_of_quiet_opens_before_it_needs_to_know_and_not_else() {
     assert!(state.open_quietly(&cred, InodeNo(10)) && state.handles.close_quietly(InodeNo(10)));
     assert!(state.handles.close_quietly(ino) && sent(&mut state).is_empty());
 
-    // The lease goes: first the master is told, and has answered.
+    // Before it returns the lease, the client registers the open and waits for the answer.
     let term = state.leasing.leases.surrender(ino);
     state.give_back(ino, term, None, || true).expect("clean");
     let frame = state.frame(NOW).expect("something to send");
@@ -505,7 +505,7 @@ fn who_removes_names_and_who_reconnects_says_first_what_is_open() {
     assert!(!state.handles.close_quietly(InodeNo(10)), "it is told now");
 }
 
-/// Programs that have thousands of files open to read, as of libraries that each of them maps, and one that removes a name.
+/// Programs have thousands of files open for reading, such as libraries that each of them maps, and one removes a name.
 #[test]
 fn a_stream_never_has_more_under_way_than_the_master_takes() {
     let mut state = connected();
@@ -526,7 +526,7 @@ fn a_stream_never_has_more_under_way_than_the_master_takes() {
     assert_eq!(first.len(), most);
     answered(&mut state, vec![reply(first[0], Body::Opened(v1::Opened::default()))]);
     assert_eq!(all_sent(&mut state).len(), 1, "the last one");
-    // Another stream has answered none.
+    // A new stream starts counting from zero.
     state.hello("n", "h", NOW);
     state.welcome(&welcome(3), &mut 0);
     assert_eq!(all_sent(&mut state).len(), most);

@@ -17,16 +17,16 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, watch};
 use tokio::time::Instant;
 
-/// How often requests whose time is up are looked for.
+/// How often the sweeper looks for requests that have timed out.
 const SWEEP: Duration = Duration::from_millis(200);
-/// Whoever looks later than this was kept from running.
+/// If the sweeper wakes later than this, the process was paused.
 const LATE: Duration = Duration::from_secs(1);
-/// How long what nobody waits for is gathered before it is sent, and how much at most: a frame costs both sides more than what is
-/// in it, and the masters an entry of their log with its sync.
+/// How long the session batches requests that no caller waits for, and how many at most. A frame costs both sides more
+/// than its contents, and costs the masters a log entry with its sync.
 const GATHER: Duration = Duration::from_millis(4);
 const GATHERED_MAX: usize = 64;
-/// How long a request waits once the masters have been silent for as long as a request may take. Programs that wait for each
-/// other in the kernel, in one directory, would else add up their time-outs.
+/// How long a request waits once the masters have been silent for a whole operation time-out. Otherwise programs that
+/// queue in the kernel on one directory would add up their time-outs.
 const HOPELESS: Duration = Duration::from_millis(200);
 
 /// What callers, the connection task and the sweeper share.
@@ -37,9 +37,9 @@ pub struct Shared {
     host: String,
     operation_timeout: Option<Duration>,
     state: Mutex<SessionState>,
-    /// One place for each request that is not answered; closed when the session is broken.
+    /// One slot for each unanswered request; closed when the session is broken.
     pub window: Semaphore,
-    /// For what is urgent; a place is given back by whoever took it.
+    /// Slots for urgent requests. The caller that takes one releases it.
     pub reserve: Semaphore,
     /// The master's time and this machine's boot clock at one moment.
     time: Mutex<MasterClock>,
@@ -47,24 +47,24 @@ pub struct Shared {
     pub closed: watch::Sender<bool>,
     /// The run task has ended.
     pub finished: watch::Sender<bool>,
-    /// The master takes root for nobody.
+    /// The master maps root to the user `nobody`.
     pub root_squash: AtomicBool,
     pub prepares: AtomicBool,
-    /// What the cluster makes cookies of names with, if this client is to know.
+    /// The cluster's key for hashing names into cookies, if the master shares it with this client.
     pub hash_key: OnceLock<[u8; 16]>,
     /// The greatest Raft term whose leader welcomed this client.
     newest_term: AtomicU64,
     pub leases: Arc<Leases>,
-    /// For whoever knows what is cached and kept under leases.
+    /// Events for the VFS layer, which owns the data cached and buffered under leases.
     wanted: mpsc::UnboundedSender<SessionEvent>,
-    /// Told when changes were answered that programs were told of before.
+    /// Notified when asynchronous operations were answered.
     caught_up: Notify,
-    /// How many wait for that.
+    /// How many callers wait on `caught_up`.
     waiting: AtomicUsize,
 }
 
-/// The history of the leader that sent a first frame; empty if unknown. A master that supports only feature level 1 does not name it,
-/// but its welcome has the key that the identity is derived from, unless it squashes root.
+/// The history of the leader that sent a first frame; empty if unknown. A master that supports only feature level 1
+/// does not name it, but its welcome has the key that the identity is derived from, unless it squashes root.
 fn history_of(first: &MasterFrame) -> String {
     match first.welcome.as_ref().filter(|welcome| first.history.is_empty() && !welcome.hash_key.is_empty()) {
         Some(welcome) => history::of_hash_key(&welcome.hash_key),
@@ -73,7 +73,7 @@ fn history_of(first: &MasterFrame) -> String {
 }
 
 impl Shared {
-    /// Before there is a connection; `wanted` hears what the masters want.
+    /// The state before the first connection. `wanted` receives the session's events.
     pub fn new(env: Env, config: &ClientConfig, wanted: mpsc::UnboundedSender<SessionEvent>) -> Self {
         let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
         let leases = Arc::new(Leases::new(Arc::clone(&env.clock), limits::LEASES_PER_CLIENT));
@@ -111,12 +111,12 @@ impl Shared {
         self.state().lifecycle.broken.clone()
     }
 
-    /// Why nobody answers any more.
+    /// The error for a request that will never be answered.
     pub fn gone(&self) -> FsError {
         self.broken().unwrap_or_else(|| ErrorCode::ErrorUnavailable.into())
     }
 
-    /// Waits until changes are answered that programs were told of before. No deadline: as long as it takes.
+    /// Waits until the asynchronous operations up to a barrier are answered. Without a deadline it waits indefinitely.
     pub async fn catch_up(
         &self,
         after: impl FnOnce(&mut SessionState) -> Barrier,
@@ -130,13 +130,13 @@ impl Shared {
             return Ok(());
         }
         if held {
-            // Nobody listens any more: the client is being shut down.
+            // The receiver is gone only while the client shuts down.
             let _gone = self.wanted.send(SessionEvent::Store);
         }
         self.until(|state| state.async_meta.tracker.is_over(after), deadline).await
     }
 
-    /// Waits until answers have made something true.
+    /// Waits until the master's answers make a condition true.
     pub async fn until(
         &self,
         holds: impl Fn(&SessionState) -> bool,
@@ -167,7 +167,7 @@ impl Shared {
         }
     }
 
-    /// Waits for a place.
+    /// Waits for a slot.
     pub async fn place<'s>(
         &self,
         of: &'s Semaphore,
@@ -198,14 +198,14 @@ impl Shared {
         Some(silent_since.map_or(now + bound, |since| (since + bound).max(now + HOPELESS)))
     }
 
-    /// Sends a request for whose answer nobody waits.
+    /// Sends a request whose answer no caller waits for.
     pub async fn send_later(self: &Arc<Self>, cred: &Cred, op: request::Op) -> FsResult<()> {
-        // It waits as long as it takes, and stays until it is answered: a close that is given up would keep the file for ever.
+        // No deadline, for the slot or for the answer: an abandoned close would keep the file open forever.
         let place = self.window.acquire().await.map_err(|_| self.gone())?;
         self.send_in(place, cred, op)
     }
 
-    /// The same, in a place of the window.
+    /// The same, with a slot of the window already acquired.
     pub fn send_in(
         self: &Arc<Self>,
         place: SemaphorePermit<'_>,
@@ -218,7 +218,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Takes a request that has its place in the window, to be sent when the stream is woken.
+    /// Queues a request that has its slot, to be sent when the stream is woken.
     pub fn take(
         &self,
         cred: &Cred,
@@ -234,7 +234,7 @@ impl Shared {
         Ok(state.submit(cred, op, reply, deadline, counted))
     }
 
-    /// There is something to send that nobody waits for: it goes with what else there is in a moment, or when it is much.
+    /// Schedules requests that no caller waits for. They are sent as a batch after a short delay, or when the batch is full.
     pub fn wake_soon(self: &Arc<Self>) {
         let (much, first) = {
             let mut state = self.state();
@@ -255,7 +255,7 @@ impl Shared {
         }
     }
 
-    /// There is something to send, and with it goes all that was gathered.
+    /// Wakes the stream to send now, including the current batch.
     pub fn wake(&self) {
         let waker = {
             let mut state = self.state();
@@ -268,7 +268,7 @@ impl Shared {
         }
     }
 
-    /// Whether nobody waits for what there is to send, and it goes in a moment.
+    /// Whether no caller waits for the unsent requests, and the batching timer will send them.
     fn only_gathers(&self) -> bool {
         let state = self.state();
         self.waiting.load(Ordering::Relaxed) == 0
@@ -289,11 +289,12 @@ impl Shared {
         (state.connection.stream, hello)
     }
 
-    /// Refuses a leader of another cluster history (I11), before anything that it says is acted on. The session, its open files and its
-    /// unanswered requests stay as they are for the right master.
+    /// Refuses a leader of another cluster history (I11), before the client acts on anything that it sends. The
+    /// session, its open files and its unanswered requests stay as they are for the right master.
     ///
-    /// Also refuses what a leader of a lower term says than one that welcomed this client: its cluster has been restored since, or has
-    /// another leader. Terms rise, over restores, too (`docs/operations/recover.md`), so nobody who is rightly there is refused.
+    /// Also refuses a leader whose term is lower than that of a leader that welcomed this client: its cluster has since
+    /// been restored or has another leader. Terms rise across restores too (`docs/operations/recover.md`), so no
+    /// legitimate leader is refused.
     pub fn of_this_history(&self, first: &MasterFrame) -> Result<(), String> {
         let (ours, theirs) = (self.state().identity.history.clone(), history_of(first));
         if !ours.is_empty() && !theirs.is_empty() && ours != theirs {
@@ -302,7 +303,7 @@ impl Shared {
         }
         let term = first.welcome.as_ref().map_or(first.term, |welcome| welcome.term);
         let newest = self.newest_term.load(Ordering::Relaxed);
-        // Who does not lead has no term to tell.
+        // A master that does not lead reports no term.
         if term != 0 && term < newest {
             return Err(format!(
                 "it leads in term {term}, but this client has seen term {newest}: its data is stale"
@@ -335,7 +336,7 @@ impl Shared {
                 return Err(FsError::new(ErrorCode::ErrorIo, "its welcome names no session"));
             }
             if state.identity.session != 0 && state.identity.session != welcome.session {
-                // Another session than the one that was asked for: that one is gone.
+                // The master welcomed a different session, so the requested one is gone.
                 return Err(ErrorCode::ErrorSessionExpired.into());
             }
             address.clone_into(&mut state.connection.leader);
@@ -361,12 +362,12 @@ impl Shared {
         Ok(())
     }
 
-    /// The master's time by the boot clock: somebody setting this machine's clock must not move the times of files.
+    /// The master's time, extrapolated with the boot clock: setting this machine's clock must not move file times.
     pub fn now(&self) -> Timestamp {
         lock(&self.time).now(self.env.clock.boot())
     }
 
-    /// The master's time; never back before what was handed out already.
+    /// Takes the master's time. The estimate never goes back before a time that it has already returned.
     fn set_time(&self, now: Timestamp) {
         let connected = self.session.borrow().get() != 0;
         let boot = self.env.clock.boot();
@@ -378,7 +379,7 @@ impl Shared {
         }
     }
 
-    /// Takes a frame in. True: the master no longer leads.
+    /// Handles a frame. True: the master no longer leads.
     pub fn received(&self, frame: MasterFrame) -> bool {
         if let Some(now) = frame.now {
             self.set_time(now);
@@ -397,7 +398,7 @@ impl Shared {
     pub fn disconnected(&self, cause: String) {
         let mut state = self.state();
         state.connection.disconnected(cause);
-        // The old stream ends itself as soon as it is looked at.
+        // The old stream ends itself when it is next polled.
         let waker = state.connection.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -410,7 +411,7 @@ impl Shared {
         self.wake();
     }
 
-    /// How often to say that this client lives: several times in a session's life.
+    /// How often to send a keep-alive: several times within the session's time to live.
     pub fn keep_alive_interval(&self) -> Duration {
         Duration::from_millis(limits::KEEP_ALIVE_MS).min(self.state().keep_alive.ttl() / 5)
     }
@@ -419,7 +420,7 @@ impl Shared {
         self.state().lifecycle.goodbye_sent()
     }
 
-    /// Nothing works any more, for good.
+    /// Fails the session permanently.
     pub fn break_down(&self, error: &FsError) {
         let outcome = self.state().fail_all(error);
         self.settle(outcome);
@@ -441,24 +442,24 @@ impl Shared {
         for wanted in
             undone.chain(doubts).chain(outcome.leaving.into_iter().map(SessionEvent::Leave)).chain(asks)
         {
-            // Nobody listens any more: the client is being shut down.
+            // The receiver is gone only while the client shuts down.
             let _gone = self.wanted.send(wanted);
         }
         for completion in outcome.completions {
-            // Nobody there any more: what else matters of that was seen to under the lock.
+            // If the caller is gone, undo its lock. Any other cleanup was done under the mutex.
             if let (Err(_), Some(seq)) = (completion.reply.send(completion.heard), completion.got) {
                 self.state().was_not_taken(seq);
             }
         }
         self.caught_up.notify_waiters();
-        // The answers may have led to requests of the session's own. They come all the time: what is being gathered stays.
+        // The answers may have caused requests of the session's own. Answers arrive constantly, so they must not end a batch.
         if !self.only_gathers() {
             self.wake();
         }
     }
 }
 
-/// Somebody waits for answers, as long as this lives.
+/// Counts a caller as waiting for answers while this guard lives.
 struct Waits<'s>(&'s AtomicUsize);
 
 impl<'s> Waits<'s> {
@@ -474,7 +475,7 @@ impl Drop for Waits<'_> {
     }
 }
 
-/// Fails requests whose time is up and sends again those that were answered "not now".
+/// Fails requests that have timed out, and resends those that the master answered with "not now".
 pub async fn sweep(shared: Weak<Shared>) {
     loop {
         let before = Instant::now();
@@ -497,7 +498,7 @@ pub async fn sweep(shared: Weak<Shared>) {
     }
 }
 
-/// Every change under these locks is made whole before anything that could panic.
+/// Ignores poisoning: every update under these locks completes before anything that could panic.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

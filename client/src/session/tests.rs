@@ -65,12 +65,12 @@ enum Act {
     Silent,
 }
 
-/// What all scripted masters of a test know.
+/// The state that all scripted masters of a test share.
 #[derive(Default)]
 struct World {
     /// Mutations by sequence: the answer given, as a master's record keeps it.
     recorded: BTreeMap<u64, Answer>,
-    /// Names in the order in which they were carried out.
+    /// Names in the order in which their mutations were applied.
     carried_out: Vec<String>,
     /// How often a mutation arrived that was recorded already.
     repeated: usize,
@@ -82,7 +82,7 @@ struct World {
 }
 
 impl World {
-    /// Carries a request out, once.
+    /// Applies a request, at most once.
     fn carry_out(&mut self, request: &Request) -> Reply {
         self.requests.push(request.clone());
         let answer = match &request.op {
@@ -213,7 +213,7 @@ fn obedient(world: &mut World, frame: &ClientFrame) -> Act {
     }
 }
 
-/// Whoever waits for a lock hears nothing.
+/// A master that never answers blocking lock requests.
 fn silent_to_waits(world: &mut World, frame: &ClientFrame) -> Act {
     let mut act = obedient(world, frame);
     if let Act::Send(answer) = &mut act {
@@ -245,7 +245,7 @@ async fn masters_of_an_earlier_history_are_not_listened_to() {
         None => Act::Send(world.answer(frame)),
     })
     .await;
-    // One of before would take the session; another knows nothing of it, and would have it given up.
+    // One stale master would accept the session. Another does not know it and would make the client abandon it.
     test.master("old:1", |_, _| welcome_of(5, 7)).await;
     test.master("old:2", |_, _| {
         let Act::Send(mut frame) = refuse(ErrorCode::ErrorSessionExpired, "") else { panic!("it is sent") };
@@ -298,7 +298,7 @@ async fn a_redirect_is_followed_and_the_welcome_is_kept() {
 #[tokio::test(start_paused = true)]
 async fn every_change_is_made_once_while_streams_break_and_answers_repeat() {
     let test = test();
-    // Each master loses the stream at some frames: before it carried them out, or after it did, with no answer.
+    // Each master drops the stream at some frames, before or after applying them, without answering.
     for (address, other) in [("a:1", "b:1"), ("b:1", "a:1")] {
         test.master(address, move |world, frame| match (&frame.hello, world.frames % 7) {
             (Some(_), 3) => refuse(ErrorCode::ErrorNotLeader, other),
@@ -493,7 +493,7 @@ async fn a_lock_that_comes_as_its_program_stops_waiting_is_given_up() {
     let session = test.connect(&["a:1"]).await.expect("connected");
     let mut wait = Box::pin(session.hold(&OWN, waiting_lock()));
     assert!(futures::poll!(wait.as_mut()).is_pending());
-    // Nobody looks at the answer.
+    // The caller does not poll the answer.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(session.has_locks_on(InodeNo(1)));
     drop(wait);
@@ -609,7 +609,7 @@ async fn more_files_than_there_are_places_are_closed_when_the_master_is_back() {
     test.master("a:1", move |world, frame| match frame.hello {
         Some(_) => welcome(7),
         None if !is_back.load(Ordering::Relaxed) => Act::Silent,
-        // What it was sent before it will never answer.
+        // The master never answers the requests that it received earlier.
         None if breaks.swap(false, Ordering::Relaxed) => Act::Drop,
         None => Act::Send(world.answer(frame)),
     })
@@ -652,7 +652,7 @@ async fn what_nobody_waits_for_is_gathered_whatever_is_answered_meanwhile() {
     }
     tokio::time::sleep(Duration::from_millis(10)).await;
     assert_eq!(heard(), (before + 1, 2));
-    // Whoever waits takes it along.
+    // A request with a waiting caller flushes the batch.
     session.close(InodeNo(3)).await.expect("taken");
     assert_eq!(unlink(&session, "x").await, Ok("x".to_owned()));
     assert_eq!(heard(), (before + 2, 4));

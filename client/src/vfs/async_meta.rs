@@ -34,33 +34,34 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Directories of which it is remembered how far they were taken.
+/// The maximum number of directories whose progress in leasing their entries is remembered.
 const TAKEN_MAX: usize = 4096;
-/// After how long a directory is listed again in which names were changed meanwhile.
+/// The interval after which the client lists a directory again whose entries have changed meanwhile.
 const LIST_AGAIN: Duration = Duration::from_secs(1);
-/// So often a directory of a few pages is listed within that time, as each change that was asked of the master makes its names unknown.
+/// How often a directory of a few pages may be listed within that interval. Each synchronous mutation invalidates its
+/// cached listing.
 const LISTED_MAX: u32 = 8;
 const FEW_NAMES: u64 = 4 * DIR_PAGE_MAX as u64;
-/// Whoever sets the attributes of so many inodes, never [`LIST_AGAIN`] apart, goes on with what lies beside them.
+/// After this many setattr calls, never [`LIST_AGAIN`] apart, the client expects the program to continue with sibling inodes.
 const SET_MANY: u32 = 8;
 
 #[derive(Default)]
 struct AsyncState {
     numbers: InodeNumbers,
-    /// What can be renamed and removed without asking although nobody has it open.
+    /// Inodes that are not open but can be renamed and removed asynchronously.
     kept: IdleLeases,
-    /// The directory that was listed last to know all of its names, since when, and how often.
+    /// The directory that was last listed to cache all its names, since when, and how often.
     listed: Option<(InodeNo, Duration, u32)>,
-    /// When attributes of inodes without a write lease were set last, and how many one after the other.
+    /// When the last setattr on an inode without a write lease happened, and how many came in a row.
     set_asked: Option<(Duration, u32)>,
-    /// Up to where this client has write leases on what is in a directory; None: to the end.
+    /// The cookie up to which this client has write leases on a directory's entries. None: to the end.
     taken: HashMap<InodeNo, (LeaseTerm, Option<u64>)>,
 }
 
 /// An inode whose names are to change.
 struct Named {
     attr: Attr,
-    /// Some of its bytes are on their way: the change comes after them.
+    /// It has uncommitted data, which the operation must follow.
     bytes: bool,
 }
 
@@ -69,20 +70,20 @@ struct Named {
 #[derive(Clone, Default)]
 pub(super) struct AsyncMeta {
     state: Arc<Mutex<AsyncState>>,
-    /// How many changes there were.
+    /// How many asynchronous operations were acknowledged.
     told: Arc<AtomicU64>,
 }
 
-/// While this lives no change of names begins here.
+/// While this guard lives, no other namespace change starts in this client.
 pub(super) struct Order<'b>(MutexGuard<'b, AsyncState>);
 
 impl AsyncMeta {
     pub fn order(&self) -> Order<'_> {
-        // Every change is a single step: a poisoned state is whole.
+        // Every update is a single step, so a poisoned state is consistent.
         Order(self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Asks for more numbers.
+    /// Reserves more inode numbers in the background.
     fn reserve(&self, session: &Arc<Session>, buckets: u32) {
         let (behind, session) = (self.clone(), Arc::clone(session));
         tokio::spawn(async move {
@@ -105,7 +106,7 @@ impl AsyncMeta {
 }
 
 impl Order<'_> {
-    /// Whether it is worth a try to list a directory with so many names: not if they became unknown again and again lately.
+    /// Whether listing a directory of this size is worthwhile. It is not if its listing was invalidated repeatedly just before.
     fn lists(&mut self, dir: InodeNo, names: u64, now: Duration) -> bool {
         let most = if names <= FEW_NAMES { LISTED_MAX } else { 1 };
         let before = self.0.listed.filter(|(last, since, _)| *last == dir && now < *since + LIST_AGAIN);
@@ -114,7 +115,7 @@ impl Order<'_> {
         times < most
     }
 
-    /// The master is about to be asked to set attributes of an inode. Whether many were so lately.
+    /// Counts a setattr that is about to go to the master. Returns whether there were many recently.
     fn sets_many(&mut self, now: Duration) -> bool {
         let before =
             self.0.set_asked.filter(|(last, _)| now < *last + LIST_AGAIN).map_or(0, |(_, times)| times);
@@ -122,7 +123,7 @@ impl Order<'_> {
         before >= SET_MANY
     }
 
-    /// The cookie from which on to take what is in a directory; None: there is nothing left.
+    /// The cookie from which to lease a directory's entries. None: no entries are left.
     fn next_page(&self, dir: InodeNo, term: LeaseTerm) -> Option<u64> {
         match self.0.taken.get(&dir) {
             Some((of, next)) if *of == term => *next,
@@ -139,19 +140,19 @@ impl Order<'_> {
 }
 
 impl Client {
-    /// How many changes of names and attributes programs were told of before the masters had made them.
+    /// How many namespace and attribute changes the client acknowledged before the masters had applied them.
     #[must_use]
     pub fn told_early(&self) -> u64 {
         self.inner.async_meta.told.load(Ordering::Relaxed)
     }
 
-    /// How many of them were sent again, as bytes that come before them were not committed with them.
+    /// How many of those were replayed because the data before them was not committed with them.
     #[must_use]
     pub fn sent_again(&self) -> u64 {
         self.inner.session.sent_again()
     }
 
-    /// How often bytes were read from this machine's disks, without a daemon.
+    /// How many short-circuit reads went to this machine's disks, without a daemon.
     #[must_use]
     pub fn reads_here(&self) -> crate::ShortCircuitReads {
         self.inner.data.reads_here()
@@ -171,7 +172,7 @@ impl Client {
 }
 
 impl ClientState {
-    /// Makes something in a directory. None: only the master can say what comes of it.
+    /// Creates an inode in a directory asynchronously. None: only the master can decide the outcome.
     pub(super) fn create_async(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
         if what.anonymous || !self.tells_early(cred) || !may_make(cred, what) || !is_plain(&what.name) {
             return None;
@@ -206,7 +207,7 @@ impl ClientState {
         Some(attr)
     }
 
-    /// Removes a name. None: only the master can say what comes of it.
+    /// Removes a name asynchronously. None: only the master can decide the outcome.
     pub(super) fn remove_async(
         &self,
         cred: &Cred,
@@ -239,7 +240,7 @@ impl ClientState {
         Some(())
     }
 
-    /// Gives something another name, after all that was written to it. None: only the master can say what comes of it.
+    /// Renames an inode asynchronously, ordered after its written data. None: only the master can decide the outcome.
     pub(super) fn rename_async(
         &self,
         cred: &Cred,
@@ -261,10 +262,10 @@ impl ClientState {
             None => None,
         };
         if bytes && target.is_some_and(|ino| self.data.dirty(ino).is_some()) {
-            // These would be dropped before it is certain that the others come in their place.
+            // The target's buffered data would be dropped before the data that replaces it is certain to be committed.
             return None;
         }
-        // Whether a directory would come to lie below itself is told by all that are above.
+        // Checking that a directory does not move below itself needs all its new ancestors.
         let moves_dir = is_dir(&moved) && parent != new_parent;
         let same = replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
         if moves_dir || same || (replaced.is_some() && is_dir(&moved)) {
@@ -301,7 +302,8 @@ impl ClientState {
             self.cache.did(&to);
             self.cache.did_names(parent, from.version, Some(name), None);
             self.cache.did_names(new_parent, to.version, None, Some((&new_name, &moved)));
-            // Whoever looks into that directory is to look at it without asking.
+            // Index the lease under the new directory, so that a client that reads the directory needs no callback for
+            // this inode.
             order.0.kept.add(new_parent, InodeNo(moved.ino), |ino| self.session.leases().may_write(ino));
         }
         self.cache.did_beside_bytes(&moved, bytes, |attr| attr.changed(now));
@@ -312,7 +314,7 @@ impl ClientState {
         Some(())
     }
 
-    /// Gives a file one more name, after all that was written to it. None: only the master can say what comes of it.
+    /// Adds a hard link asynchronously, ordered after the file's written data. None: only the master can decide the outcome.
     pub(super) fn link_async(&self, cred: &Cred, ino: InodeNo, parent: InodeNo, name: &[u8]) -> Option<Attr> {
         if !self.tells_early(cred) || !is_plain(name) {
             return None;
@@ -340,7 +342,8 @@ impl ClientState {
         Some(linked)
     }
 
-    /// Sets mode, owner or times of something without bytes that are not committed. None: only the master can say what comes of it.
+    /// Sets the mode, owner or times of an inode without uncommitted data, asynchronously. None: only the master can
+    /// decide the outcome.
     pub(super) fn set_async(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         if !self.tells_early(cred) {
             return None;
@@ -365,8 +368,8 @@ impl ClientState {
         Some(attr)
     }
 
-    /// Gets to know all names of a directory that nobody else may change: so it is known without a question which are free. False: they
-    /// were known, or there are too many, or somebody here has changed them meanwhile.
+    /// Caches all names of a write-leased directory, so that the client knows without a query which names are free.
+    /// False: they were already cached, there are too many, or this client changed them meanwhile.
     pub(super) async fn learn_names(&self, dir: InodeNo) -> bool {
         let leases = self.session.leases();
         if !leases.may_write(dir) || self.cache.unknown_after(dir).is_none() {
@@ -393,23 +396,24 @@ impl ClientState {
         true
     }
 
-    /// The last close of a file: its write lease is kept as long as the directory is leased in which it lies, so that
-    /// it can be renamed and removed without asking. Else others are to look at it without asking.
+    /// Whether a file keeps its write lease after the last close. It does while its directory is leased, so that it can
+    /// be renamed and removed asynchronously. Otherwise other clients should be able to read its attributes without a
+    /// callback.
     pub(super) fn keeps_lease(&self, file: &FileState) -> bool {
         if !file.written.load(Ordering::Relaxed) {
             return true;
         }
         let is_leased = |ino| self.session.leases().may_write(ino);
         let mut order = self.async_meta.order();
-        // It may have been made by an earlier open, as dpkg opens again what it has unpacked, or moved since.
+        // An earlier open may have created it (dpkg reopens what it has unpacked), or it may have moved since.
         let home = order.0.kept.home(file.ino).or_else(|| file.home());
         home.is_some_and(|dir| is_leased(dir) && order.0.kept.add(dir, file.ino, is_leased))
     }
 
-    /// The masters have moved a file to another directory: whoever looks into that is to see it without asking.
+    /// The masters have moved a file to another directory. A client that reads that directory should need no callback for it.
     pub(super) fn moved(&self, dir: InodeNo, ino: InodeNo) {
         let is_leased = |ino| self.session.leases().may_write(ino);
-        // Also if that is not leased: the next close is to know where the file lies.
+        // Even if the directory is not leased: the next close must know where the file is.
         let added = self.async_meta.order().0.kept.add(dir, ino, is_leased);
         let stays = (added && is_leased(dir)) || self.files.is_open(ino);
         if !stays {
@@ -417,8 +421,8 @@ impl ClientState {
         }
     }
 
-    /// Somebody is about to change names in a directory, one after the other, of things that were there before: gets write leases on as
-    /// many of them as a page lists, those that follow the ones it got before. False: there are no more.
+    /// Acquires write leases on the next page of a directory's entries, for a program that is about to rename or remove
+    /// existing entries one after another. False: there are no more.
     pub(super) async fn take_entries(&self, dir: InodeNo) -> bool {
         let leases = self.session.leases();
         let Some(term) = leases.term(dir) else { return false };
@@ -437,21 +441,21 @@ impl ClientState {
         }
         let mut order = self.async_meta.order();
         let alone = leases.may_write(dir);
-        // Somebody else looks into it, too: its entries are shared as long as this lease lasts.
+        // If another client reads the directory too, its entries stay shared for the rest of this lease term.
         let next = page.entries.last().filter(|_| alone && !page.end).map(|entry| entry.cookie);
         order.took_page(dir, term, next);
         if !alone {
             return false;
         }
-        // Beyond the bound they are shared when somebody asks for them. What others use is not leased to write.
+        // Entries beyond the idle lease limit are shared on demand. Entries that other clients use get no write lease.
         let is_leased = |ino| leases.may_write(ino);
         let mut taken = page.entries.iter().map(|entry| InodeNo(entry.ino)).filter(|ino| is_leased(*ino));
         taken.all(|ino| order.0.kept.add(dir, ino, is_leased));
         !page.entries.is_empty()
     }
 
-    /// Somebody is about to set attributes of something that was there before, as `chown -R` does of one after the other: gets write leases
-    /// on what lies beside it, too. False: there is no use in that.
+    /// Acquires write leases on an inode and its siblings, for a program that sets attributes of existing inodes one
+    /// after another, as `chown -R` does. False: that does not help.
     pub(super) async fn take_beside(&self, cred: &Cred, ino: InodeNo) -> bool {
         if !self.tells_early(cred) {
             return false;
@@ -466,13 +470,14 @@ impl ClientState {
             None => false,
         };
         if !taken {
-            // It takes a look at many names to know that.
+            // Finding that out scans many names, so start counting again.
             self.async_meta.order().0.set_asked = None;
         }
         taken && leases.may_write(ino)
     }
 
-    /// Somebody else wants to look at a directory, or to change it: what is made in it is his to look at, too.
+    /// Another client wants to read or change a directory: downgrades the idle leases on its entries, so that it can
+    /// read them too.
     pub(super) fn share_names(&self, dir: InodeNo) {
         let others = {
             let mut order = self.async_meta.order();
@@ -480,7 +485,7 @@ impl ClientState {
             let kept = &mut order.0.kept;
             let (dirs, others): (Vec<InodeNo>, Vec<InodeNo>) =
                 kept.take(dir).into_iter().partition(|ino| kept.has_in(*ino));
-            // Those in which something is kept stay this client's: they are shared when somebody wants to look into them.
+            // Subdirectories that contain idle leases stay write-leased. They are shared when another client reads them.
             dirs.into_iter().all(|ino| kept.add(dir, ino, |_| true));
             others
         };
@@ -491,7 +496,7 @@ impl ClientState {
         }
     }
 
-    /// A change was not made that a program was told of: nothing that it touched is believed any more.
+    /// An asynchronous operation failed after it was acknowledged: invalidates everything that it touched.
     pub(super) async fn undo(&self, undone: &FailedOp) {
         let FailedOp { change, made, touched, error } = undone;
         tracing::error!(?change, %error, "asynchronous metadata operation failed after it was acknowledged");
@@ -499,7 +504,7 @@ impl ClientState {
             self.cache.forget_name(entry.parent, entry.name);
         }
         if matches!(change, mutation::Op::Create(_)) {
-            // Whoever writes to it hears of it there, all others as they sync it or change something in its directory.
+            // A writer gets the error on the file. Other programs get it when they sync the file or change its directory.
             if self.files.is_written(InodeNo(made.ino)) {
                 self.data.keep_error(InodeNo(made.ino), error.clone());
             }
@@ -515,7 +520,8 @@ impl ClientState {
         }
     }
 
-    /// Sets or removes an extended attribute, after all that was written to the inode. None: only the master can say what comes of it.
+    /// Sets or removes an xattr asynchronously, ordered after the inode's written data. None: only the master can
+    /// decide the outcome.
     pub(super) fn xattr_async(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
         let (mutation::Op::SetXattr(v1::SetXattr { name, .. })
         | mutation::Op::RemoveXattr(v1::RemoveXattr { name, .. })) = change
@@ -527,7 +533,7 @@ impl ClientState {
         }
         let _order = self.async_meta.order();
         let Named { attr, bytes } = self.named(ino)?;
-        // A mode that is set later may reach the master before, with the bytes.
+        // A later chmod may reach the master first, together with the data.
         let may = self.overlaid(attr).surely_lets_label(cred, name) && (!bytes || cred.is_root());
         let term = self.session.leases().term(ino).filter(|_| may)?;
         let now = self.time_after(&[&attr]);
@@ -542,9 +548,9 @@ impl ClientState {
         Some(())
     }
 
-    /// Sends a change of which its program is about to be told; `before`: what it changes, which has one version more then. `after_bytes`:
-    /// it waits until what was written to that is committed, and [`ClientState::follow`] is to be called. None: the program has to wait for the
-    /// answer.
+    /// Submits an operation that the client is about to acknowledge. `before`: the inode that it changes, whose version
+    /// then rises by one. `after_bytes`: it waits until that inode's data is committed, and the caller must call
+    /// [`ClientState::follow`]. None: the program must wait for the master.
     fn tell_early(
         &self,
         cred: &Cred,
@@ -568,54 +574,54 @@ impl ClientState {
         Some(place)
     }
 
-    /// Has a change sent when what was written to an inode is committed. By now the cache knows that it was made.
+    /// Has the operation sent once the inode's written data is committed. The cache already reflects the operation.
     fn follow(&self, changed: &Attr, after_bytes: bool, place: QueuePosition) {
         if after_bytes {
             self.data.follow(InodeNo(changed.ino), place);
         }
     }
 
-    /// Whether somebody may be told of his changes early at all.
+    /// Whether this user's operations may be asynchronous at all.
     fn tells_early(&self, cred: &Cred) -> bool {
         !self.config.sync_names && !self.is_squashed(cred)
     }
 
-    /// Whether the master takes somebody for another one than he says he is.
+    /// Whether root squashing changes this credential at the master.
     pub(super) fn is_squashed(&self, cred: &Cred) -> bool {
         (cred.is_root() || cred.in_group(0)) && self.session.squashes_root()
     }
 
-    /// A directory whose names somebody may change, and this client without asking.
+    /// The attributes of a write-leased directory whose entries `cred` may certainly change.
     fn names_of(&self, cred: &Cred, dir: InodeNo) -> Option<Attr> {
         let (attr, _) = self.cache.attr(dir).filter(|_| self.session.leases().may_write(dir))?;
         attr.surely_lets_change_names(cred).then_some(attr)
     }
 
-    /// An inode of which everything is known here, and committed.
+    /// The attributes of a write-leased, cached inode that has no uncommitted data.
     fn at_rest(&self, ino: InodeNo) -> Option<Attr> {
         self.named(ino).filter(|named| !named.bytes).map(|named| named.attr)
     }
 
-    /// An inode of which everything is known here, and committed; or nothing is, and all is certain to be soon.
+    /// A write-leased, cached inode whose data is either all committed, or all uncommitted and certain to be committed soon.
     fn named(&self, ino: InodeNo) -> Option<Named> {
-        // Looked at first: what is not here any more the attributes know.
+        // Check this first: the cached attributes already cover any data that has left the buffer.
         let bytes = self.data.dirty(ino).is_some();
         let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
-        // On a hard mount bytes may wait for ever, and nothing that makes room for them may wait behind them.
+        // On a hard mount, data may wait forever, so no operation that frees space for it may be queued behind it.
         let may_wait = attr.size == 0 && self.config.operation_timeout.is_some();
         let certain = (!bytes || may_wait) && self.data.may_be_followed(ino);
         (attr.flags == 0 && attr.nlink > 0 && certain).then_some(Named { attr, bytes })
     }
 
-    /// An inode that may lose a name. If it is the last one, and nobody here has it open, its bytes need not come before that: they are
-    /// stored for those who have it open elsewhere, or for nobody.
+    /// An inode that may lose a name. If that is its last name and the file is not open here, the operation need not
+    /// follow its data. The data is stored only for other clients that have the file open, if any.
     fn loses_name(&self, ino: InodeNo) -> Option<Named> {
         let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
         let ends = attr.flags == 0 && attr.nlink == 1 && !self.files.is_open(ino);
         if ends { Some(Named { attr, bytes: false }) } else { self.named(ino) }
     }
 
-    /// Now, in the master's time, and not before what is known of these.
+    /// The master's current time, but no earlier than the ctime of any of these inodes.
     fn time_after(&self, attrs: &[&Attr]) -> Timestamp {
         let now = crate::Master::now(&*self.session);
         attrs.iter().filter_map(|attr| attr.ctime).chain([now]).max_by_key(Timestamp::key).unwrap_or(now)
@@ -623,7 +629,7 @@ impl ClientState {
 }
 
 impl ClientState {
-    /// Whether something could be done without asking if a name's inode were leased to write.
+    /// Whether an operation on a name could be asynchronous if the name's inode were write-leased.
     pub(super) fn lacks_entry(&self, dir: InodeNo, name: &[u8]) -> bool {
         let leases = self.session.leases();
         let known = self.cache.name(dir, name);
@@ -631,12 +637,12 @@ impl ClientState {
     }
 }
 
-/// Names that are no name's business but the master's are left to it.
+/// Whether a name is ordinary. Special and invalid names are left to the master.
 fn is_plain(name: &[u8]) -> bool {
     !matches!(name, b"." | b"..") && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
 }
 
-/// Whether somebody may certainly make something of this kind.
+/// Whether `cred` may certainly create an inode of this kind.
 fn may_make(cred: &Cred, what: &v1::Create) -> bool {
     match what.kind() {
         Kind::File | Kind::Dir | Kind::Fifo | Kind::Socket => true,

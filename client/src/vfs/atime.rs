@@ -10,9 +10,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A read moves the access time at least this often, in seconds.
 const DAY: i64 = 86_400;
-/// The most inodes whose access time waits; beyond, reads leave it alone until the next batch has gone.
+/// The maximum number of inodes with a pending access time. Beyond it, reads do not update the time until the next
+/// batch is sent.
 const WAITING_MAX: usize = 16_384;
-/// The most in one message.
+/// The maximum number of updates in one message.
 const BATCH_MAX: usize = 1024;
 
 /// Reads that the master does not know of yet, the last one of each inode.
@@ -26,7 +27,7 @@ impl Atimes {
         self.lock().get(&ino).copied()
     }
 
-    /// Somebody sets the access time himself.
+    /// Drops the pending update, because a program sets the access time explicitly.
     pub fn forget(&self, ino: InodeNo) {
         self.lock().remove(&ino);
     }
@@ -34,7 +35,7 @@ impl Atimes {
     fn add(&self, attr: &Attr, now: Timestamp) {
         let ino = InodeNo(attr.ino);
         let mut waiting = self.lock();
-        // The master still has what the read before this one found.
+        // The master still has the time that the previous read found.
         let before = waiting.get(&ino).filter(|read| read.atime == attr.atime);
         let found = before.map_or(attr.atime, |read| read.found);
         if waiting.len() < WAITING_MAX || waiting.contains_key(&ino) {
@@ -46,7 +47,7 @@ impl Atimes {
         self.lock().values().copied().collect()
     }
 
-    /// It was sent; a later one stays.
+    /// Removes an update that was sent. A later one stays.
     fn sent(&self, read: &TouchItem) {
         let ino = InodeNo(read.ino);
         let mut waiting = self.lock();
@@ -56,7 +57,7 @@ impl Atimes {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<InodeNo, TouchItem>> {
-        // Every change is a single step: a poisoned map is whole.
+        // Every update is a single step, so a poisoned map is consistent.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -74,8 +75,9 @@ fn is_old(atime: Timestamp, now: Timestamp) -> bool {
 }
 
 impl Client {
-    /// Whether a file that is open to be read has an access time that is a day old, and keeps it until a read comes here. Who answers
-    /// reads himself is to let the next one come: else a file that is read every day would seem to be used by nobody.
+    /// Whether a file open for reading has an access time that is a day old and stays so until a read reaches this
+    /// client. A caller that serves reads itself must pass the next one on. Otherwise a file that is read every day
+    /// would look unused.
     #[must_use]
     pub fn wants_a_read(&self, file: &OpenFile) -> bool {
         let inner = &self.inner;
@@ -88,7 +90,7 @@ impl Client {
 }
 
 impl ClientState {
-    /// Notes that an inode was read; `attr` with what is pending in it.
+    /// Records that an inode was read. `attr` must include the pending changes.
     pub fn accessed(&self, attr: &Attr) {
         if self.config.noatime || (self.config.nodiratime && attr.kind() == Kind::Dir) {
             return;
@@ -99,7 +101,7 @@ impl ClientState {
         }
     }
 
-    /// Sends what waits. Access times are a courtesy: those of a message that fails are lost, and that is logged.
+    /// Sends the pending access times. This is best effort: those in a failed message are lost, and the failure is logged.
     pub async fn send_touches(&self) {
         for batch in self.atimes.all().chunks(BATCH_MAX) {
             let touch = mutation::Op::Touch(v1::Touch { items: batch.to_vec() });

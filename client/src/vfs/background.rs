@@ -17,7 +17,7 @@ impl Default for Background {
 }
 
 impl Background {
-    /// Starts something. It must bound itself.
+    /// Starts a task, which must limit its own duration.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let done = Done(Arc::clone(&self.running));
         self.running.send_modify(|count| *count += 1);

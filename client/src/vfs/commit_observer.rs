@@ -22,8 +22,7 @@ use tokio::sync::watch;
 pub(super) struct CommitObserver {
     session: Arc<Session>,
     cache: Arc<Cache>,
-    /// Commits of which it is not known whether they happened when their session is lost, as they were not answered or are only prepared:
-    /// when they were made.
+    /// The ctimes of commits whose outcome is unknown if their session is lost, because they are unanswered or only prepared.
     unsure: Mutex<HashMap<InodeNo, Vec<Option<Timestamp>>>>,
 }
 
@@ -32,18 +31,19 @@ impl CommitObserver {
         Self { session, cache, unsure: Mutex::default() }
     }
 
-    // Every change is a single step: a poisoned map is whole.
+    // Every update is a single step, so a poisoned map is consistent.
     fn unsure(&self) -> MutexGuard<'_, HashMap<InodeNo, Vec<Option<Timestamp>>>> {
         self.unsure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes sure that nobody else has changed an inode since the lease on it was lost, nor will before the commit.
+    /// Ensures that no other client has changed an inode since its lease was lost, and that none will before the commit.
     async fn regain(&self, ino: InodeNo) -> FsResult<()> {
-        // Names that went with its bytes may have been made in the old session.
+        // Namespace operations that were sent with its data may have been applied in the old session.
         self.session.names_are_settled(ino).await?;
         let Some(version) = self.session.leases().lost_at(ino) else { return Ok(()) };
         let ticket = self.cache.ticket();
-        // Whoever holds a lease has not to wait for one, behind those who may wait for his: nobody else changes the inode.
+        // If this client holds a lease, no other client can change the inode. Requesting another lease could queue it
+        // behind clients that wait for the one that it holds.
         let op = if self.session.leases().tenure(ino).is_some() {
             let question = v1::GetAttr { ino: ino.get(), generation: 0 };
             request::Op::Query(v1::Query { op: Some(query::Op::GetAttr(question)) })
@@ -58,7 +58,7 @@ impl CommitObserver {
             other => return Err(super::unexpected(&other)),
         };
         let unsure = self.unsure().remove(&ino).unwrap_or_default();
-        // The last commits in the old session may have happened: those were this client's own changes.
+        // The last commits of the old session may have been applied. Those are this client's own changes.
         if !is_own(&unsure, version, &attr) {
             let text = "the session was lost and another client has since changed the file: buffered writes are lost";
             tracing::error!(%ino, was = version, is = attr.version, "{text}");
@@ -70,8 +70,8 @@ impl CommitObserver {
     }
 }
 
-/// Whether nobody else has changed an inode since its lease was lost at the version `was`: each of the commits that may have
-/// happened is one change at most, and the last change is one of them. Those that were sent again are there more than once.
+/// Whether no other client has changed an inode since its lease was lost at version `was`. Each commit in `unsure`
+/// accounts for at most one version, and the last change must be one of them. A resent commit is listed more than once.
 fn is_own(unsure: &[Option<Timestamp>], was: u64, attr: &v1::Attr) -> bool {
     match attr.version.checked_sub(was) {
         Some(0) => true,
@@ -94,11 +94,11 @@ impl Master for CommitObserver {
     ) -> FsResult<answer::Body> {
         let (ino, made, prepare) = (InodeNo(commit.ino), commit.ctime, commit.prepare);
         if self.session.leases().lost_at(ino).is_some() {
-            // Whatever the cause, what was kept must not be committed any more: the data plane drops it and tells.
+            // Whatever the cause, the buffered data must no longer be committed. The data plane drops it and reports the error.
             let regained = self.regain(ino).await;
             regained.map_err(|error| FsError { code: ErrorCode::ErrorConflict, ..error })?;
         }
-        // Under a write lease nobody else can see it before its answer is here.
+        // Under a write lease, no other client can see the commit before its answer arrives here.
         let seen_by_others = self.session.leases().kind(ino) != Some(Kind::Write);
         let mut doubt = seen_by_others.then(|| MutationGuard::begin(&self.cache, Touched::inode(ino)));
         let (ticket, session) = (self.cache.ticket(), self.session.session());
@@ -169,7 +169,7 @@ mod tests {
         let unsure = [at(2), at(3)];
         assert!(is_own(&unsure, 8, 2) && is_own(&unsure, 8, 3) && is_own(&unsure, 9, 3));
         assert!(!is_own(&unsure, 9, 4) && !is_own(&unsure, 10, 3));
-        // Its time was up, and so it was sent again.
+        // A commit timed out and was sent again.
         assert!(is_own(&[at(2), at(3), at(3), None], 9, 3));
     }
 }

@@ -16,34 +16,34 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-/// How often it is looked whether the master has been silent for so long that leases do not count any more.
+/// How often the client checks whether the master has been silent for so long that the leases are invalid.
 const TICK: Duration = Duration::from_millis(500);
 
-/// How long a lease that does not count yet is waited for at a time.
+/// How long the client waits at a time for a lease that is not valid yet.
 const UNCONFIRMED: Duration = Duration::from_millis(20);
 
-/// How often it is tried to commit what is kept of a file that somebody else wants.
+/// How many times the client tries to commit a file's buffered writes during a recall.
 const FLUSHES: usize = 3;
 
-/// How long what the kernel wrote back under a read lease holds others up. It takes a few milliseconds, unless the one that
-/// waits for it truncates the file: then his kernel writes nothing back of it, and he cannot make way either.
+/// How long the kernel's write-back under a read lease may delay other clients. It takes a few milliseconds, unless the
+/// waiting client truncates the file: then its kernel writes none of the file back, and it cannot yield either.
 const WRITE_BACK: Duration = Duration::from_millis(200);
 
-/// How long the answer to a commit may be on its way when the master asks about the file. It is sent before the question.
+/// How long a getattr callback waits for the answer to a commit. The master sends that answer before the callback.
 const HEAR_OF: Duration = Duration::from_millis(500);
 
-/// How long whoever looks at a file waits for bytes that outlived the session under which they were kept.
+/// How long a getattr waits for buffered data that has outlived its session.
 const LOOK_WAIT: Duration = Duration::from_secs(5);
 
-/// Files whose pages are dropped side by side when the master is silent, and directories: these take no thread, but an older kernel
-/// believes their names for a second.
+/// How many files and directories are invalidated concurrently when the master is silent. A directory takes no thread,
+/// but an older kernel caches its names for a second.
 const FILES_AT_ONCE: usize = 64;
 const DIRS_AT_ONCE: usize = 16_384;
 
 /// A cache above this client, such as the kernel's, that must be invalidated when a lease ends.
 pub trait Kernel: Send + Sync + 'static {
-    /// Drops what is cached of an inode: its attributes, a file's bytes, a directory's names. Returns when nothing of it is
-    /// believed any more.
+    /// Invalidates an inode's cached attributes, file data and directory entries. Returns when none of them can be used
+    /// any more.
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()>;
 }
 
@@ -63,17 +63,17 @@ impl Drop for WriterErrorGuard<'_> {
 }
 
 impl Client {
-    /// From now on the kernel's caches live and die with this client's leases.
+    /// From now on, the kernel's caches are valid only as long as this client's leases.
     pub fn serve_kernel(&self, kernel: Arc<dyn Kernel>) {
-        // A second time cannot be: one mount a client.
+        // This cannot happen twice: a client has one mount.
         let _ = self.inner.kernel.set(kernel);
     }
 }
 
-/// Gives up leases and answers questions as long as the client lives.
+/// Handles the session's events, such as lease recalls and getattr callbacks, for as long as the client lives.
 pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedReceiver<SessionEvent>) {
     let mut believed = true;
-    // However often something is wanted.
+    // An interval keeps ticking however often events arrive.
     let mut look = tokio::time::interval(TICK);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -96,15 +96,17 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                 SessionEvent::Undo(undone) => inner.undo(&undone).await,
                 SessionEvent::Store => inner.data.hurry(),
                 SessionEvent::Doubt(ino) => {
-                    // Bytes of it were committed in the same moment, or this machine's clock is ahead.
+                    // Data of the inode was committed at the same moment, or this machine's clock is ahead.
                     tracing::debug!(%ino, "an inode differs from the attributes that the client reported to applications");
                     inner.cache.disown_attr(ino);
                 }
                 SessionEvent::Tell(ask) => {
                     let ino = InodeNo(ask.ino);
-                    // If it is not told in time, he who asked sees by the version that this is from before.
+                    // If the commit's answer does not arrive in time, the requester sees from the version that the
+                    // reply is older.
                     let heard = inner.cache.knows(ino, ask.version);
-                    // Others hear of names that wait for bytes when these are stored, if that does not take long.
+                    // Other clients see namespace operations that wait for data once the data is stored, if that does
+                    // not take long.
                     let made = async { tokio::join!(heard, inner.session.caught_up_with(ino)) };
                     let settled = matches!(tokio::time::timeout(HEAR_OF, made).await, Ok((_, Ok(()))));
                     let attr = inner.attr_as_kept(ino).await;
@@ -124,25 +126,26 @@ impl ClientState {
             tokio::time::sleep(TICK / 10).await;
             return self.session.leases().forget(ino);
         }
-        // What programs were told of has to be so for others, too. With a session that has ended nobody waits for it any more.
+        // Other clients must see the acknowledged operations. If the session has ended, no client waits for the lease any more.
         if held == Kind::Write
             && term.is_some()
             && let Err(error) = self.session.leased_changes_made(ino).await
         {
             tracing::debug!(%ino, %error, "the session ended before a lease was returned");
         }
-        // Pages first: what programs changed in shared mappings comes back, and is kept, and committed before others go on. No
-        // other bytes are kept from the moment of the recall on.
+        // Invalidate pages first: the kernel writes back dirty pages of shared mappings, which are buffered and
+        // committed before other clients proceed. No other writes are buffered after the recall.
         if keep.is_none()
             && let Some(kernel) = self.kernel.get()
         {
             let is_dir = self.is_known_dir(ino);
             let mut forgotten = kernel.forget(ino);
             while tokio::time::timeout(WRITE_BACK, &mut forgotten).await.is_err() {
-                // A truncate of our own, which may have begun since: until its answer the kernel writes nothing back of the file, and
-                // the answer may wait for this lease. Under a write lease it waits for nobody, and what is under way are commits of the
-                // very pages that come back: others are not to go on before the last one. Of a directory nothing is written back, but
-                // its names may be believed for a while.
+                // This client may have started a truncate since. The kernel writes none of the file back until the
+                // truncate is answered, and the answer may wait for this lease. Under a write lease the truncate waits
+                // for no other client, and the mutations in flight are commits of the pages being written back: other
+                // clients must wait for the last one. A directory has no write-back, but the kernel may cache its names
+                // for a while.
                 if held == Kind::Read && !is_dir && self.cache.is_changing(ino) {
                     tokio::spawn(forgotten);
                     break;
@@ -165,12 +168,13 @@ impl ClientState {
                 return;
             }
         }
-        // What is left of shared mappings is committed later, as if it had been written then. But nobody may look at the file before the
-        // masters know what becomes of a prepared commit: if they cannot be told, they end the session, and sealing decides.
+        // Remaining writes of shared mappings are committed later, as if they were written then. But no client may see
+        // the file before the masters know the outcome of a prepared commit. If this client cannot inform them, they
+        // end the session, and sealing decides.
         let _clean_enough = self.session.give_back(ino, term, keep, || !self.data.is_undecided(ino));
     }
 
-    /// Commits what the kernel wrote back under a read lease, but holds others up for a while at most.
+    /// Commits what the kernel wrote back under a read lease, but delays other clients only for a limited time.
     async fn flush_for_a_while(&self, ino: InodeNo) {
         if self.data.dirty(ino).is_none() {
             return;
@@ -185,8 +189,8 @@ impl ClientState {
         }
     }
 
-    /// Commits what is kept of an inode. What cannot be committed is dropped, and told to whoever wrote it: from here on it
-    /// would come over what somebody else writes.
+    /// Commits an inode's buffered writes. Data that cannot be committed is dropped, and the writer gets a write-back
+    /// error: a later commit would overwrite another client's writes.
     async fn flush_for_good(&self, ino: InodeNo) {
         let mut untold = WriterErrorGuard { data: &self.data, ino, error: None };
         let mut flushed = false;
@@ -194,7 +198,7 @@ impl ClientState {
             if flushed || self.data.dirty(ino).is_none() {
                 break;
             }
-            // Then only the masters do not know yet what becomes of a prepared commit.
+            // If the data is durable, the masters only lack the outcome of a prepared commit.
             let durable = self.data.is_durable(ino);
             // An error of an earlier flush comes first; the bytes may still be there.
             let result = self.data.flush(ino).await;
@@ -205,7 +209,7 @@ impl ClientState {
                 untold.error.get_or_insert(error);
             }
         }
-        // What has come since a flush that went well is not what this was about.
+        // Data that arrived after a successful flush is not this call's concern.
         if !flushed && self.data.dirty(ino).is_some() && !self.data.is_durable(ino) {
             tracing::error!(%ino, error = ?untold.error, "write-back failed during a lease recall; buffered writes are lost");
             self.data.discard(ino);
@@ -214,17 +218,16 @@ impl ClientState {
         }
     }
 
-    /// The attributes of a file as this client's programs see them, if changes of it are kept here.
+    /// The attributes of a leased file as this client's programs see them, including buffered changes.
     async fn attr_as_kept(&self, ino: InodeNo) -> Option<v1::Attr> {
         let leases = self.session.leases();
         let term = leases.term(ino)?;
         let attr = self.attr_now(ino).await.ok()?;
-        // Not if it ended meanwhile: somebody else may have changed it since.
+        // Not if the lease ended meanwhile: another client may have changed the file since.
         leases.is_current(ino, term).then_some(attr)
     }
 
-    /// Bytes that were kept under a lease which was lost with its session are committed, or dropped, before anybody sees them
-    /// or adds to them.
+    /// Commits or drops data that was buffered under a lease lost with its session, before any program reads or extends it.
     pub(super) async fn settle_lost(&self, ino: InodeNo) {
         let leases = self.session.leases();
         let Some(version) = leases.lost_at(ino) else { return };
@@ -232,11 +235,11 @@ impl ClientState {
         leases.settle_lost(ino, version);
     }
 
-    /// The same for whoever only looks at it: he is not to wait as long as it takes.
+    /// The same with a bounded wait, for callers that only read attributes.
     pub(super) async fn settle_lost_soon(self: &Arc<Self>, ino: InodeNo) {
         if self.session.leases().lost_at(ino).is_some() {
             let inner = Arc::clone(self);
-            // It goes on when nobody waits any more: an error must not get lost on the way.
+            // The task continues after the caller stops waiting, so that no error is lost.
             let settling = tokio::spawn(async move { inner.settle_lost(ino).await });
             if tokio::time::timeout(LOOK_WAIT, settling).await.is_err() {
                 tracing::debug!(%ino, "the file's attributes with its buffered writes are not known yet");
@@ -244,8 +247,8 @@ impl ClientState {
         }
     }
 
-    /// Nothing was heard of the master for so long that it may have given the session up: pages in the kernel, which live
-    /// without a time-out, are not to be read any more.
+    /// The master has been silent for so long that it may have expired the session. Invalidates the kernel's pages,
+    /// which have no time-out.
     fn drop_pages_of_all(&self) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
         tracing::warn!("no response from the master for too long; not using the cache until it responds");
@@ -258,8 +261,8 @@ impl ClientState {
         self.cache.last_attr(ino).is_some_and(|attr| attr.kind() == v1::Kind::Dir)
     }
 
-    /// Gets a read lease, if the inode is not leased yet: first with its attributes, then in its turn. None: there was an error,
-    /// or somebody else wanted it at once.
+    /// Acquires a read lease if the inode is not leased yet: first through a getattr, then by queueing for it. None:
+    /// there was an error, or the lease was recalled at once.
     pub(super) async fn take_read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
         let leases = self.session.leases();
         if let Some(term) = leases.term(ino) {
@@ -288,7 +291,7 @@ impl ClientState {
         }
     }
 
-    /// Gets a write lease. It may be wanted elsewhere again before it is of use: whoever needs it looks, and comes again.
+    /// Acquires a write lease. It may be recalled before it is used, so the caller must check and retry.
     pub(super) async fn take_write_lease(&self, ino: InodeNo) -> FsResult<()> {
         let leases = self.session.leases();
         if leases.writing(ino, None, || ()).is_some() {
@@ -296,14 +299,14 @@ impl ClientState {
         }
         self.take_lease(ino, LeaseKind::LeaseWrite).await?;
         if leases.left().is_zero() {
-            // Nothing counts before the next keep-alive is answered.
+            // No lease is valid until the next keep-alive is answered.
             tokio::time::sleep(UNCONFIRMED).await;
         }
         Ok(())
     }
 }
 
-/// Has the kernel drop what it has cached: pages do not wait for names.
+/// Invalidates the kernel's caches. Files and directories run separately, so that pages do not wait for names.
 fn forget_all(kernel: &Arc<dyn Kernel>, dirs: Vec<InodeNo>, files: Vec<InodeNo>) -> [JoinHandle<()>; 2] {
     [(files, FILES_AT_ONCE), (dirs, DIRS_AT_ONCE)].map(|(inos, at_once)| {
         let (kernel, inos) = (Arc::clone(kernel), futures::stream::iter(inos));
@@ -311,15 +314,15 @@ fn forget_all(kernel: &Arc<dyn Kernel>, dirs: Vec<InodeNo>, files: Vec<InodeNo>)
     })
 }
 
-/// An inode is gone, or will be when others close it: what is known of it is of no use any more. Others may look at it then; the lease stays
-/// while the masters have a prepared commit of it.
+/// Returns the lease of an inode that is gone, or will be when other clients close it, because its cached state is
+/// useless. Other clients may then access it. The lease stays while the masters have a prepared commit for the inode.
 pub(super) fn surrender(session: &Session, data: &DataPlane, ino: InodeNo) {
     if !data.is_undecided(ino) {
         let_go(session, data, ino);
     }
 }
 
-/// The same of what was never made: the masters have nothing of it.
+/// The same for an inode that was never created, of which the masters have nothing.
 pub(super) fn let_go(session: &Session, data: &DataPlane, ino: InodeNo) {
     if let Some(term) = session.leases().surrender(ino) {
         data.forget_layout(ino);
@@ -335,7 +338,7 @@ mod tests {
 
     const DIRS: u64 = 10_000;
 
-    /// Believes the names of a directory for a second.
+    /// A kernel that caches a directory's names for a second.
     struct OlderKernel;
 
     impl Kernel for OlderKernel {

@@ -76,7 +76,7 @@ struct ClientState {
     pub statahead: Statahead,
     pub removed: RemovedInodes,
     pub closings: Arc<Closings>,
-    /// Whoever caches what this client answers.
+    /// The cache above this client, if any.
     pub kernel: OnceLock<Arc<dyn Kernel>>,
 }
 
@@ -87,7 +87,7 @@ impl Client {
     /// After `connect_timeout` at the latest, with one line that names the addresses tried and what each answered; at
     /// once when every master that answers refuses this client for good (another protocol version or cluster).
     pub fn connect(env: Env, config: ClientConfig) -> BoxFuture<'static, FsResult<Self>> {
-        // Boxed, what runs in the background is compiled here, not again in each program that connects.
+        // Boxing compiles the background tasks here, not again in each program that connects.
         Box::pin(Self::begin(env, config))
     }
 
@@ -186,14 +186,14 @@ impl Client {
     async fn sync_all(&self) -> FsResult<()> {
         let flushed = self.inner.data.sync_all().await;
         let flushed = flushed.and(self.inner.session.caught_up().await);
-        // A courtesy: it must not hold up a sync while no master answers.
+        // Access times are best effort: they must not delay a sync while no master answers.
         if tokio::time::timeout(COURTESY, self.inner.send_touches()).await.is_err() {
             tracing::debug!("access times were not saved: no response");
         }
         flushed
     }
 
-    /// Whether a program here has a file open that was opened to write.
+    /// Whether a file is open in this client and was opened for writing.
     #[must_use]
     pub fn is_written(&self, ino: InodeNo) -> bool {
         self.inner.files.is_written(ino)
@@ -245,7 +245,7 @@ impl Client {
     }
 }
 
-/// On whose behalf the client itself acts: what it does to keep its caches right is no user's act.
+/// The credential for the client's own requests. Keeping its caches coherent is not done on behalf of any user.
 fn own_cred() -> Cred {
     Cred::default()
 }
@@ -279,12 +279,12 @@ fn check_name(name: &[u8]) -> FsResult<()> {
 }
 
 impl ClientState {
-    /// From now on the file's bytes go where its attributes say: how many replicas, how large chunks.
+    /// Applies the storage policy in the file's attributes (replication factor and chunk size) to its later writes.
     pub fn follow_policy(&self, attr: &Attr) {
         self.data.set_policy(InodeNo(attr.ino), attr, self.master.defaults());
     }
 
-    /// Brings the master to know the attributes that were set on an inode, before it decides by them.
+    /// Commits an inode's buffered attribute changes, before the master bases a decision on its attributes.
     pub async fn settle_attrs(&self, ino: InodeNo) -> FsResult<()> {
         match self.data.dirty(ino) {
             Some(dirty) if dirty.set.is_some() => self.flush_for_another(ino).await,
@@ -292,13 +292,13 @@ impl ClientState {
         }
     }
 
-    /// Flushes on behalf of somebody who wrote nothing: an error is the writer's to know as well.
+    /// Flushes for a caller that is not the writer. The writer gets any error as well.
     async fn flush_for_another(&self, ino: InodeNo) -> FsResult<()> {
         let flushed = self.data.flush(ino).await;
         flushed.map(drop).inspect_err(|error| self.data.keep_error(ino, error.clone()))
     }
 
-    /// Flushes what is held of an inode. False: there was nothing.
+    /// Flushes an inode's buffered writes. False: there were none.
     pub async fn flush_if_dirty(&self, ino: InodeNo) -> FsResult<bool> {
         let dirty = self.data.dirty(ino).is_some();
         if dirty {
@@ -307,12 +307,12 @@ impl ClientState {
         Ok(dirty)
     }
 
-    /// The same before its names change: none comes to stand for bytes that were lost before.
+    /// The same before a namespace change, so that no name comes to refer to data that was lost earlier.
     pub async fn flush_for_names(&self, ino: InodeNo) -> FsResult<bool> {
         if self.flush_if_dirty(ino).await? {
             return Ok(true);
         }
-        // If nobody has it open to write, nobody else will hear.
+        // If the file is not open for writing, no other caller will receive the error.
         let lost = if self.files.is_written(ino) {
             self.flush_for_another(ino).await
         } else {

@@ -25,9 +25,10 @@ pub struct OpenFlags {
 /// What a write does to set-user-id, set-group-id and file capabilities.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Privileges {
-    /// A writer with CAP_FSETID leaves them, unless the masters take root for nobody here.
+    /// A writer with `CAP_FSETID` keeps them, unless the masters squash this client's root.
     Keep,
-    /// Anybody else's write ends them. Who: set-group-id without the right to execute stays for members of the group.
+    /// Any other user's write clears them. The credential matters: set-group-id without execute permission stays for
+    /// members of the group.
     EndedBy(Cred),
 }
 
@@ -39,11 +40,11 @@ impl Privileges {
     }
 }
 
-/// An open file. Give it back with [`crate::Client::release`]: dropping it does not close it at the master.
+/// An open file. Close it with [`crate::Client::release`]: dropping it does not close it at the master.
 pub struct OpenFile {
     pub ino: InodeNo,
     pub flags: OpenFlags,
-    /// Whether a write through it has ended privileges yet.
+    /// Whether a write through it has cleared privileges yet.
     pub(super) dropped: AtomicBool,
     /// Reading through it leaves the access time alone.
     pub(super) noatime: AtomicBool,
@@ -76,13 +77,13 @@ pub(super) struct FileState {
     pub ino: InodeNo,
     /// Held while an append finds the end and writes there: appends of this client do not overlap.
     pub append: tokio::sync::Mutex<()>,
-    /// The last name is gone: bytes nobody has read by the last close need not be written.
+    /// The last name is gone: data that is still buffered at the last close need not be written.
     unlinked: AtomicBool,
     /// How many of the opens the master has not answered yet.
     opening: AtomicUsize,
-    /// The directory that it was made in by one of these opens.
+    /// The directory in which one of these opens created it.
     home: OnceLock<InodeNo>,
-    /// One of them is to write.
+    /// One of the opens is for writing.
     pub written: AtomicBool,
 }
 
@@ -93,7 +94,7 @@ impl FileState {
     }
 
     pub fn made_in(&self, dir: InodeNo) {
-        // It is made once.
+        // A file is created only once.
         let _known = self.home.set(dir);
     }
 
@@ -105,9 +106,9 @@ impl FileState {
 /// What is left of an inode after a close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AfterClose {
-    /// Others of this client have it open.
+    /// It is still open in this client.
     Open,
-    /// It has names, and nobody here has it open.
+    /// It has names and is not open in this client.
     Named,
     /// It has no name either.
     Nothing,
@@ -145,11 +146,11 @@ impl OpenFiles {
         Arc::clone(state)
     }
 
-    /// Counts one open less. Answers what is left. `last` is done when that is nothing, before anybody can open the inode again; it must not
-    /// look at what is open.
+    /// Counts one open less and returns what is left. After the last close, `last` runs before the inode can be opened
+    /// again; it must not access this table.
     pub fn closed(&self, ino: InodeNo, last: impl FnOnce()) -> AfterClose {
         let mut open = self.lock();
-        // Whoever is not in here has closed before.
+        // An inode that is not in the table was already closed.
         let Some((state, count)) = open.get_mut(&ino) else { return AfterClose::Open };
         *count -= 1;
         if *count > 0 {
@@ -161,7 +162,7 @@ impl OpenFiles {
         if unlinked { AfterClose::Nothing } else { AfterClose::Named }
     }
 
-    /// The inode lost its last name. Answers whether this client has it open.
+    /// The inode lost its last name. Returns whether this client has it open.
     pub fn unlinked(&self, ino: InodeNo) -> bool {
         match self.lock().get(&ino) {
             Some((state, _)) => {
@@ -184,12 +185,12 @@ impl OpenFiles {
         self.lock().contains_key(&ino)
     }
 
-    /// Whether an inode is open, and that not only by somebody whom the master has not answered yet.
+    /// Whether an inode is open, not counting opens that the master has not answered yet.
     pub fn is_opened(&self, ino: InodeNo) -> bool {
         self.lock().get(&ino).is_some_and(|(state, count)| *count > state.opening.load(Ordering::Relaxed))
     }
 
-    /// Whether an inode is open, and was opened to write by one of those who have it or had it meanwhile.
+    /// Whether an inode is open, and any open since it entered the table was for writing.
     pub fn is_written(&self, ino: InodeNo) -> bool {
         self.lock().get(&ino).is_some_and(|(state, _)| state.written.load(Ordering::Relaxed))
     }
@@ -200,7 +201,7 @@ impl OpenFiles {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, (Arc<FileState>, usize)>> {
-        // Every change is a single step: a poisoned table is whole.
+        // Every update is a single step, so a poisoned table is consistent.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

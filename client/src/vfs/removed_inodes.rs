@@ -11,7 +11,7 @@ use lru::LruCache;
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The least recently used are forgotten; what asks for them then gets ESTALE.
+/// The least recently used are evicted; a call on one of them then gets ESTALE.
 const INODES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 
 /// The last attributes of removed inodes, with LRU eviction.
@@ -39,7 +39,7 @@ impl RemovedInodes {
         self.lock().get(&ino).copied()
     }
 
-    /// Changes attributes of what is gone: the kernel has checked the right to.
+    /// Changes the attributes of a removed inode. The kernel has checked the permission.
     pub fn change(&self, cred: &Cred, change: &SetAttr, now: Timestamp) -> Option<Attr> {
         let mut inodes = self.lock();
         let attr = inodes.get_mut(&InodeNo(change.ino))?;
@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(remains.attr(InodeNo(7)), Some(changed));
         assert_eq!(remains.change(&root, &SetAttr { size: Some(1), ..change }, now), None);
         assert_eq!(remains.change(&root, &SetAttr { ino: 8, ..change }, now), None);
-        // Whoever owns it now has not made it set-user-id.
+        // A chown clears set-user-id, which the new owner did not set.
         remains.keep(&Attr { ino: 9, kind: Kind::Fifo.into(), mode: 0o6755, ..Attr::default() });
         let chown = SetAttr { ino: 9, uid: Some(5), ..SetAttr::default() };
         assert_eq!(remains.change(&root, &chown, now).map(|attr| attr.mode), Some(0o755));

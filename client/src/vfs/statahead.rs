@@ -14,36 +14,36 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Directories that were listed lately and are remembered.
+/// How many recently listed directories are remembered.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
-/// Directories that were asked for ahead and not listed, at most.
+/// The maximum number of prefetched directories that are not listed yet.
 const AHEAD_MAX: usize = 64;
-/// What was not listed after this long will not be.
+/// A prefetched directory that is not listed within this time is assumed never to be.
 const FORGOTTEN: Duration = Duration::from_secs(10);
-/// Directories beside the one that is listed which are asked for with it.
+/// How many siblings of a listed directory are prefetched.
 const BESIDE: usize = 4;
 
 /// A directory that was listed.
 struct Level {
     parent: InodeNo,
-    /// Those in it that were not listed yet, the next one last.
+    /// Its subdirectories that were not listed yet, the next one last.
     rest: Vec<InodeNo>,
     listed: usize,
-    /// Somebody went below those in it, too.
+    /// The walk also descended below its subdirectories.
     deep: bool,
 }
 
 /// The tree walks that this client has observed.
 pub(super) struct Statahead(Mutex<Steps>);
 
-/// What is gone once the answer for a directory that was asked for ahead has come.
+/// Dropped when the prefetch of a directory has finished.
 pub(super) type Coming = watch::Sender<()>;
 
-/// What was listed, and what was asked for ahead.
+/// The listed and the prefetched directories.
 struct Steps {
     began: Instant,
     levels: LruCache<InodeNo, Level>,
-    /// When it was asked for ahead; as long as nobody lists it.
+    /// Prefetched directories that are not listed yet, with the time of the prefetch.
     ahead: HashMap<InodeNo, (Duration, watch::Receiver<()>)>,
 }
 
@@ -56,11 +56,11 @@ impl Default for Statahead {
 
 impl Statahead {
     fn lock(&self) -> MutexGuard<'_, Steps> {
-        // Whatever is lost here is asked for when it is wanted.
+        // Poisoning is harmless: anything lost here is fetched on demand.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Somebody lists a directory from its beginning: waits for what was asked for ahead, which bounds itself. False: it was not.
+    /// A program lists a directory from its start: waits for the prefetch, which has its own time-out. False: there was none.
     pub async fn arrives(&self, dir: InodeNo) -> bool {
         let asked = self.lock().ahead.remove(&dir);
         let Some((_, mut coming)) = asked else { return false };
@@ -69,7 +69,7 @@ impl Statahead {
         true
     }
 
-    /// It is listed, and these directories are in it. Answers which ones to ask for now.
+    /// Records that a directory with these subdirectories was listed. Returns the directories to prefetch.
     pub fn listed(&self, dir: InodeNo, parent: InodeNo, within: Vec<InodeNo>) -> Vec<(InodeNo, Coming)> {
         let mut steps = self.lock();
         let now = steps.began.elapsed();

@@ -8,20 +8,20 @@ use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a change may take, once it is sent, before the kernel is told not to believe what it has of what is changed: longer than
-/// one takes on a disk that is slow to sync.
+/// How long a sent mutation may stay unanswered before the client invalidates the affected inodes in the kernel. It is
+/// longer than a mutation takes on a disk that is slow to sync.
 const UNANSWERED: Duration = Duration::from_millis(100);
 
-/// A change that was made, or that nobody knows of whether it was.
+/// A mutation that has finished, or whose outcome is unknown.
 pub(super) struct Made {
     _underway: MutationGuard,
-    /// Under which its answer may be kept.
+    /// The ticket under which its answer may be cached.
     pub ticket: Ticket,
 }
 
 impl ClientState {
-    /// Has a change made. What it touches is believed again when the first of the pair is dropped: after the answer was
-    /// learned.
+    /// Sends a mutation and waits for it. The cache serves the touched entries again when the first of the pair is
+    /// dropped, which must be after the answer is cached.
     pub(super) async fn change(
         &self,
         cred: &Cred,
@@ -30,7 +30,7 @@ impl ClientState {
     ) -> (Made, FsResult<answer::Body>) {
         let (ticket, inos) = (self.cache.ticket(), touched.inos.clone());
         let mut underway = {
-            // Who is told early of a change is so before this one, or sees that it is under way.
+            // An asynchronous operation is either acknowledged before this mutation or sees that it is in flight.
             let _order = self.async_meta.order();
             MutationGuard::begin(&self.cache, touched)
         };
@@ -42,7 +42,7 @@ impl ClientState {
 
     fn doubt_in_kernel(&self, inos: Vec<InodeNo>) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
-        // It may wait for the very request whose change this is.
+        // The invalidation may wait for the kernel request that caused this mutation.
         tokio::spawn(async move {
             for ino in inos {
                 kernel.forget(ino).await;

@@ -17,17 +17,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 /// Tracks operations that were sent together with a commit, until their outcome is known.
 #[derive(Debug, Default)]
 pub(in crate::session) struct Replay {
-    /// Commits that lead changes and are not answered.
+    /// Unanswered commits that later operations depend on.
     leaders: BTreeSet<u64>,
-    /// What is needed, and by which unanswered request.
+    /// Pairs of a commit and an unanswered request that depends on it.
     needed: BTreeSet<(u64, u64)>,
-    /// Changes that were sent and whose bytes are not known to be committed.
+    /// Sent operations whose data is not known to be committed.
     awaiting: HashMap<QueuePosition, u64>,
-    /// Those whose bytes are lost, and why.
+    /// Sent operations whose data is lost, with the cause.
     lost: Vec<(QueuePosition, FsError)>,
-    /// The requests that come back, and whether they have.
+    /// The requests to replay, and whether the master has held each one back yet.
     back: BTreeMap<u64, bool>,
-    /// How many changes came back so far.
+    /// How many requests were replayed so far.
     pub sent_again: u64,
 }
 
@@ -37,17 +37,17 @@ impl Replay {
         self.needed.first().map(|(needs, _)| *needs)
     }
 
-    /// Whether nothing comes back.
+    /// Whether no request is waiting for replay.
     pub fn is_idle(&self) -> bool {
         self.back.is_empty()
     }
 
-    /// Whether nothing comes back, nor may yet.
+    /// Whether no request is waiting for replay, and none can still need it.
     pub fn is_over(&self) -> bool {
         self.is_idle() && self.leaders.is_empty() && self.needed.is_empty()
     }
 
-    /// How many changes were sent whose bytes are not known to be committed.
+    /// How many sent operations have data that is not known to be committed.
     pub fn awaiting(&self) -> usize {
         self.awaiting.len()
     }
@@ -62,14 +62,14 @@ impl Replay {
         }
     }
 
-    /// Everything that is not answered is sent again, through another stream.
+    /// The session resends every unanswered request on a new stream.
     pub fn reconnected(&mut self) {
         self.back.values_mut().for_each(|back| *back = false);
     }
 }
 
 impl SessionState {
-    /// Sends what waits for nothing, as far as the master remembers answers.
+    /// Sends the queued requests that are ready, as far as the master's deduplication window allows.
     pub fn release(&mut self) {
         let end = self.lowest_unanswered() + limits::DEDUP_WINDOW as u64;
         while self.async_meta.replay.is_idle()
@@ -93,7 +93,7 @@ impl SessionState {
         }
     }
 
-    /// The master did not make a change, as it had not made what comes before.
+    /// The master did not apply an operation, because it had not applied an earlier one.
     pub fn held_back(&mut self, seq: u64) {
         if self.requests.pending.contains_key(&seq) {
             self.come_back(seq);
@@ -101,8 +101,8 @@ impl SessionState {
         }
     }
 
-    /// What was sent from here on with a commit comes back, if it was not made before. Whatever else waits for bytes waits until they are
-    /// committed.
+    /// Marks for replay the unanswered requests from `from` on that depend on a commit, in case the master did not
+    /// apply them. Queued operations that follow data wait for its commit again.
     pub fn come_back(&mut self, from: u64) {
         let needs = |pending: &PendingRequest| pending.request.behind.is_some_and(|made| made.needs != 0);
         for (seq, _) in self.requests.pending.range(from..).filter(|(_, pending)| needs(pending)) {
@@ -111,7 +111,7 @@ impl SessionState {
         self.async_meta.queue.wait_again(|pending| pending.awaits);
     }
 
-    /// The session has ended, and the next one knows of none of its commits.
+    /// The session has ended, and the next one knows none of its commits.
     pub fn commits_are_forgotten(&mut self) {
         let unanswered: BTreeSet<u64> = self.requests.pending.keys().copied().collect();
         for (seq, pending) in &mut self.requests.pending {
@@ -119,7 +119,7 @@ impl SessionState {
                 && !unanswered.contains(&made.needs)
                 && !self.async_meta.replay.back.contains_key(seq)
             {
-                // It was made.
+                // The commit succeeded.
                 self.async_meta.replay.needed.remove(&(made.needs, *seq));
                 made.needs = 0;
             }
@@ -127,17 +127,18 @@ impl SessionState {
         self.come_back(0);
     }
 
-    /// A change that waits for bytes of an inode and was sent already: the first one.
+    /// The first operation that was already sent and waits for the inode's data.
     pub fn sent_after_bytes_of(&self, ino: u64) -> Option<QueuePosition> {
         let awaits =
             |seq: &u64| self.requests.pending.get(seq).is_some_and(|pending| pending.awaits == Some(ino));
         self.async_meta.replay.awaiting.iter().filter(|(_, seq)| awaits(seq)).map(|(place, _)| *place).min()
     }
 
-    /// When everything has come back, it goes to the front of the lane in its order, and commits to where they belong.
+    /// Once the master has held back every request marked for replay, returns them to the front of the queue in order.
+    /// Commits go to their own positions.
     pub fn go_on(&mut self, outcome: &mut Outcome) {
         self.async_meta.replay.back.retain(|seq, _| self.requests.pending.contains_key(seq));
-        // Whether a commit that leads others was made is known before anything goes without its number.
+        // The outcome of every commit with dependents must be known before a request is sent without its sequence number.
         let all = self
             .async_meta
             .replay
@@ -168,9 +169,9 @@ impl SessionState {
         self.release();
     }
 
-    /// Takes requests back into the lane, the last one first.
+    /// Returns requests to the ordered queue, the last one first.
     fn line_up(&mut self, back: impl Iterator<Item = u64>) {
-        // Commits find their places by what waits for them.
+        // A commit's position depends on the operations that wait for it.
         self.async_meta.queue.wait_again(|pending| pending.awaits);
         let mut commits = Vec::new();
         for seq in back {
@@ -198,7 +199,8 @@ impl SessionState {
         }
     }
 
-    /// The bytes after which a change comes that was sent already are committed, or lost. False: it was not sent, or has come back.
+    /// The data that an already sent operation follows is committed or lost. False: the operation was not sent, or is
+    /// back in the queue.
     pub fn followed_sent(
         &mut self,
         place: QueuePosition,
@@ -208,7 +210,7 @@ impl SessionState {
         let Some(seq) = self.async_meta.replay.awaiting.remove(&place) else { return false };
         if let Some(pending) = self.requests.pending.get_mut(&seq) {
             match committed {
-                // It was not made, and comes back.
+                // The master did not apply the operation and will hold it back.
                 Err(error) => self.async_meta.replay.lost.push((place, error.clone())),
                 Ok(attr) => {
                     pending.awaits = None;

@@ -13,7 +13,7 @@ use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Changes that wait for bytes, at most: whoever syncs anything waits for them.
+/// The maximum number of operations that wait for data. Every sync waits for all of them.
 const AWAITING_MAX: usize = 1024;
 
 /// The operation cannot be asynchronous: the caller must wait for the master.
@@ -25,7 +25,7 @@ pub(in crate::session) struct MustWait;
 pub struct FailedOp {
     pub change: mutation::Op,
     pub made: v1::Behind,
-    /// The inodes that it was to change, or to make.
+    /// The inodes that it would have changed or created.
     pub touched: Vec<InodeNo>,
     pub error: FsError,
 }
@@ -33,26 +33,26 @@ pub struct FailedOp {
 /// The predicted outcome of an asynchronous metadata operation, as acknowledged to the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingOp {
-    /// In which it is to be made so.
+    /// The session in which the prediction holds.
     pub session: SessionId,
-    /// What is changed, a directory if something is made in it, and its version after that.
+    /// The changed inode (the parent directory for a create), and its version afterwards.
     pub ino: InodeNo,
     pub version: u64,
-    /// What is made in it, or the same.
+    /// The created inode; otherwise the same as `ino`.
     pub other: InodeNo,
-    /// When it is changed.
+    /// The time of the change.
     pub ctime: Option<v1::Timestamp>,
-    /// Bytes of `ino` are on their way, and come before: `SessionState::followed` is to be called when they are committed.
+    /// The operation follows uncommitted data of `ino`. Call `SessionState::followed` when that data is committed.
     pub after_bytes: bool,
 }
 
 impl PendingOp {
-    /// Whether nobody has changed anything between the commit of the bytes and this.
+    /// Whether no other change came between the commit of the data and this operation.
     pub fn came_after_bytes(&self, body: &Body) -> bool {
         self.after_bytes && changed(body).1 == Some(self.version)
     }
 
-    /// Compares it with what has come.
+    /// Compares the prediction with the master's answer.
     fn check(&self, body: &Body) -> Prediction {
         let (attr, version) = changed(body);
         match version {
@@ -63,7 +63,7 @@ impl PendingOp {
     }
 }
 
-/// What an answer says of the inode that was changed: how it is, and the version, of a directory if something was made in it.
+/// The attributes and the version of the changed inode in an answer. For a create, the version is the parent directory's.
 fn changed(body: &Body) -> (Option<v1::Attr>, Option<u64>) {
     match body {
         Body::Entry(entry) if entry.created => (entry.attr, Some(entry.dir_version)),
@@ -79,13 +79,13 @@ fn changed(body: &Body) -> (Option<v1::Attr>, Option<u64>) {
 enum Prediction {
     Yes,
     No,
-    /// But for the version: it is this one.
+    /// It matches except for the version, which is this one.
     AsVersion(u64),
 }
 
 impl PendingRequest {
-    /// Bytes that come before this change were written, or their file's attributes set, as late as this: it is not made earlier. Answers
-    /// what is not as old then as programs were told.
+    /// Advances the operation's time to at least `time`, when the data before it was written or that file's attributes
+    /// were set. Returns the inodes whose times are then later than the client reported to applications.
     pub fn made_after(&mut self, time: Option<Timestamp>) -> Vec<InodeNo> {
         let key = |time: Option<Timestamp>| time.map(|time| time.key());
         match (&mut self.promise, &mut self.request.behind) {
@@ -99,8 +99,8 @@ impl PendingRequest {
 }
 
 impl SessionState {
-    /// Takes a change that its program is told of now, made in this session. Answers its place, and the lease that is given up for one
-    /// on what it makes, if there are too many.
+    /// Queues an operation that the client is about to acknowledge, for this session. Returns its position, and the
+    /// lease to evict if the lease on a created inode exceeds the limit.
     ///
     /// # Errors
     /// The program is to wait for the answer.
@@ -113,9 +113,9 @@ impl SessionState {
     ) -> Result<(QueuePosition, Option<LeaseRecall>), MustWait> {
         let since = Instant::now();
         let (touched, born) = tracker::touched(&change, &made);
-        // Leases end under the same lock as this runs under: from here on they end after the answer.
+        // Leases end under the mutex that is held here, so from now on they end only after the answer.
         let leased = touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino)));
-        // Who removes the last name of an open file tells the master before that it is open.
+        // The master must know that a file is open before its last name is removed.
         let untold =
             |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
         let opens_told = !loses_name(&change, &made).is_some_and(untold);
@@ -141,15 +141,15 @@ impl SessionState {
         Ok((place, surplus.map(|(ino, held)| self.leasing.leaving(ino, held, None))))
     }
 
-    /// Whether the commit of a file goes between changes that programs were told of and that are not answered. If there are none, or no
-    /// lease to do it under, it is sent like any other request.
+    /// Whether a file's commit must be ordered among unanswered asynchronous operations. If there are none, or the
+    /// client has no write lease, the commit is sent like any other request.
     pub fn orders_commits(&self, ino: u64) -> bool {
         self.lifecycle.broken.is_none()
             && self.async_meta.tracker.touches(ino)
             && self.leasing.leases.may_write(InodeNo(ino))
     }
 
-    /// Takes a commit that goes between others. `last_for`: changes that wait for it alone.
+    /// Queues a commit among asynchronous operations. `last_for`: the operations that wait only for this commit.
     pub fn submit_commit(
         &mut self,
         cred: &Cred,
@@ -175,9 +175,9 @@ impl SessionState {
         (answer, outcome)
     }
 
-    /// Tells the master that files are open. What relies on that is to be sent after the answers.
+    /// Registers delegated opens with the master. Requests that rely on them must be sent after the answers.
     pub fn tell_opens(&mut self, opens: Opens) {
-        // They may be very many: where nothing is held back they need not look for their places.
+        // There may be very many opens. If nothing is held back, they skip the search for a queue position.
         let at_once = self.async_meta.queue.is_empty() && self.async_meta.replay.is_idle();
         for open in self.handles.delegated_opens.take(opens) {
             for _ in 0..open.count {
@@ -199,10 +199,10 @@ impl SessionState {
         self.release();
     }
 
-    /// The bytes that a change waited for are committed, and the inode is like this since; or they are lost. Then it is not made, so that
-    /// no name comes to stand for what is not there; nor is what was told later and takes something its name: that may be all that is
-    /// left, as when a program keeps what it replaces, or has copied, until the new file has its name. Only to remove a name, or to set an
-    /// extended attribute, no bytes are needed.
+    /// The data that an operation waited for is committed, with these attributes as the result, or is lost. If it is
+    /// lost, the operation fails, so that no name refers to missing data. Later operations that remove a name fail too,
+    /// because their target may be the only copy left: a program may keep the file that it replaces or has copied until
+    /// the new file has its name. Only an unlink or an xattr change does not need the data.
     pub fn followed(&mut self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) -> Outcome {
         let mut outcome = Outcome::default();
         if self.followed_sent(place, &committed, &mut outcome) {
@@ -214,7 +214,7 @@ impl SessionState {
         outcome
     }
 
-    /// The same for one that is in the lane.
+    /// The same for an operation that is in the ordered queue.
     pub fn after_bytes(
         &mut self,
         place: QueuePosition,
@@ -246,15 +246,16 @@ impl SessionState {
         }
     }
 
-    /// A change was made that went with the last commit of its file's bytes, and the answer to that has not come. So both were made in the
-    /// session in which they were sent first, under its lease: in a later one, the change would have come back.
+    /// The master applied an operation that was sent with the last commit of its file's data, and that commit is
+    /// unanswered. Both were therefore applied in the session that first sent them, under its lease: a later session
+    /// would have held the operation back.
     pub fn was_made_with_bytes(&self, promise: &PendingOp, body: &Body) {
         if let Some(version) = changed(body).1 {
             self.leasing.leases.was_brought_to(promise.ino, version);
         }
     }
 
-    /// Compares what a program was told of a change with what has come of it.
+    /// Compares an operation's predicted outcome with the master's answer.
     pub fn compare(&mut self, promise: &PendingOp, body: &Body, outcome: &mut Outcome) {
         match promise.check(body) {
             Prediction::Yes => return,
@@ -266,8 +267,8 @@ impl SessionState {
         outcome.mistaken.extend([promise.ino, promise.other]);
     }
 
-    /// What has to be answered before bytes of an inode are committed, or it is asked how the inode is for that: what programs were told
-    /// of it before, but not what waits for these bytes.
+    /// The barrier for a commit of an inode's data, or for the getattr before that commit: the inode's earlier
+    /// asynchronous operations, except those that wait for this data.
     pub fn before_commit(&mut self, op: &request::Op, ino: u64) -> Barrier {
         let before = self.before(op).max(self.async_meta.tracker.of(ino));
         let waits = self.sent_after_bytes_of(ino).or_else(|| self.async_meta.queue.after_bytes_of(ino));
@@ -275,18 +276,18 @@ impl SessionState {
     }
 }
 
-/// What may lose its last name by a change.
+/// The inode that may lose its last name through an operation.
 fn loses_name(change: &mutation::Op, made: &v1::Behind) -> Option<u64> {
     change.describe().unlinked_inode(made).map(InodeNo::get)
 }
 
-/// The inodes that a change touches which was told early.
+/// The inodes that an asynchronous operation touches.
 fn touched_by(pending: &PendingRequest) -> Vec<u64> {
     let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
     told.map_or_else(Vec::new, |(change, made)| tracker::touched(change, made).0)
 }
 
-/// A request that is carried out after those that were sent before it.
+/// A request that the master applies after those sent before it.
 fn in_order(cred: &Cred, change: mutation::Op, made: v1::Behind) -> Request {
     let op = Some(request::Op::Mutation(v1::Mutation { op: Some(change) }));
     Request { cred: Some(cred.clone()), op, behind: Some(made), ..Request::default() }
@@ -308,7 +309,7 @@ mod tests {
         Some(Timestamp { seconds, nanos: 0 })
     }
 
-    /// A session that may change a directory and a file by itself.
+    /// A session with write leases on a directory and two files.
     fn connected() -> SessionState {
         let leases = leases().0;
         for ino in [DIR, FILE, OTHER] {
@@ -321,7 +322,7 @@ mod tests {
         state
     }
 
-    /// A program is told that a file has another name, made at 5.
+    /// Acknowledges an asynchronous rename of a file at time 5.
     fn rename(state: &mut SessionState, file: u64, after_bytes: bool) -> QueuePosition {
         let change = v1::Rename { parent: DIR, new_parent: DIR, ..v1::Rename::default() };
         let made = v1::Behind { made: at(5), ino: file, replaced: 0, needs: 0 };
@@ -372,14 +373,14 @@ mod tests {
         let _answer = commit(&mut state, 1);
         let requests = sent(&mut state);
         assert!(requests.len() == 1 && is_commit(&requests[0]));
-        // Whoever commits asks how the inode is without waiting for himself.
+        // The getattr before a commit does not wait for operations that wait for that commit.
         let question = request::Op::Query(v1::Query {
             op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
         });
         assert_eq!(state.before(&question), Barrier::All(place));
         let before = state.before_commit(&question, FILE);
         assert!(state.async_meta.tracker.is_over(before));
-        // The program has written more since: no version of the file is older than the one before it.
+        // The program has written more since. A file's ctime must not go backwards.
         state.followed(place, Ok(Some(v1::Attr { ctime: at(6), ..v1::Attr::default() })));
         let requests = sent(&mut state);
         assert_eq!(requests.len(), 1);
@@ -465,7 +466,7 @@ mod tests {
         );
     }
 
-    /// Tells those who wait.
+    /// Delivers the responses to their callers.
     fn tell(outcome: Outcome) {
         outcome.completions.into_iter().for_each(|told| drop(told.reply.send(told.heard)));
     }
@@ -517,7 +518,7 @@ mod tests {
         state.welcome(&v1::Welcome { session: 4, ..v1::Welcome::default() }, &mut 0);
     }
 
-    /// A commit that is the last for these changes.
+    /// Submits the last commit that these operations wait for.
     fn last_commit(
         state: &mut SessionState,
         ino: u64,
@@ -570,7 +571,7 @@ mod tests {
         rename(&mut state, OTHER, false);
         answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack));
         assert!(sent(&mut state).is_empty(), "all that comes back goes in its order");
-        // The stream may break before the other one comes back: the master still knows that the commit was refused.
+        // The stream may break before the other request is held back. The master still knows that it refused the commit.
         state.connection.disconnected(String::new());
         state.hello("n", "h", Duration::ZERO);
         state.welcome(&v1::Welcome { session: 3, ..v1::Welcome::default() }, &mut 0);
@@ -650,7 +651,7 @@ mod tests {
         answer(&mut state, &requests[1], Err(ErrorCode::ErrorHeldBack));
         let second = rename(&mut state, OTHER, true);
         let _second = last_commit(&mut state, OTHER, &[second]);
-        // This one is refused for a cause of its own.
+        // The master refuses this one for an unrelated reason.
         answer(&mut state, &requests[2], Err(ErrorCode::ErrorNoSpace));
         let again = sent(&mut state);
         assert!(again.len() == 1 && is_commit(&again[0]), "names wait for their bytes: {again:?}");

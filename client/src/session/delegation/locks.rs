@@ -14,9 +14,9 @@ use dfs_proto::{FsResult, InodeNo};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Files whose locks are decided about here at a time, at most.
+/// The maximum number of files with delegated locks.
 const FILES_MAX: usize = 1024;
-/// Locks of this client up to which that is done: the master has the last word on how many there may be.
+/// The client grants locks locally only while it holds fewer than this. The master enforces the actual limit.
 const LOCKS_MAX: usize = 4096;
 
 /// The files whose locks are delegated, each with its lease term, and the lock reports due to the master.
@@ -24,7 +24,7 @@ const LOCKS_MAX: usize = 4096;
 pub(in crate::session) struct DelegatedLocks {
     files: HashMap<u64, LeaseTerm>,
     pub news: Vec<FileLocks>,
-    /// How many locks were taken or given up without asking.
+    /// How many locks were acquired or released locally.
     pub decided: u64,
 }
 
@@ -38,7 +38,7 @@ impl DelegatedLocks {
     fn begin(&mut self, ino: u64, leases: &Leases) {
         let term = |ino: u64| leases.tenure(InodeNo(ino));
         if self.files.len() >= FILES_MAX {
-            // Of files that are gone.
+            // Drop the files whose lease term has ended.
             self.files.retain(|ino, under| term(*ino) == Some(*under));
         }
         if let Some(under) = term(ino).filter(|_| self.files.len() < FILES_MAX) {
@@ -48,11 +48,11 @@ impl DelegatedLocks {
 }
 
 impl SessionState {
-    /// Does something about a file's locks that nobody else need know of. None: the master is to be asked.
+    /// Runs a lock operation locally if the file's locks are delegated. None: ask the master.
     fn alone<T>(&mut self, ino: u64, decide: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         let term = *self.handles.delegated_locks.files.get(&ino)?;
         let leases = Arc::clone(&self.leasing.leases);
-        // Locks end with the last open file, so the master counts those of locked files.
+        // Locks end with the last close, so the master must know the opens of a locked file.
         let uncounted = self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
         if uncounted || self.lifecycle.is_over() {
             return None;
@@ -60,14 +60,14 @@ impl SessionState {
         leases.writing(InodeNo(ino), Some(term), || decide(self)).flatten()
     }
 
-    /// Takes a lock, or gives one up. None: the master is to be asked.
+    /// Acquires or releases a lock locally. None: ask the master.
     pub fn lock_alone(&mut self, lock: &Lock) -> Option<FsResult<()>> {
         self.alone(lock.ino, |state| {
             if state.handles.reclaim.count_locks() >= LOCKS_MAX {
                 return None;
             }
             if state.handles.reclaim.conflict(lock).is_some() {
-                // Who waits does so at the master, which sees when programs wait for each other.
+                // A blocking request waits at the master, which detects deadlocks.
                 return (!lock.wait).then(|| Err(ErrorCode::ErrorWouldBlock.into()));
             }
             state.handles.reclaim.set_lock(lock);
@@ -76,12 +76,12 @@ impl SessionState {
         })
     }
 
-    /// The lock that is in the way of this one. None: the master is to be asked.
+    /// The lock that conflicts with this one. None: ask the master.
     pub fn conflict_alone(&mut self, lock: &Lock) -> Option<LockState> {
         self.alone(lock.ino, |state| Some(state.handles.reclaim.conflict(lock).unwrap_or_default()))
     }
 
-    /// Gives up everything that an owner has on a file. False: the master is to be asked.
+    /// Releases all of an owner's locks on a file locally. False: ask the master.
     pub fn release_alone(&mut self, ino: u64, owner: u64) -> bool {
         let release = |state: &mut Self| {
             state.handles.reclaim.release_locks(ino, owner);
@@ -90,10 +90,10 @@ impl SessionState {
         self.alone(ino, release).is_some()
     }
 
-    /// The master has given a lock, and says that nobody else has one on the file.
+    /// The master has granted a lock and reports that no other client has one on the file.
     pub fn begin_alone(&mut self, ino: u64) {
         let asks = |op: &request::Op| locks_of(op) == Some(ino);
-        // What others here have asked for meanwhile it has not decided yet.
+        // The master has not yet decided lock requests that this client sent meanwhile.
         let asked = self.requests.locks_pending > 0
             && self.requests.pending.values().any(|pending| pending.request.op.as_ref().is_some_and(asks));
         if !asked && self.leasing.leases.kind(InodeNo(ino)) == Some(Kind::Write) {
@@ -101,7 +101,7 @@ impl SessionState {
         }
     }
 
-    /// From here on the master decides about a file's locks: it is told of them.
+    /// Ends the delegation of a file's locks and reports them to the master.
     pub fn tell_locks(&mut self, ino: u64) {
         if self.handles.delegated_locks.files.remove(&ino).is_some() {
             self.tell_opens(Opens::Of(ino));
@@ -147,7 +147,7 @@ mod tests {
         state.submit(&Cred::default(), request::Op::Hold(hold), None, None, false)
     }
 
-    /// The master gives it, and says that there are no others.
+    /// The master grants the lock and reports that there are no others.
     fn give(state: &mut SessionState, seq: u64) {
         let body = Some(Body::Lock(LockState { alone: true, ..LockState::default() }));
         let reply = Reply { seq, answer: Some(Answer { body }), ..Reply::default() };
@@ -190,14 +190,14 @@ mod tests {
             assert!(state.lock_alone(&lock(FILE, 2, 20, Type::Write)).is_some());
             state
         };
-        // With the next question about them.
+        // With the next lock request for the file.
         let mut state = alone();
         let waits = ask(&mut state, Lock { wait: true, ..lock(FILE, 3, 20, Type::Write) });
         let next = frame(&mut state);
         assert_eq!(told(&next), [(FILE, vec![(1, 0), (2, 20)])]);
         assert_eq!(next.requests.iter().map(|request| request.seq).collect::<Vec<_>>(), [waits]);
         assert!(state.lock_alone(&lock(FILE, 2, 20, Type::Unlock)).is_none(), "somebody waits for it there");
-        // And with the lease.
+        // With the lease return.
         let mut state = alone();
         let term = state.leasing.leases.tenure(InodeNo(FILE));
         let recall = v1::Recall { ino: FILE, grant: 0, keep: v1::LeaseKind::LeaseRead.into() };
@@ -206,7 +206,7 @@ mod tests {
         state.give_back(InodeNo(FILE), term, Some(Kind::Read), || true).expect("clean");
         let next = frame(&mut state);
         assert_eq!((told(&next).len(), next.returned.len()), (1, 1));
-        // And with a new stream, of all.
+        // With the hello of a new stream, which reports all locks.
         let mut state = alone();
         assert_eq!(state.hello("n", "h", Duration::ZERO).locks.len(), 2);
     }

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(in crate::session) struct DelegatedOpens(BTreeMap<u64, (Cred, u32)>);
 
-/// Of which inodes the master has to know that they are open before it gets a request.
+/// The inodes whose delegated opens the master must know of before it gets a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::session) enum Opens {
     None,
     Of(u64),
-    /// The request says the name of what it removes, not its number.
+    /// The request identifies what it removes by name, not by inode number.
     All,
 }
 
@@ -64,7 +64,7 @@ impl DelegatedOpens {
         self.0.entry(ino).or_insert_with(|| (cred.clone(), 0)).1 += 1;
     }
 
-    /// One open less. False: there is none of which the master does not know.
+    /// Closes one delegated open. False: there is none.
     pub fn close(&mut self, ino: u64) -> bool {
         let Some((_, count)) = self.0.get_mut(&ino) else { return false };
         *count -= 1;
@@ -78,7 +78,7 @@ impl DelegatedOpens {
         self.0.contains_key(&ino)
     }
 
-    /// Those of which the master is about to be told.
+    /// Takes the opens that are about to be registered with the master.
     pub fn take(&mut self, opens: Opens) -> Vec<OpenFile> {
         let taken = match opens {
             Opens::None => return Vec::new(),

@@ -10,7 +10,7 @@ use dfs_proto::{FsError, FsResult, InodeNo};
 use std::time::Duration;
 
 impl Client {
-    /// What a name in a directory stands for. `..` is the parent.
+    /// Looks up a name in a directory. `..` is the parent.
     ///
     /// # Errors
     /// ErrorNotFound, ErrorNotDir, ErrorAccess (no right to search the directory), and the session's.
@@ -18,7 +18,7 @@ impl Client {
         check_name(name)?;
         match self.cached_lookup(parent, name) {
             Some(Ok((attr, _))) => Ok(attr),
-            // Others may not be allowed to know.
+            // Other users may lack the permission to learn that the name is absent.
             Some(Err(error)) if self.knows_all(cred) => Err(error),
             None if self.knows_all(cred) && self.inner.learn_names(parent).await => {
                 match self.cached_lookup(parent, name) {
@@ -34,14 +34,13 @@ impl Client {
         cred.uid == 0 && !self.inner.session.squashes_root()
     }
 
-    /// Whom the masters take somebody for: where root is nobody (`root_squash`) that is not who he says he is.
+    /// The credential that the masters use for a caller. It differs from `cred` where root is squashed (`root_squash`).
     #[must_use]
     pub fn taken_for(&self, cred: &Cred) -> Cred {
         self.inner.taken_for(cred)
     }
 
-    /// What [`Client::getattr`] answers if it has neither to wait nor to settle anything first, and how long that may still be
-    /// believed.
+    /// What [`Client::getattr`] returns if it need not wait or settle anything first, and how long that stays valid.
     #[must_use]
     pub fn attr_at_once(&self, ino: InodeNo) -> Option<(Attr, Duration)> {
         if self.inner.session.leases().lost_at(ino).is_some() {
@@ -50,11 +49,11 @@ impl Client {
         self.cached_attr(ino)
     }
 
-    /// The attributes of an inode, if they are known: what [`Client::getattr`] would answer, without waiting. The
-    /// duration is how long they may still be believed.
+    /// The cached attributes of an inode: what [`Client::getattr`] would return, without waiting. The duration is how
+    /// long they stay valid.
     #[must_use]
     pub fn cached_attr(&self, ino: InodeNo) -> Option<(Attr, Duration)> {
-        // What this client still has of it decides what it looks like.
+        // The attributes depend on what becomes of the data buffered under the lost lease.
         if self.inner.session.leases().lost_at(ino).is_some() && self.inner.data.dirty(ino).is_some() {
             return None;
         }
@@ -69,7 +68,7 @@ impl Client {
         Some(attr.map(|attr| (attr, left)).ok_or_else(|| ErrorCode::ErrorNotFound.into()))
     }
 
-    /// What a name stands for (`None`: nothing) and how long that may still be believed, if it is known.
+    /// The cached attributes for a name (`None`: the name is absent), and how long they stay valid.
     #[must_use]
     pub fn looked_up(&self, parent: InodeNo, name: &[u8]) -> Option<(Option<Attr>, Duration)> {
         let (ino, left) = self.inner.cache.name(parent, name)?;
@@ -77,8 +76,8 @@ impl Client {
         self.cached_attr(ino).map(|(attr, attr_left)| (Some(attr), left.min(attr_left)))
     }
 
-    /// The inode that a name is known to stand for, with its attributes as they were last known: they are not to be believed.
-    /// For root only, to whom owner and mode mean nothing.
+    /// The last known attributes of the inode that a cached name refers to. They may be stale, so this is only for
+    /// root, to whom owner and mode do not matter.
     #[must_use]
     pub fn known_name(&self, parent: InodeNo, name: &[u8]) -> Option<Attr> {
         let (ino, _) = self.inner.cache.name(parent, name)?;
@@ -86,33 +85,33 @@ impl Client {
         Some(self.inner.overlaid(attr))
     }
 
-    /// Whether the blocks that a file's attributes show are a guess: how much of one with holes is allocated only the master knows, when
-    /// he has made the commit.
+    /// Whether the block count in a file's attributes is an estimate. Only the master knows how much of a sparse file
+    /// is allocated, once it has applied the commit.
     #[must_use]
     pub fn guesses_blocks(&self, ino: InodeNo) -> bool {
         let dense = self.inner.cache.last_attr(ino).filter(is_dense);
         self.inner.data.moves_holes(ino, dense.map(|attr| attr.size))
     }
 
-    /// Attributes from a directory's page with what this client knows better.
+    /// Attributes from a directory page, overlaid with this client's newer state.
     #[must_use]
     pub fn listed(&self, attr: Attr) -> Attr {
         self.inner.overlaid(attr)
     }
 
-    /// For how long a name's answer may be believed, whatever it stands for; nothing: not at all.
+    /// How long the cached entry for a name, positive or negative, stays valid. Zero: it is not valid.
     #[must_use]
     pub fn name_left(&self, parent: InodeNo, name: &[u8]) -> Duration {
         self.inner.cache.name(parent, name).map_or(Duration::ZERO, |(_, left)| left)
     }
 
-    /// The lease on an inode, if there is one: what was read of the inode in one term is good as long as the term lasts.
+    /// The term of the inode's lease, if there is one. Data read in a term stays valid as long as the term lasts.
     #[must_use]
     pub fn lease_term(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.inner.session.leases().term(ino)
     }
 
-    /// Whether there is a lease on the inode, be it given up or not.
+    /// Whether there is a lease on the inode, even one that is being returned.
     #[must_use]
     pub fn is_leased(&self, ino: InodeNo) -> bool {
         self.inner.session.leases().tenure(ino).is_some()
@@ -139,14 +138,14 @@ impl Client {
         self.inner.files.is_open(ino)
     }
 
-    /// The attributes of an inode for whoever kept a handle of it (open_by_handle_at, NFS).
+    /// The attributes of an inode for a caller that kept a file handle (`open_by_handle_at`, NFS).
     ///
     /// # Errors
     /// ErrorStale when the inode is gone, or has no name and no program here has it open; and the session's.
     pub async fn getattr_by_handle(&self, ino: InodeNo) -> FsResult<Attr> {
         let attr = self.getattr(ino).await?;
-        // To the master a file is open until the bytes are stored that it was closed with. Of anything else that a program still has
-        // the kernel knows the inode, and does not ask.
+        // For the master, a closed file stays open until its data is stored. For any other inode that a program still
+        // holds, the kernel has the inode and does not ask.
         let is_left = attr.nlink == 0 && !self.inner.files.is_open(ino);
         if is_left { Err(ErrorCode::ErrorStale.into()) } else { Ok(attr) }
     }
@@ -162,7 +161,7 @@ impl Client {
     pub async fn setattr(&self, cred: &Cred, mut change: v1::SetAttr) -> FsResult<Attr> {
         let ino = InodeNo(change.ino);
         if change.size.is_some() && change.by_handle {
-            // The masters let whoever has it open for writing cut it.
+            // The masters let any caller that has the file open for writing truncate it.
             self.inner.attr_now(ino).await?;
             self.inner.check_mutable(ino, 0).await?;
         }
@@ -197,7 +196,7 @@ impl Client {
         match answer.and_then(entry) {
             Ok(attr) => {
                 self.inner.cache.learn(&made.ticket, &attr);
-                // Removed, but not freed yet: then this is what is left of it.
+                // If the inode is removed but not freed yet, these are its last attributes.
                 self.inner.removed.keep(&attr);
                 if policy {
                     self.inner.follow_policy(&attr);
@@ -237,12 +236,12 @@ impl ClientState {
         if self.session.squashes_root() { cred.clone().squashed() } else { cred.clone() }
     }
 
-    /// What is left of a change that gives an open file the size that it has: its times move. `rsync --inplace`
-    /// cuts every file where it has written the last byte. None: the size is another one or not certain, or there
-    /// are privileges to end.
+    /// Reduces a truncate of an open file to its current size to an update of its times. `rsync --inplace` truncates
+    /// every file after the last byte that it wrote. None: the size differs or is uncertain, or there are privileges to
+    /// clear.
     fn without_size(&self, change: &v1::SetAttr) -> Option<v1::SetAttr> {
         let ino = InodeNo(change.ino);
-        // Who does not have it open needs the right to write it, which the master checks.
+        // A caller that does not have the file open needs write permission, which the master checks.
         let size = change.size.filter(|_| change.by_handle && self.session.leases().may_write(ino))?;
         let (known, _) = self.cache.attr(ino)?;
         let attr = self.overlaid(known);
@@ -251,8 +250,8 @@ impl ClientState {
         keeps.then_some(v1::SetAttr { size: None, by_handle: false, mtime_now, ..*change })
     }
 
-    /// Keeps a change of a file with bytes that are not committed, to be committed together with them, if the master
-    /// will certainly take it. Answers the attributes then.
+    /// Buffers an attribute change of a file with uncommitted data, to be committed with that data, if the master will
+    /// certainly accept it. Returns the resulting attributes.
     pub(in crate::vfs) fn set_with_bytes(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let ino = InodeNo(change.ino);
         let set = AttrSet::of(change, self.master.now())?;
@@ -273,14 +272,14 @@ impl ClientState {
         Some(self.overlaid(known))
     }
 
-    /// Attributes as this client's programs see them: with what it holds but has not committed.
+    /// Attributes as this client's programs see them, including uncommitted changes.
     pub fn overlaid(&self, mut attr: Attr) -> Attr {
         let ino = InodeNo(attr.ino);
         if attr.kind != v1::Kind::File as i32 {
             return self.with_atime(attr);
         }
-        // The answer to a commit is learned before the bytes leave memory. Looked at in the other order, the attributes
-        // could be from before the commit and the bytes gone: the file would seem shorter than it was.
+        // The cache gets a commit's answer before the data leaves memory. Read in the other order, the attributes could
+        // predate the commit while the data is gone, and the file would seem shorter than it was.
         let lost = self.session.leases().lost_at(ino).is_some();
         let dirty = self.data.dirty(ino).filter(|_| !lost);
         if let Some(known) = self.cache.last_attr(ino).filter(|known| known.version > attr.version) {
@@ -298,7 +297,7 @@ impl ClientState {
                 attr.size = dirty.end;
             }
             if dirty.whole && dirty.end == attr.size {
-                // No hole is left that it had, as in a file that was made as long as it is and then filled.
+                // All its holes are filled, as in a file that was first extended to its size and then written.
                 attr.blocks = attr.size.div_ceil(512);
             }
             let mut changed = |seen: Timestamp| {
@@ -308,9 +307,9 @@ impl ClientState {
             };
             if dirty.end > 0 {
                 changed(dirty.mtime);
-                // Also where a program had set a time to come.
+                // Even if a program had set a time in the future.
                 attr.mtime = Some(dirty.mtime);
-                // Who copies a file with holes takes one without blocks for a single hole.
+                // A program that copies sparse files treats a file without blocks as one hole.
                 attr.blocks = attr.blocks.max(1);
             }
             if let Some((set, ctime)) = dirty.set {
@@ -350,7 +349,7 @@ impl ClientState {
         }
     }
 
-    /// Of a directory whose names this client alone may change it gets to know what it needs to do so without asking.
+    /// Caches the attributes of a write-leased directory, which asynchronous operations in it need.
     pub async fn know_dir(&self, dir: InodeNo) {
         if self.session.leases().may_write(dir)
             && self.cache.attr(dir).is_none()
@@ -360,8 +359,8 @@ impl ClientState {
         }
     }
 
-    /// What is left of a directory, FIFO, socket or device that is gone: a program may still have it. If somebody
-    /// else has removed it, that is what was last known of it here.
+    /// The last attributes of a removed directory, FIFO, socket or device, which a program may still hold. If another
+    /// client removed it, these are the attributes last cached here.
     fn left_of(&self, ino: InodeNo) -> Option<Attr> {
         self.removed.attr(ino).or_else(|| {
             let last = Attr { nlink: 0, ..self.cache.last_attr(ino)? };
@@ -384,7 +383,7 @@ impl ClientState {
         }
     }
 
-    /// The attributes, asked only when they are not known.
+    /// The attributes, from the master only if they are not cached.
     pub async fn attr_now(&self, ino: InodeNo) -> FsResult<Attr> {
         match self.cache.attr(ino) {
             Some((attr, _)) => Ok(self.overlaid(attr)),
@@ -398,7 +397,7 @@ pub(in crate::vfs) fn is_dense(attr: &Attr) -> bool {
     attr.blocks.saturating_mul(512) >= attr.size
 }
 
-/// A size that a file may not have.
+/// The end of a range. Fails if it exceeds the maximum file size.
 pub(in crate::vfs) fn check_end(offset: u64, len: u64) -> FsResult<u64> {
     match offset.checked_add(len) {
         Some(end) if end <= dfs_proto::limits::FILE_SIZE_MAX => Ok(end),

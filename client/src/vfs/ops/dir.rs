@@ -27,8 +27,8 @@ impl Client {
         Ok(page)
     }
 
-    /// As [`Client::read_dir`], and as of what the entries are, if that is known: as long as it is the directory's edition, they
-    /// are what an answer would show. Their attributes are to go through [`Client::listed`].
+    /// As [`Client::read_dir`], with the edition of the entries, if known. While that is the directory's edition, they
+    /// match what the master would answer. Pass their attributes through [`Client::listed`].
     ///
     /// # Errors
     /// As [`Client::read_dir`].
@@ -45,9 +45,9 @@ impl Client {
         if cookie == 0 {
             inner.statahead.arrives(ino).await;
         }
-        // Before it is looked whether the page is believed: it is of this edition, or of a later one.
+        // Read the edition before the page is validated, so that the page is of this edition or a later one.
         let edition = inner.cache.edition(ino);
-        // Whoever may list it has been found out when it was opened.
+        // The permission to list the directory was checked when it was opened.
         let (page, edition) = match self.known_page(ino, cookie, max, plus) {
             Some(page) => (page, edition),
             None => inner.ask_page(cred, ino, cookie, max, plus).await?,
@@ -63,21 +63,22 @@ impl Client {
         Ok((page, edition))
     }
 
-    /// The edition of a directory, if it can be believed, and everybody may list what the kernel lets him.
+    /// The edition of a directory, if its cached listing is valid and the kernel's permission check suffices (no root
+    /// squashing).
     #[must_use]
     pub fn edition(&self, dir: InodeNo) -> Option<Edition> {
         self.inner.cache.edition(dir).filter(|_| !self.inner.session.squashes_root())
     }
 
-    /// The first entries of a directory that was listed before, without attributes, if they are still believed; what
-    /// [`Client::read_dir`] would answer, without waiting. For whoever has opened it, and so may list it.
+    /// The first entries of a cached listing, without attributes, if still valid: what [`Client::read_dir`] would
+    /// return, without waiting. The caller must have opened the directory, and so may list it.
     #[must_use]
     pub fn names_listed(&self, dir: InodeNo, max: u32) -> Option<(v1::DirPage, Option<Edition>)> {
         let edition = self.inner.cache.edition(dir);
         Some((self.known_page(dir, 0, max, false)?, edition))
     }
 
-    /// A page that was listed before, if everything in it is still believed.
+    /// A cached page, if everything in it is still valid.
     fn known_page(&self, dir: InodeNo, cookie: u64, max: u32, plus: bool) -> Option<v1::DirPage> {
         if self.inner.session.squashes_root() {
             return None;
@@ -87,7 +88,7 @@ impl Client {
             let leases = self.inner.session.leases();
             for entry in &mut page.entries {
                 let ino = InodeNo(entry.ino);
-                // What this client still has of it decides what it looks like.
+                // The attributes depend on what becomes of the data buffered under the lost lease.
                 if leases.lost_at(ino).is_some() && self.inner.data.dirty(ino).is_some() {
                     return None;
                 }
@@ -99,7 +100,7 @@ impl Client {
 }
 
 impl ClientState {
-    /// Asks the master for entries, and keeps what it says.
+    /// Fetches a page of entries from the master and caches it.
     async fn ask_page(
         &self,
         cred: &Cred,
@@ -122,7 +123,7 @@ impl ClientState {
             if let Some(attr) = &mut entry.attr {
                 cache.put_attr(&ticket, attr);
                 cache.put_name(&ticket, dir, &entry.name, Some(InodeNo(entry.ino)));
-                // What is known of later is shown: this page may be older than this client's own last change.
+                // Prefer newer cached attributes: this page may predate this client's own last change.
                 let newest = cache.attr(InodeNo(entry.ino)).map_or(*attr, |(known, _)| known);
                 *attr = self.overlaid(newest);
             }
@@ -130,7 +131,7 @@ impl ClientState {
         Ok((page, cache.edition_of(&ticket, dir)))
     }
 
-    /// Somebody has listed a directory: asks for those that he will list next.
+    /// Statahead: a program has listed a directory, so prefetch those that it will probably list next.
     fn walk_on(self: &Arc<Self>, cred: &Cred, dir: &v1::Attr, page: &v1::DirPage, max: u32) {
         let is_dir = |entry: &&v1::DirEntry| entry.kind == v1::Kind::Dir as i32;
         let within = page.entries.iter().filter(is_dir).map(|entry| InodeNo(entry.ino)).collect();

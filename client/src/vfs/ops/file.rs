@@ -15,16 +15,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How often a read begins again because somebody else has changed the file meanwhile.
+/// How many times a read restarts because another client changed the file meanwhile.
 const READ_ATTEMPTS: u32 = 8;
-/// Files that are closed and not stored yet, up to which close does not wait.
+/// Close does not wait while fewer closed files than this are still being stored.
 const LEFT_MAX: usize = 1024;
-/// How often it is looked whether a closed file is stored, and how many times at most while others have it open here: they may write
-/// on for ever, and what they write is for their own close to wait for.
+/// How often the client checks whether a closed file is stored, and the maximum number of checks while the file is
+/// still open here. Other writers may continue forever, and their own close waits for their data.
 const LOOK: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 8;
 
-/// A file that is being opened. Whoever removes its last name meanwhile keeps its bytes, as he does for one that is open.
+/// A file that is being opened. If its last name is removed meanwhile, its data is kept, as for an open file.
 struct Opening<'i> {
     inner: &'i ClientState,
     state: Arc<FileState>,
@@ -54,8 +54,9 @@ impl Drop for Opening<'_> {
 }
 
 impl Client {
-    /// Opens a regular file: the master checks the right to and keeps the inode while it is open. Its first slices come
-    /// with the answer, so reading a small file asks the master nothing more. To read what is known here under a lease asks it nothing.
+    /// Opens a regular file. The master checks permissions and keeps the inode while it is open. The first slices come
+    /// with the answer, so reading a small file needs no further request. Opening a file for reading that is cached
+    /// under a lease needs no request at all.
     ///
     /// # Errors
     /// ErrorAccess, ErrorIsDir, ErrorStale, and the session's.
@@ -136,9 +137,9 @@ impl Client {
                 attr.version = ANY_VERSION;
             }
             match inner.data.read(file.ino, &file.read_state, &attr, offset, len.min(left)).await {
-                // Where the bytes are was asked for after somebody had changed the file.
+                // The layout was fetched after the file had changed.
                 Err(error) if error.code == ErrorCode::ErrorConflict && attempt < READ_ATTEMPTS => {}
-                // A part may have come from what was kept here, another from what somebody else wrote after that.
+                // One part may have come from data cached or buffered here, and another from a later write by another client.
                 Ok(_) if tenure.is_some() && leases.tenure(file.ino) != tenure && attempt < READ_ATTEMPTS => {
                 }
                 result => return result,
@@ -192,8 +193,8 @@ impl Client {
         leases.keeping(ino, || self.inner.data.try_write(ino, offset, data)).flatten()
     }
 
-    /// Takes what the kernel writes back of a shared mapping. Under any lease it waits for nobody else: he may wait for the
-    /// lease, and the lease for these pages.
+    /// Buffers what the kernel writes back of a shared mapping. Under any lease, it does not wait for another client:
+    /// that client may be waiting for the lease, and the lease for these pages.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -203,18 +204,17 @@ impl Client {
         self.inner.write_under(ino, offset, data, Under::AnyLease(leases)).await
     }
 
-    /// The lease under which an inode may be read and what was read be kept, waited for in its turn if there is none.
-    /// None: there is none to be had now.
+    /// The lease under which an inode may be read and cached. Queues for one if there is none. None: no lease is available now.
     pub async fn read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.inner.take_read_lease(ino).await
     }
 
-    /// What was read under a lease is where it is to be kept: others may have the lease now.
+    /// The caller has cached what it read under a lease, so the lease may now be recalled.
     pub fn has_read(&self, ino: InodeNo) {
         self.inner.session.leases().used(ino);
     }
 
-    /// Writes at the end of the file as it is at that moment, and answers where that was.
+    /// Writes at the current end of the file and returns that offset.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -222,8 +222,8 @@ impl Client {
         self.append_marked(file, data, privileges, || ()).await.map(|(offset, ())| offset)
     }
 
-    /// As [`Client::append`]; `mark` is called before anybody can see the file's new end, and what it answers lives for as long as the caller
-    /// wants. It must not look at leases.
+    /// As [`Client::append`]. `mark` is called before the file's new end is visible, and its result is returned to the
+    /// caller to hold. It must not access the lease table.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -243,7 +243,7 @@ impl Client {
         inner.mark_written(file, privileges, loses);
         loop {
             inner.settle_lost(ino).await;
-            // Nobody else can move the end while this client alone may write.
+            // No other client can move the end while this client holds the write lease.
             inner.take_write_lease(ino).await?;
             inner.check_mutable(ino, u64::MAX).await?;
             let term = leases.term(ino);
@@ -260,7 +260,7 @@ impl Client {
                     return Ok((offset, marked));
                 }
                 Some(None) => inner.data.room().await?,
-                // The lease was wanted elsewhere before it served here.
+                // The lease was recalled before it could be used.
                 None => {}
             }
         }
@@ -277,9 +277,9 @@ impl Client {
         Ok(())
     }
 
-    /// What close(2) does: an error of a write in the background is reported, and what was written is on its way. Waits until it is
-    /// durable unless it is little, the file has no holes, and everything goes well (`data/write/close_policy.rs`): then that takes some
-    /// milliseconds more, and an error is for whoever writes or syncs the file next.
+    /// Implements close(2): reports a write-back error and starts the flush. Waits until the data is durable, unless it
+    /// is small, the file has no holes, and all is going well (`data/write/close_policy.rs`). In that case the flush
+    /// takes a few more milliseconds, and the next write or sync of the file gets any error.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -289,7 +289,7 @@ impl Client {
         told
     }
 
-    /// As [`Client::close`], for a program that may not wait for the answer: as [`Client::fsync_for`].
+    /// As [`Client::close`], for a program that may stop waiting for the result: see [`Client::fsync_for`].
     pub async fn close_for(&self, file: &OpenFile, tell: impl FnOnce(FsResult<()>) -> bool) {
         if !file.flags.write && !file.flags.append {
             tell(Ok(()));
@@ -299,7 +299,7 @@ impl Client {
         let may_leave = !inner.config.flush_on_close && inner.background.count() < LEFT_MAX;
         if may_leave && inner.session.is_connected() {
             let dirty = inner.data.dirty(file.ino);
-            // Who knows how long a file will be may make it so long first, and then fill it.
+            // A program that knows a file's final size may extend the file first and then fill it.
             let is_filled =
                 |attr: &v1::Attr| dirty.is_some_and(|dirty| dirty.whole && dirty.end >= attr.size);
             let dense = inner.cache.last_attr(file.ino).filter(|attr| is_dense(attr) || is_filled(attr));
@@ -318,8 +318,8 @@ impl Client {
         self.fsync_for(file.ino, tell).await;
     }
 
-    /// Returns when the bytes, size and times of an inode are durable: the bytes on every replica, the commit on a majority of masters;
-    /// and with them every change of names and attributes that a program was told of before.
+    /// Returns when the data, size and times of an inode are durable: the data on every replica, the commit on a
+    /// majority of masters. All earlier asynchronous metadata operations are then durable too.
     ///
     /// # Errors
     /// As [`Client::write`].
@@ -329,8 +329,9 @@ impl Client {
         told
     }
 
-    /// As [`Client::fsync`], for a program that may not wait for the answer. `tell` says whether it was there to hear it: if not, and nobody else
-    /// waited, whoever writes, syncs or closes the file next is told of lost bytes.
+    /// As [`Client::fsync`], for a program that may stop waiting for the result. `tell` returns whether the program
+    /// received it. If it did not, and no other caller waited, the next write, sync or close of the file reports the
+    /// lost data.
     pub async fn fsync_for(&self, ino: InodeNo, tell: impl FnOnce(FsResult<()>) -> bool) {
         let stored = self.inner.sync(ino).await;
         let caught_up = self.inner.session.caught_up().await;
@@ -344,15 +345,15 @@ impl Client {
         }
     }
 
-    /// How many times fsync had the masters note a commit while its bytes were on their way.
+    /// How many times fsync had the masters prepare a commit while its data was in flight.
     #[must_use]
     pub fn noted(&self) -> u64 {
         self.inner.data.noted()
     }
 
-    /// Gives back an open file. Does not wait for the master: what is left to write is stored and the open is given back in the
-    /// background, in this order, as the master takes bytes and what is set with them for open files only. A write lease becomes a
-    /// read lease, so that others can look at the file without asking for it.
+    /// Releases an open file without waiting for the master. In the background, the client stores the remaining data
+    /// and then closes the file, because the master accepts data and its attribute changes only for open files. A write
+    /// lease becomes a read lease, so that other clients can read the file without a recall.
     ///
     /// # Errors
     /// When the session is broken for good.
@@ -360,7 +361,7 @@ impl Client {
         let inner = &self.inner;
         let ino = file.ino;
         let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
-        // Who has only read has taken no lease to write: what there is, is for the names in its directory.
+        // A reader has acquired no write lease. Any that exists serves namespace operations in the file's directory.
         if remains == AfterClose::Nothing {
             inner.abandon(ino);
         }
@@ -378,9 +379,9 @@ impl Client {
         let files = Arc::clone(&inner.files);
         let keeps_lease = remains == AfterClose::Named && inner.keeps_lease(&file.state);
         inner.background.spawn(async move {
-            // An error is kept for who calls next: nobody waits here who could be told.
+            // An error is kept for the next caller, because no caller waits here.
             for look in 0.. {
-                // Whom the master has not answered yet does not keep it open there: bytes are taken for open files only.
+                // An unanswered open does not keep the file open at the master, which accepts data only for open files.
                 let others_write = look >= LOOKS && files.is_opened(ino);
                 if data.dirty(ino).is_none() || others_write {
                     break;
@@ -401,15 +402,15 @@ impl Client {
 }
 
 impl ClientState {
-    /// Opens a file to read of which everything is known here. None: the master is to be asked.
+    /// Opens a fully cached file for reading as a delegated open. None: ask the master.
     fn open_unasked(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
-        // Whoever removes its last name without a question has done so before this, or sees that it is open.
+        // An asynchronous removal of the last name either precedes this or sees that the file is open.
         let _order = self.async_meta.order();
         let opens = self.may_read_unasked(cred, ino) && self.session.open_quietly(cred, ino);
         opens.then(|| self.files.opened(ino))
     }
 
-    /// Whether somebody may certainly read a file of which everything is known here.
+    /// Whether a file is fully cached and `cred` may certainly read it.
     fn may_read_unasked(&self, cred: &Cred, ino: InodeNo) -> bool {
         let known = self.cache.attr(ino).filter(|(attr, _)| attr.nlink > 0 && self.data.knows_layout(attr));
         !self.is_squashed(cred) && known.is_some_and(|(attr, _)| self.overlaid(attr).surely_lets_read(cred))
@@ -441,7 +442,7 @@ impl ClientState {
         self.data.settle_write(file.ino, loses_privileges, self.plain(file.ino)).await
     }
 
-    /// Tells a program what became of an inode. Answers whether it was there to hear it.
+    /// Reports an inode's result to a program. Returns whether the program received it.
     fn tell(&self, ino: InodeNo, result: FsResult<()>, tell: impl FnOnce(FsResult<()>) -> bool) -> bool {
         let failed = result.is_err();
         let heard = tell(result);
@@ -456,15 +457,15 @@ impl ClientState {
         self.data.sync(ino, self.plain(ino)).await
     }
 
-    /// Up to where the masters know an inode, if it has no holes and nobody else looks at it before this client allows it.
+    /// The inode's size at the masters, if it has no holes and the write lease keeps other clients from seeing it.
     fn plain(&self, ino: InodeNo) -> Option<u64> {
         let alone = self.session.leases().may_write(ino) && self.session.may_prepare();
-        // How much of a sparse file is allocated only the master knows, when it has made the commit.
+        // Only the master knows how much of a sparse file is allocated, once it has applied the commit.
         let plain = self.cache.last_attr(ino).filter(|attr| alone && is_dense(attr) && attr.flags == 0);
         plain.map(|attr| attr.size)
     }
 
-    /// Buffers bytes under write leases. Nobody sees them here before anybody could see them elsewhere.
+    /// Buffers data under write leases, so that it is not visible here before it could be visible to other clients.
     async fn write_under(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<()> {
         let mut done = 0;
         loop {
@@ -473,20 +474,21 @@ impl ClientState {
                 return Ok(());
             }
             self.settle_lost(ino).await;
-            // Under any lease there is nothing to wait for but what was settled just now.
+            // If any lease suffices and one is held, only the lost lease was in the way, and that is now settled.
             let enough = matches!(under, Under::AnyLease(leases) if leases.tenure(ino).is_some());
             if !enough {
                 self.take_write_lease(ino).await?;
             }
             if matches!(under, Under::WriteLease(_)) {
-                // Somebody else may have changed that before the lease came.
+                // Another client may have changed the flags before the lease arrived.
                 self.check_mutable(ino, offset).await?;
             }
         }
     }
 
-    /// What has become immutable since it was opened is changed no more, and what may only grow not before its end: the masters would
-    /// refuse the bytes when nobody waits for them. Nobody is refused for what was so once: others may have changed it back.
+    /// Refuses a write to a file that has become immutable since it was opened, or before the end of an append-only
+    /// file. The masters would refuse the data later, when no caller waits. Stale flags refuse nothing, because another
+    /// client may have cleared them.
     pub async fn check_mutable(&self, ino: InodeNo, offset: u64) -> FsResult<()> {
         if !self.was_fixed(ino) {
             return Ok(());
@@ -502,7 +504,7 @@ impl ClientState {
         Err(FsError::new(ErrorCode::ErrorNotPermitted, refusal))
     }
 
-    /// Whether an inode was immutable, or could only grow, when it was last heard of.
+    /// Whether the last known attributes of an inode have the immutable or the append-only flag.
     fn was_fixed(&self, ino: InodeNo) -> bool {
         self.cache.last_attr(ino).is_some_and(|attr| attr.flags & (FLAG_IMMUTABLE | FLAG_APPEND) != 0)
     }
@@ -513,13 +515,13 @@ impl ClientState {
         self.ends_privileges(privileges) && known().is_some_and(|attr| attr.is_privileged())
     }
 
-    /// Whether a write ends privileges. To the kernel root's does not, also where the masters take him for nobody.
+    /// Whether a write clears privileges. The kernel assumes that root's write does not, even where the masters squash root.
     fn ends_privileges(&self, privileges: &Privileges) -> bool {
         *privileges != Privileges::Keep || self.session.squashes_root()
     }
 
-    /// Writes that end privileges say so with their bytes: those that find some, and the first through each open, as what
-    /// this client knows of them may be old.
+    /// Marks the data of a write that clears privileges. This applies to a write that finds some, and to the first
+    /// write through each open, because the cached attributes may be stale.
     fn mark_written(&self, file: &OpenFile, privileges: &Privileges, loses: bool) {
         if self.ends_privileges(privileges) && (!file.dropped.swap(true, Ordering::Relaxed) || loses) {
             let writer = match privileges {
@@ -531,7 +533,7 @@ impl ClientState {
     }
 }
 
-/// The caller waits for the result, and hears it.
+/// The `tell` callback of a caller that always waits for the result.
 fn hear(told: &mut FsResult<()>, result: FsResult<()>) -> bool {
     *told = result;
     true

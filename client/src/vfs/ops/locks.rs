@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long a close that the kernel told of before this attempt may be on its way through this process.
+/// How long a close that the kernel sent before this attempt may take to pass through this process.
 const CLOSE_UNDER_WAY: Duration = Duration::from_millis(1);
-/// How often a lock is asked for while too many wait for locks.
+/// The retry interval of a blocking lock request while too many requests wait for locks.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// How often an attempt is repeated because files were closed meanwhile.
 const ATTEMPTS: u32 = 10;
 
-/// Closes that give up locks. The kernel waits for none of them, but whoever closed a file and then asks for its lock
-/// must find it free.
+/// Closes that release locks. The kernel does not wait for them, but a program that closed a file and then requests its
+/// lock must find the lock free.
 #[derive(Default)]
 pub(in crate::vfs) struct Closings {
     state: Mutex<ClosingState>,
@@ -32,7 +32,7 @@ struct ClosingState {
 }
 
 impl Closings {
-    // A poisoned table is whole: every change is a single step.
+    // Every update is a single step, so a poisoned table is consistent.
     fn state(&self) -> MutexGuard<'_, ClosingState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -41,7 +41,7 @@ impl Closings {
         self.state().ended
     }
 
-    /// Waits for what is under way on an inode; answers whether any close has ended since `ended` was counted.
+    /// Waits for the closes in progress on an inode. Returns whether any close has ended since `ended` was read.
     async fn settle(&self, ino: InodeNo, ended: u64) -> bool {
         loop {
             let notified = self.ended.notified();
@@ -56,7 +56,7 @@ impl Closings {
     }
 }
 
-/// A close that gives up locks; over when it is dropped.
+/// A close that releases locks. It ends when this is dropped.
 pub struct Closing {
     closings: Arc<Closings>,
     ino: InodeNo,
@@ -79,13 +79,13 @@ impl Drop for Closing {
 }
 
 impl Client {
-    /// How many locks were taken or given up without asking the master, because nobody else used the file.
+    /// How many locks were acquired or released locally, because no other client used the file.
     #[must_use]
     pub fn locked_alone(&self) -> u64 {
         self.inner.session.locked_alone()
     }
 
-    /// The lock that is in the way of `lock`, if any (`held`).
+    /// The lock that conflicts with `lock`, if any (`held`).
     ///
     /// # Errors
     /// The session's.
@@ -101,13 +101,13 @@ impl Client {
         self.inner.conflict(&lock).await
     }
 
-    /// Whether an owner has locks on an inode, or may be given some by an answer that is on its way.
+    /// Whether an owner has locks on an inode, or a pending request may grant some.
     #[must_use]
     pub fn may_have_locks(&self, ino: InodeNo, owner: u64) -> bool {
         self.inner.session.has_locks(ino, owner)
     }
 
-    /// Takes or gives up a lock. With `wait` it waits as long as it takes; dropping the future takes the wait back.
+    /// Acquires or releases a lock. With `wait` it blocks indefinitely; dropping the future cancels the wait.
     ///
     /// # Errors
     /// ErrorWouldBlock, ErrorDeadlock, ErrorNoLocks, and the session's.
@@ -127,15 +127,15 @@ impl Client {
         self.inner.lock(lock).await
     }
 
-    /// Says that a file is being closed whose locks of this owner are to be given up. To be called in the order of the
-    /// closes and lock requests; [`Client::close_locks`] does it.
+    /// Announces a close that will release this owner's locks on a file. Call it in the order of the closes and lock
+    /// requests; [`Client::close_locks`] does the release.
     #[must_use]
     pub fn closing(&self, ino: InodeNo, owner: u64) -> Closing {
         *self.inner.closings.state().under_way.entry(ino).or_default() += 1;
         Closing { closings: Arc::clone(&self.inner.closings), ino, owner }
     }
 
-    /// Gives up the locks of a file that is being closed.
+    /// Releases the locks of a file that is being closed.
     ///
     /// # Errors
     /// The session's.
@@ -143,7 +143,7 @@ impl Client {
         self.release_locks(closing.ino, closing.owner).await
     }
 
-    /// Gives up everything an owner has on an inode, as close(2) does.
+    /// Releases all of an owner's locks on an inode, as close(2) does.
     ///
     /// # Errors
     /// The session's.
@@ -158,7 +158,7 @@ impl Client {
 }
 
 impl ClientState {
-    /// A lock was found in the way: waits for closes that may give it up. Answers whether any has ended since `ended` was counted.
+    /// After a lock conflict, waits for closes that may release the lock. Returns whether any has ended since `ended` was read.
     async fn has_freed(&self, ino: InodeNo, ended: u64) -> bool {
         let freed = self.closings.settle(ino, ended).await;
         if freed || !self.session.has_locks_on(ino) {
@@ -186,7 +186,7 @@ impl ClientState {
         }
         loop {
             match self.master.hold(&own_cred(), hold::Op::Lock(lock)).await {
-                // The session has no place for one more who waits.
+                // The session has no slot for another blocking request.
                 Err(error) if lock.wait && error.code == ErrorCode::ErrorWouldBlock => {
                     tokio::time::sleep(ASK_AGAIN).await;
                 }

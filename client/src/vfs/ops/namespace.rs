@@ -40,7 +40,7 @@ impl Client {
         made
     }
 
-    /// What [`Client::create`] makes if nothing has to be waited for. None: it is to be called.
+    /// Does what [`Client::create`] does, if that needs no waiting. None: call that method.
     #[must_use]
     pub fn create_at_once(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
         check_name(&what.name).ok().filter(|()| self.inner.session.lets_change(InodeNo(what.parent)))?;
@@ -106,8 +106,8 @@ impl Client {
                 self.inner.files.unlinked(ino);
                 self.inner.session.leases().made_unseen(ino);
             }
-            // A new file has no slices: its first read need not ask. Unless another program here has found it
-            // and written to it by now, which the attributes show.
+            // A new file has no slices, so its first read needs no query. The exception is a file that another local
+            // program has already written to, which the attributes show.
             if made.attr.size == 0 {
                 let layout =
                     v1::Layout { complete_to: u64::MAX, attr: Some(made.attr), ..v1::Layout::default() };
@@ -116,8 +116,8 @@ impl Client {
             self.inner.follow_policy(&made.attr);
             return Ok((made, OpenFile::new(state, flags)));
         }
-        // Found, not made: creating did not check the right to open it. The open that the creation counted is given
-        // back once the checked one is counted, so that the file cannot vanish in between.
+        // The file existed, and the create did not check the permission to open it. The open that the create counted is
+        // closed only after the checked open is counted, so that the file cannot vanish in between.
         let opened = self.open(cred, ino, flags).await;
         self.inner.session.close(ino).await?;
         let file = opened?;
@@ -143,15 +143,16 @@ impl Client {
         self.inner.remove(cred, parent, name, true).await
     }
 
-    /// What [`Client::unlink`] does, or [`Client::rmdir`] to a `directory`, if nothing has to be waited for. None: they are to be called.
+    /// Does what [`Client::unlink`] does, or [`Client::rmdir`] for a `directory`, if that needs no waiting. None: call
+    /// those methods.
     #[must_use]
     pub fn remove_at_once(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> Option<()> {
         check_name(name).ok().filter(|()| self.inner.session.lets_change(parent))?;
         self.inner.remove_async(cred, parent, name, directory)
     }
 
-    /// Renames, replacing what has the new name; or, with `exchange`, swaps two names. The bytes this client holds of
-    /// what is moved are committed before, so that no crash shows an empty file under the new name.
+    /// Renames, replacing any inode that has the new name; with `exchange`, swaps two names. The moved file's buffered
+    /// data is committed first, so that no crash shows an empty file under the new name.
     ///
     /// # Errors
     /// As rename(2), and those of the flush.
@@ -192,8 +193,7 @@ impl Client {
         self.rename_asked(cred, &v1::Rename { no_replace, exchange, ..rename_of(old, new) }).await
     }
 
-    /// Renames, and leaves what overlayfs takes for a removed name under the old one, in the same step: a character device 0:0.
-    /// The master is always asked.
+    /// Renames, and atomically leaves an overlayfs whiteout (a character device 0:0) under the old name. Always synchronous.
     ///
     /// # Errors
     /// Those of [`Client::rename`].
@@ -246,7 +246,7 @@ impl Client {
         }
     }
 
-    /// Gives an inode one more name. The bytes this client holds of it are committed before.
+    /// Adds a hard link to an inode. Its buffered data is committed first.
     ///
     /// # Errors
     /// ErrorExists, ErrorNotPermitted (a directory), ErrorTooManyLinks, and those of the flush.
@@ -353,16 +353,16 @@ impl ClientState {
         }
     }
 
-    /// Keeps what a rename did to two names.
+    /// Applies a rename's effect on both names to the cache.
     fn renamed(&self, ticket: &Ticket, change: &v1::Rename, renamed: &v1::Renamed) {
         let [old, new] = ends_of(change);
         let ino = |attr: &Option<Attr>| attr.as_ref().map(|attr| InodeNo(attr.ino));
         let (moved, replaced) = (ino(&renamed.moved), ino(&renamed.replaced));
-        // Renaming one link onto another of the same inode leaves both names, and is answered as if nothing had been
-        // replaced: with several links nobody can tell.
+        // Renaming one link onto another of the same inode leaves both names, and the master answers as if nothing had
+        // been replaced. With several links, the client cannot tell the two cases apart.
         let links = |attr: &Attr| !is_dir(attr) && attr.nlink > 1;
         let same = old == new || (replaced.is_none() && renamed.moved.as_ref().is_some_and(links));
-        // Which number a whiteout has is not answered.
+        // The answer does not include a whiteout's inode number.
         let unknown = change.whiteout || moved.is_none() || same;
         match (change.exchange, replaced) {
             (true, None) => self.cache.forget_name(old.0, old.1),
@@ -382,13 +382,14 @@ impl ClientState {
         }
     }
 
-    /// Keeps the attributes of an inode that may have lost its last name.
+    /// Caches the attributes of an inode that may have lost its last name.
     fn learn_linked(&self, ticket: &Ticket, attr: &Attr) {
         self.cache.learn(ticket, attr);
         self.lost_name(attr);
     }
 
-    /// The same of one that is leased to write, and was this before; `after_bytes`: see [`crate::cache::Cache::did_beside_bytes`].
+    /// The same for a write-leased inode, given its previous attributes. `after_bytes`: see
+    /// [`crate::cache::Cache::did_beside_bytes`].
     pub(in crate::vfs) fn did_lose_name(&self, before: &Attr, after_bytes: bool, now: v1::Timestamp) {
         let attr = self.cache.did_beside_bytes(before, after_bytes, |attr| attr.loses_name(now));
         self.lost_name(&attr);
@@ -403,14 +404,14 @@ impl ClientState {
         if attr.kind == v1::Kind::File as i32 {
             self.abandon(ino);
         }
-        // Others who have it open wait for this lease until its bytes are stored.
+        // Other clients that have the file open wait for this lease until its data is stored.
         if self.data.dirty(ino).is_none() {
             self.session.leases().forget(ino);
         }
     }
 
-    /// A file has no name any more, and nobody here has it open: what is not stored of it need not be, unless others may have it open. If
-    /// there is no room for it, it goes all the same: to remove files is how room is made.
+    /// Drops the unstored data of a file that has no name and is not open here, unless other clients may have it open.
+    /// If there is no space for the data, it is dropped anyway, because removing files is how users free space.
     pub(in crate::vfs) fn abandon(&self, ino: InodeNo) {
         let alone = self.session.leases().is_ours_alone(ino);
         if alone || self.data.dirty(ino).is_none() || self.data.lacks_room(ino) {
@@ -420,8 +421,8 @@ impl ClientState {
         }
     }
 
-    /// Flushes what is held of the inode behind a name; mostly nothing is held of any, and nobody is asked. A name that is not there
-    /// is the next operation's to report. False: there was nothing to flush.
+    /// Flushes the buffered data of the inode that a name refers to. Usually no inode has any, and no query is needed.
+    /// The next operation reports a missing name. False: there was nothing to flush.
     async fn flush_named(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<bool> {
         if self.files.is_empty() && self.background.is_idle() && self.data.is_clean() {
             return Ok(false);

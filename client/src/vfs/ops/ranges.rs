@@ -7,15 +7,15 @@ use dfs_proto::v1::{self, Cred, ErrorCode, answer, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use std::time::Duration;
 
-/// Up to so many bytes are copied as bytes: that is less work than a change that the master has to make and the program to wait for.
+/// Ranges up to this size are copied by reading and writing. That is cheaper than a synchronous mutation at the master.
 const COPIED_MAX: usize = 64 << 10;
 
-/// Who allocates less is not told before he writes that there is no room.
+/// Smaller allocations skip the free space check, so only the write reports a lack of space.
 const ALLOCATED_UNASKED: u64 = 1 << 20;
-/// Within this time whoever leads the masters has heard of all daemons, and of their space.
+/// Within this time, every chunk daemon has reported to the leader, including its space.
 const HEARD_OF_ALL: Duration = Duration::from_millis(limits::NODE_SUSPECT_MS);
 
-/// A block with a byte of data in it is data, as on a disk: programs find out how large blocks are, and expect nothing smaller.
+/// A block that contains any data counts as data, as on a disk. Programs look up the block size and expect nothing smaller.
 const BLOCK: u64 = 4096;
 
 /// What lseek(2) looks for.
@@ -26,7 +26,7 @@ pub enum SeekKind {
 }
 
 impl Client {
-    /// fallocate(2). Flushes what is held of the file before.
+    /// fallocate(2). Flushes the file's buffered data first.
     ///
     /// # Errors
     /// ErrorInvalid, ErrorFileTooBig, ErrorNotSupported, ErrorNoSpace (more than there is room for), and those of the flush.
@@ -66,20 +66,21 @@ impl Client {
         }
     }
 
-    /// Refuses to allocate what there is certainly no room for. Nothing is set aside, but whoever asks first is told first.
+    /// Refuses an allocation that certainly exceeds the free space. Nothing is reserved, but a program that allocates
+    /// first gets the error early.
     async fn check_room(&self, ino: InodeNo, length: u64) -> FsResult<()> {
         if length < ALLOCATED_UNASKED {
             return Ok(());
         }
         let attr = self.inner.attr_now(ino).await?;
         let missing = length.saturating_sub(attr.blocks.saturating_mul(512));
-        // What is free is told for files with the cluster's own number of replicas.
+        // Free space is reported for files with the cluster's default replication factor.
         let usual = u64::from(self.inner.master.defaults().replicas.max(1));
         let replicas = if attr.replicas == 0 { usual } else { usual.min(attr.replicas.into()) };
         let needed = missing.saturating_mul(replicas) / usual;
         for first in [true, false] {
             let v1::FsStats { free_bytes, given_up_bytes, .. } = self.statfs().await?;
-            // It moves all the time.
+            // Free space fluctuates, so allow a margin.
             let room = free_bytes.saturating_add(free_bytes / 16).saturating_add(given_up_bytes);
             if needed <= room {
                 return Ok(());
@@ -126,8 +127,8 @@ impl Client {
         }
     }
 
-    /// Copies a range, a long one by reference: then no bytes are moved, and what is held of both files is flushed before, so that the
-    /// master's committed map is what the program wrote. Answers how many bytes were copied.
+    /// Copies a range. A long one is copied by reference, without moving data; both files are flushed first, so that
+    /// the master's committed map matches what the program wrote. Returns how many bytes were copied.
     ///
     /// # Errors
     /// ErrorInvalid (overlapping ranges of one file), ErrorFileTooBig, and those of the flush.
@@ -194,7 +195,7 @@ impl Client {
     }
 }
 
-/// Looks through slices in file order. Moves `at` over what it has seen; answers the position if it was found.
+/// Scans slices in file order and advances `at` past them. Returns the position if it was found.
 fn scan(slices: &[v1::Slice], at: &mut u64, size: u64, kind: SeekKind) -> Option<u64> {
     for slice in slices {
         let start = slice.file_offset - slice.file_offset % BLOCK;

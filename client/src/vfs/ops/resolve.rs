@@ -6,7 +6,7 @@ use dfs_proto::v1::{self, Attr, Cred, ErrorCode, query};
 use dfs_proto::{FsError, FsResult, limits};
 
 impl Client {
-    /// What an absolute path stands for, with the rights of this process's user. Symlinks are not followed.
+    /// Resolves an absolute path with the permissions of this process's user. Symlinks are not followed.
     ///
     /// # Errors
     /// ErrorNotFound, ErrorNotDir, ErrorAccess, ErrorNameTooLong, and the session's.
@@ -14,7 +14,7 @@ impl Client {
         self.resolve_as(&process_cred(), path).await
     }
 
-    /// As [`Client::resolve`], with somebody else's rights.
+    /// As [`Client::resolve`], with the permissions of `cred`.
     ///
     /// # Errors
     /// As [`Client::resolve`].
@@ -31,7 +31,7 @@ impl Client {
     }
 }
 
-/// Who this process is.
+/// The credential of this process.
 #[must_use]
 pub fn process_cred() -> Cred {
     // SAFETY: these two cannot fail and touch no memory.

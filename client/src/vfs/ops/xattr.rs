@@ -9,14 +9,14 @@ use dfs_proto::v1::{self, Attr, Cred, ErrorCode, answer, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo, acl, limits};
 
 impl Client {
-    /// Whether an inode is known to have no extended attribute of this name: [`Client::getxattr`] asks nobody then.
+    /// Whether an inode is known to have no extended attribute of this name. [`Client::getxattr`] then needs no query.
     #[must_use]
     pub fn lacks_xattr(&self, ino: InodeNo, name: &[u8]) -> bool {
         let known = || self.inner.cache.attr(ino);
         check_xattr_name(name).is_ok() && known().is_some_and(|(attr, _)| lacks(&attr, name))
     }
 
-    /// Whether an inode is known to have no extended attributes: [`Client::listxattr`] asks nobody then.
+    /// Whether an inode is known to have no extended attributes. [`Client::listxattr`] then needs no query.
     #[must_use]
     pub fn lacks_xattrs(&self, ino: InodeNo) -> bool {
         self.inner.cache.attr(ino).is_some_and(|(attr, _)| {
@@ -95,7 +95,7 @@ impl Client {
         self.change_xattr(cred, ino, mutation::Op::RemoveXattr(change)).await
     }
 
-    /// Also an ACL, which changes the mode: the attributes come with the answer.
+    /// Changes an xattr. It may be an ACL, which changes the mode, so the answer carries the attributes.
     async fn change_xattr(&self, cred: &Cred, ino: InodeNo, change: mutation::Op) -> FsResult<()> {
         self.inner.session.before_change(&[], false).await?;
         let told = || {
@@ -108,7 +108,7 @@ impl Client {
         }
         self.inner.settle_attrs(ino).await?;
         let (made, answer) = self.inner.change(cred, change, Touched::inode(ino)).await;
-        // While it is under way nobody is told of another one early.
+        // While this mutation is in flight, no other xattr change of the inode is asynchronous.
         self.inner.xattrs.forget(ino);
         match answer.and_then(entry) {
             Ok(attr) => {
@@ -127,8 +127,8 @@ impl Client {
 }
 
 impl ClientState {
-    /// Gives an inode without an ACL one that says no more than a mode, or none, as `cp -p` does with each file: that is a chmod(2), or nothing.
-    /// None: only the master can say what comes of it.
+    /// Sets a minimal ACL (equivalent to a mode) or removes the ACL on an inode that has none, as `cp -p` does for each
+    /// file. That is a chmod(2) or a no-op. None: only the master can decide the outcome.
     fn set_plain_acl(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
         let (known, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
         let attr = self.overlaid(known);
@@ -149,14 +149,14 @@ impl ClientState {
     }
 }
 
-/// Whether attributes tell that an inode has no such extended attribute. The kernel asks for these before each write and
-/// each change of owner.
+/// Whether the attributes show that an inode has no such extended attribute. The kernel asks for these before each
+/// write and each change of owner.
 fn lacks(attr: &Attr, name: &[u8]) -> bool {
     match name {
         CAPABILITY => !attr.has_capability,
         acl::ACCESS => !attr.has_acl,
         acl::DEFAULT => !attr.has_default_acl,
-        // Not user.*: who may read these depends on who asks, and some are shown of every file.
+        // Not `user.*`: access to those depends on the caller, and every file shows some of them.
         _ => attr.bare && [&b"security."[..], b"trusted."].iter().any(|space| name.starts_with(space)),
     }
 }
