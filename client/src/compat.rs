@@ -59,7 +59,7 @@ pub mod write {
 
     pub mod chunk {
         #[doc(hidden)]
-        pub use crate::data::write::chunk::{
+        pub use crate::data::write::chunk_pool::{
             CHUNKS_MAX, CONGESTED_BYTES, KEEP_WHOLE, OPEN_MAX, OpenChunk, Pool, SEALS_MAX, STRIPES, Spare,
             WINDOW_ALL, WINDOW_BYTES, WINDOW_RECORDS, is_old,
         };

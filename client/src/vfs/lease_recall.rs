@@ -184,7 +184,7 @@ impl ClientState {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => self.data.keep_error(ino, error),
             Err(_) => {
-                tracing::debug!(%ino, "committing writes of a shared mapping after other clients proceeded")
+                tracing::debug!(%ino, "committing writes of a shared mapping after other clients proceeded");
             }
         }
     }

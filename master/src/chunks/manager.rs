@@ -8,7 +8,7 @@ use super::nodes::admission::Refusals;
 use super::placement::{Placement, Spread};
 use super::queue::Jobs;
 use super::repair::queue::Repairs;
-use super::seal::strays::StrayReplicas;
+use super::seal::unlisted_replicas::StrayReplicas;
 use super::{defragment, scanner};
 use crate::leader::state::LeaderState;
 use crate::leader::store_failed;

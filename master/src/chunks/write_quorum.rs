@@ -40,7 +40,7 @@ pub async fn satisfies_files(
     for source in sources {
         match highest_setting(&*manager.kv(), ChunkId(source.chunk), budget) {
             Ok((own, files)) if files < budget && copies >= required(manager, own, replicas) => {
-                budget -= files
+                budget -= files;
             }
             Ok(_) => return false,
             Err(error) => {

@@ -5,7 +5,7 @@ use super::{PROBLEMS_AT_ONCE, Replies, Stop, check_state, send};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair::{self, bytes_wait};
 use crate::chunks::replicas;
-use crate::namespace::claim::Claim;
+use crate::namespace::recall_guard::Claim;
 use crate::namespace::state::Namespace;
 use crate::{leader, state};
 use dfs_proto::limits::{MEND_FAULTS_MAX, OPERATION_MS};

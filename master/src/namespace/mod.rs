@@ -7,7 +7,6 @@
 //! The lease, lock and open tables are pure: their methods take events and return the consequences. `tables.rs` keeps one of each
 //! per term, behind one mutex.
 
-pub(crate) mod claim;
 pub mod leases;
 pub(crate) mod link;
 pub mod locks;
@@ -15,6 +14,7 @@ pub(crate) mod mutations;
 pub mod opens;
 pub(crate) mod orphans;
 pub(crate) mod queries;
+pub(crate) mod recall_guard;
 pub(crate) mod reply;
 pub(crate) mod sessions;
 pub(crate) mod state;

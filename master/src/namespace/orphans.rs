@@ -1,6 +1,6 @@
 //! The orphan reaper: the job that frees inodes that have no name and are not open.
 
-use super::claim;
+use super::recall_guard;
 use super::state::Namespace;
 use crate::leader::supervisor::BackgroundJob;
 use crate::leader::{NotLeading, store_failed};
@@ -55,7 +55,8 @@ impl BackgroundJob for OrphanReaper {
 async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLeading> {
     let mut left = batch.to_vec();
     // Recall the leases, so that clients that still cache an inode find it gone.
-    let _claim = if left.is_empty() { None } else { Some(claim::Claim::to_free(namespace, &left).await?) };
+    let _claim =
+        if left.is_empty() { None } else { Some(recall_guard::Claim::to_free(namespace, &left).await?) };
     while !left.is_empty() {
         let began = namespace.now();
         let reap = v1::Reap { inos: left.iter().map(|ino| ino.get()).collect(), rows: REAP_ROWS };

@@ -1,11 +1,11 @@
 //! Queries: the read path. It answers lookups, opens and lease requests from the applied state and the session tables, and grants
 //! leases on what it returns.
 
-use super::claim;
 use super::leases::table::{Clock, Kind};
 use super::link::{SessionLink, not_opened, opened};
 use super::locks::table::Owner;
 use super::opens::Access;
+use super::recall_guard;
 use super::reply::{Done, Shown, answer, empty, failed, leased, reply};
 use crate::chunks::locations::Appends;
 use crate::leader::{NotLeading, store_failed};
@@ -104,7 +104,7 @@ async fn look_behind(
         {
             return Ok(Done::Reply(reply(read.seq, answer)));
         }
-        let _seen = claim::see(&link, hidden).await?;
+        let _seen = recall_guard::see(&link, hidden).await?;
         let left = NOTE_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let patience = if left.is_zero() { Patience::Nothing } else { Patience::ForNotes };
         match look(&link, &read, opening.as_ref(), patience) {
@@ -535,7 +535,7 @@ pub async fn take_lease(link: Arc<SessionLink>, seq: u64, take: v1::TakeLease) -
         let code = if kind == Kind::Read { ErrorCode::ErrorNoLocks } else { ErrorCode::ErrorUnavailable };
         return refused(FsError::new(code, "the lease table is full; recalling some leases"));
     }
-    claim::take(&link, ino, kind).await?;
+    recall_guard::take(&link, ino, kind).await?;
     link.namespace.leader.master.confirm().await?;
     let seen = link.namespace.tables().leases.clock();
     let answer = match state::attr(&*link.namespace.kv(), ino) {

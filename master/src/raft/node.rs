@@ -3,8 +3,8 @@
 use super::checkpointer::{purge, snapshot_what_the_log_lacks, take_snapshots};
 use super::leadership::{LeadershipWatcher, PublishedLeadership};
 use super::log::LogStore;
-use super::membership::admission::Admission;
 use super::membership::bootstrap::form_cluster;
+use super::membership::quorum_admission::Admission;
 use super::membership::rollback::{self, Detector};
 use super::proposer::{Proposal, Proposer};
 use super::read_barrier::{self, Reader};

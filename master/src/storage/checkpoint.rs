@@ -414,7 +414,7 @@ impl Checkpoints {
                     match data.open() {
                         Ok(reader) => found.push((reader.header.snapshot_meta(), data)),
                         Err(error) => {
-                            tracing::warn!(file = %path.display(), %error, "cannot use a checkpoint")
+                            tracing::warn!(file = %path.display(), %error, "cannot use a checkpoint");
                         }
                     }
                 }

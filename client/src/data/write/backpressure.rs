@@ -11,7 +11,7 @@
 //! With any other refusal the data waits for the operation time-out, as for an unresponsive cluster.
 
 use super::PoolPolicy;
-use super::chunk::{OpenChunk, Pool};
+use super::chunk_pool::{OpenChunk, Pool};
 use super::core::Core;
 use super::inode::Inode;
 use dfs_proto::FsError;

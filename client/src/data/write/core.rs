@@ -2,7 +2,7 @@
 //! `dispatch.rs` handles chunks.
 
 use super::attrs::{AttrSet, PendingAttrs};
-use super::chunk::{OpenChunk, Pool};
+use super::chunk_pool::{OpenChunk, Pool};
 use super::close_policy::{RecentHealth, SMALL};
 use super::commit;
 use super::commit::prepared::{Fate, Prepared, PreparedSlices};

@@ -1,7 +1,7 @@
 //! Record dispatch: assigns records to chunks, and allocates, seals and abandons chunks. This is the chunk half of
 //! [`Core`].
 
-use super::chunk::{
+use super::chunk_pool::{
     CHUNKS_MAX, CONGESTED_BYTES, KEEP_WHOLE, OPEN_MAX, OpenChunk, SEALS_MAX, STRIPES, Spare, WINDOW_ALL,
     WINDOW_BYTES, is_old,
 };

@@ -25,7 +25,7 @@
 
 pub mod attrs;
 mod backpressure;
-pub mod chunk;
+pub mod chunk_pool;
 mod close_policy;
 pub mod commit;
 pub mod core;

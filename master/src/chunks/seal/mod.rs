@@ -2,6 +2,6 @@
 
 pub mod plan;
 mod run;
-pub(crate) mod strays;
+pub(crate) mod unlisted_replicas;
 
 pub(crate) use run::{seal, show};

@@ -3,8 +3,8 @@
 use super::Verdict;
 use super::table::{self, Lock, Outcome, Owner, Range, WaiterId};
 use crate::leader::NotLeading;
-use crate::namespace::claim;
 use crate::namespace::link::SessionLink;
+use crate::namespace::recall_guard;
 use crate::namespace::reply::{Done, answer, empty, failed, reply};
 use crate::namespace::tables::SessionTables;
 use dfs_proto::v1::answer::Body;
@@ -106,7 +106,7 @@ async fn informed<T>(
             }
         }
         // While the claim lasts, no other session gets a write lease.
-        _claim = Some(claim::see(link, ino).await?);
+        _claim = Some(recall_guard::see(link, ino).await?);
     }
 }
 

@@ -2,9 +2,9 @@
 
 use super::name_locks::Turn;
 use crate::leader::{NotLeading, store_failed};
-use crate::namespace::claim::see;
 use crate::namespace::leases::table::{ClaimId, Clock, Kind, What};
 use crate::namespace::link::SessionLink;
+use crate::namespace::recall_guard::see;
 use crate::namespace::tables::SessionTables;
 use crate::state::{self, Applied};
 use dfs_proto::v1::answer::Body;

@@ -170,7 +170,7 @@ impl Network {
         Peer { network: self.clone(), id, address: address.to_owned() }
     }
 
-    /// Ends all streams. Later calls fail.
+    /// Ends all streams.
     pub fn close(&self) {
         self.shared.links.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   append + sync ─▶ every replica ─┐
-//!   Commit{prepare} ─▶ masters ─────┴─▶ fsync returns      next commit, or 50 ms later: Commit{confirms}
+//!   Commit{prepare} ─▶ masters ─────┴─▶ fsync returns      next commit, or 20 ms later: Commit{confirms}
 //! ```
 //!
 //! Until the commit is confirmed, the client treats the data as uncommitted: reads find it in memory, and the lease
@@ -14,7 +14,7 @@
 
 use crate::data::write::RunNo;
 use crate::data::write::Waiter;
-use crate::data::write::chunk::OpenChunk;
+use crate::data::write::chunk_pool::OpenChunk;
 use crate::data::write::core::{COMMIT_RECORDS, Core};
 use crate::data::write::inode::{Inode, Record};
 use dfs_proto::v1::{self, CommitSlice};
