@@ -48,7 +48,7 @@ const READ_MAX: usize = 1 << 30;
 /// after its call has returned, the next change in that directory and the next [`sync`](Self::sync) report the error,
 /// whichever user of this session makes the call.
 ///
-/// A call that opens a file or changes the namespace runs to its end even if its future is dropped.
+/// `open`, `create`, `mkdir`, `rename` and `remove` run to their end even if their future is dropped.
 ///
 /// # Errors
 ///
@@ -227,7 +227,8 @@ impl FileSystem {
 
     /// Creates or truncates a file, writes `contents`, and waits until they are durable.
     ///
-    /// Readers can see the partly written file. To replace a file atomically, write to another name and rename it.
+    /// Readers can see the partly written file, and it stays empty or partly written if the future is dropped. To replace a
+    /// file atomically, write to another name and rename it.
     ///
     /// # Errors
     /// Those of [`create`](Self::create), [`File::write_at`] and [`File::close`].

@@ -505,7 +505,7 @@ impl RaftNetwork<TypeConfig> for Client {
                 if network.shared.elections.bar(Bar::Removed) {
                     tracing::warn!(
                         by = id,
-                        "this master was removed from the group: stop it, or add it again with an empty data directory"
+                        "this master was removed from the group: stop it, or add it again with an empty data directory and `join = true`"
                     );
                 }
                 Err(rpc_error(&io::Error::other("this master is no longer a member of the group")))
