@@ -19,7 +19,7 @@ use crate::raft::transport::network::{Network, is_refusal};
 use crate::raft::types::{Position, Raft};
 use crate::raft::voter::candidacy::Bar;
 use crate::raft::voter::high_water_marks::Mark;
-use crate::storage::raft_meta::Vote;
+use crate::storage::raft_meta::{LogId, Vote};
 use dfs_env::defect::{self, Defect};
 use futures::StreamExt;
 use futures::future::join_all;
@@ -47,13 +47,17 @@ fn beyond_start(start: &Position, mark: &Mark) -> Option<String> {
 }
 
 /// A leader's vote and entries are durable before it sends them, and it truncates nothing while it keeps that vote.
-fn led_further(id: u64, own: &Position, other: &Position) -> Option<String> {
+/// Entries are judged by the vote at the start: this master may have stepped down since.
+fn led_further(id: u64, start: &Position, own: &Position, other: &Position) -> Option<String> {
     let (ours, theirs) = (own.vote.leader_id(), other.vote.leader_id());
     if other.vote.is_committed() && theirs.node_id == id && theirs > ours {
         return Some(format!("it had led in term {}", theirs.term));
     }
-    let written = other.last.filter(|last| last.leader_id.node_id == id && last.leader_id >= *ours)?;
-    (Some(written) > own.last).then(|| format!("it had written entry {} as the leader", written.index))
+    let since_start =
+        |last: &LogId| last.leader_id.node_id == id && last.leader_id >= *start.vote.leader_id();
+    let written = other.last.filter(since_start)?;
+    (Some(written) > own.last.max(start.last))
+        .then(|| format!("it had written entry {} as the leader", written.index))
 }
 
 /// Compares the first mark that master `from` sends with the position at the start.
@@ -197,7 +201,8 @@ impl Detector {
         let leads = match log_position::ask(&self.network.peer(other, address), bound).await {
             Ok(report) => {
                 let Ok((own, _)) = log_position::own(&self.raft).await else { return false };
-                let checked = match led_further(self.id, &own, &report.position) {
+                let start = self.shared.rollback.checks().start.unwrap_or(own);
+                let checked = match led_further(self.id, &start, &own, &report.position) {
                     Some(evidence) => detected(&self.raft, &self.shared, self.id, other, &evidence).await,
                     None => compare(&self.raft, &self.shared, self.id, other, report.mark).await,
                 };
@@ -218,7 +223,6 @@ impl Detector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::raft_meta::LogId;
     use openraft::CommittedLeaderId;
 
     fn id(term: u64, node: u64, index: u64) -> LogId {
@@ -241,7 +245,7 @@ mod tests {
         let leader = Vote::new_committed(3, 1);
         let found = |own_vote, vote, last| {
             let own = Position { vote: own_vote, last: Some(id(3, 1, 9)) };
-            led_further(1, &own, &Position { vote, last: Some(last) })
+            led_further(1, &own, &own, &Position { vote, last: Some(last) })
         };
         assert_eq!(found(leader, leader, id(3, 1, 9)), None);
         assert_eq!(found(leader, leader, id(3, 1, 10)).unwrap(), "it had written entry 10 as the leader");
@@ -249,5 +253,15 @@ mod tests {
         assert_eq!(found(leader, Vote::new_committed(5, 2), id(5, 2, 20)), None, "it was merely down");
         assert_eq!(found(leader, Vote::new(4, 1), id(3, 1, 9)), None, "a hand-over to it was announced");
         assert_eq!(found(Vote::new_committed(4, 2), leader, id(3, 1, 10)), None, "a later leader truncated");
+    }
+
+    #[test]
+    fn a_forgotten_entry_is_evidence_after_the_master_has_stepped_down() {
+        let start = Position { vote: Vote::new_committed(3, 1), last: Some(id(3, 1, 9)) };
+        let own = Position { vote: Vote::new(3, 2), ..start };
+        let other = |last| Position { last: Some(last), ..start };
+        assert!(led_further(1, &start, &own, &other(id(3, 1, 10))).is_some());
+        let truncated = Position { last: Some(id(3, 1, 8)), ..own };
+        assert_eq!(led_further(1, &start, &truncated, &other(id(3, 1, 9))), None);
     }
 }
