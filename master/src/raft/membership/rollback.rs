@@ -47,15 +47,14 @@ fn beyond_start(start: &Position, mark: &Mark) -> Option<String> {
 }
 
 /// A leader's vote and entries are durable before it sends them, and it truncates nothing while it keeps that vote.
-/// Entries are judged by the vote at the start: this master may have stepped down since.
+/// Entries of the term that it led before its start count too, although it may have stepped down since.
 fn led_further(id: u64, start: &Position, own: &Position, other: &Position) -> Option<String> {
     let (ours, theirs) = (own.vote.leader_id(), other.vote.leader_id());
     if other.vote.is_committed() && theirs.node_id == id && theirs > ours {
         return Some(format!("it had led in term {}", theirs.term));
     }
-    let since_start =
-        |last: &LogId| last.leader_id.node_id == id && last.leader_id >= *start.vote.leader_id();
-    let written = other.last.filter(since_start)?;
+    let untruncated = |last: &LogId| last.leader_id >= *ours || last.leader_id == *start.vote.leader_id();
+    let written = other.last.filter(|last| last.leader_id.node_id == id && untruncated(last))?;
     (Some(written) > own.last.max(start.last))
         .then(|| format!("it had written entry {} as the leader", written.index))
 }
@@ -263,5 +262,7 @@ mod tests {
         assert!(led_further(1, &start, &own, &other(id(3, 1, 10))).is_some());
         let truncated = Position { last: Some(id(3, 1, 8)), ..own };
         assert_eq!(led_further(1, &start, &truncated, &other(id(3, 1, 9))), None);
+        let deposed = Position { vote: Vote::new_committed(8, 3), ..start };
+        assert_eq!(led_further(1, &start, &deposed, &other(id(5, 1, 10))), None, "written after the start");
     }
 }
