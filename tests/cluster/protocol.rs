@@ -45,7 +45,9 @@ impl Cluster {
                 let channel =
                     connect(&Env::real(), self.master.address(), Tuning::default()).await.expect("connected");
                 let status = AdminClient::new(channel).status(v1::StatusRequest { sessions: false }).await;
-                if status.is_ok_and(|status| status.get_ref().nodes.iter().any(|node| node.state == "up")) {
+                // A new daemon takes appends once it has processed its welcome. Its first heartbeat follows that.
+                let usable = |node: &v1::NodeStatus| node.state == "up" && node.total_bytes > 0;
+                if status.is_ok_and(|status| status.get_ref().nodes.iter().any(usable)) {
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
