@@ -21,30 +21,25 @@ unittest_summary "$WORK/coherence.log"
 grep -E 'slowest|writers' "$WORK/coherence.log" | sed 's/^.*\.\.\. /  /'
 
 step "what is cached costs no message"
+mkdir "$MNT/warm"
+for i in {1..10}; do
+    mkdir "$MNT/warm/$i"
+    touch "$MNT/warm/$i/"{1..30}
+done
 requests() { dfs status --clients --json | python3 -c 'import json, sys; [count] = (s["requests"] for s in json.load(sys.stdin)["sessions"] if s["client"].endswith(sys.argv[1])); assert count > 0; print(count)' "${1:-$MNT}"; }
 warm() {
-    ls -lR "$tree"
+    ls -lR "$MNT/warm"
     # Not find(1): it asks for the file system's space.
-    for _ in 1 2 3; do stat "$tree"/*/*; done
+    for _ in 1 2 3; do stat "$MNT"/warm/*/*; done
 }
+warm >/dev/null
 # Access times are sent a few seconds later.
 quiet() { local before; before=$(requests) && sleep 4 && [[ $(requests) == "$before" ]]; }
-# A statfs of any process on this machine costs a message too. Each attempt has a new tree, so that none profits from an earlier one.
-for tree in "$MNT"/warm{,2,3}; do
-    mkdir "$tree"
-    for i in {1..10}; do
-        mkdir "$tree/$i"
-        touch "$tree/$i/"{1..30}
-    done
-    warm >/dev/null
-    wait_for 60 quiet || fail "a mount that nobody uses asks the master all the time"
-    before=$(requests)
-    warm >"$WORK/warm"
-    after=$(requests)
-    (($(wc -l <"$WORK/warm") > 3000)) || fail "nothing was listed"
-    ((after - before == 1)) || break
-    echo "  one message during the measurement"
-done
+wait_for 60 quiet || fail "a mount that nobody uses asks the master all the time"
+before=$(requests)
+warm >"$WORK/warm"
+after=$(requests)
+(($(wc -l <"$WORK/warm") > 3000)) || fail "nothing was listed"
 ((after == before)) || fail "listing and looking at what is cached cost $((after - before)) messages"
 
 step "what another mount has just made is listed with a few messages"
