@@ -753,6 +753,17 @@ class Times(Base):
         os.close(fd)
         self.assertEqual(os.stat("g").st_atime, 1000, "O_NOATIME")
 
+    def test_reading_a_directory_moves_its_atime_when_the_kernel_has_all_its_entries(self):
+        for count in (0, 10):
+            top = f"d{count}"
+            os.mkdir(top)
+            for name in range(count):
+                os.mkdir(f"{top}/{name}")
+            time.sleep(0.02)
+            self.assertEqual(len(os.listdir(top)), count)
+            listed = os.stat(top)
+            self.assertGreater(listed.st_atime_ns, listed.st_mtime_ns, f"{count} entries")
+
     def test_what_changes_moves_ctime_and_the_parent_s_times(self):
         write("f", b"x")
         os.mkdir("d")

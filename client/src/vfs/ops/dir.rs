@@ -52,11 +52,12 @@ impl Client {
             Some(page) => (page, edition),
             None => inner.ask_page(cred, ino, cookie, max, plus).await?,
         };
-        if cookie == 0
-            && let Some((attr, _)) = inner.cache.attr(ino)
-        {
-            inner.accessed(&attr);
-            if plus && !inner.session.squashes_root() {
+        if cookie == 0 {
+            inner.directory_accessed(ino);
+            if plus
+                && !inner.session.squashes_root()
+                && let Some((attr, _)) = inner.cache.attr(ino)
+            {
                 inner.walk_on(cred, &attr, &page, max);
             }
         }
@@ -75,7 +76,9 @@ impl Client {
     #[must_use]
     pub fn names_listed(&self, dir: InodeNo, max: u32) -> Option<(v1::DirPage, Option<Edition>)> {
         let edition = self.inner.cache.edition(dir);
-        Some((self.known_page(dir, 0, max, false)?, edition))
+        let page = self.known_page(dir, 0, max, false)?;
+        self.inner.directory_accessed(dir);
+        Some((page, edition))
     }
 
     /// A cached page, if everything in it is still valid.
@@ -100,6 +103,14 @@ impl Client {
 }
 
 impl ClientState {
+    /// Records that a directory was listed. Attributes without a valid lease suffice: the master never moves an
+    /// access time back.
+    fn directory_accessed(&self, dir: InodeNo) {
+        if let Some(attr) = self.cache.last_attr(dir) {
+            self.accessed(&attr);
+        }
+    }
+
     /// Fetches a page of entries from the master and caches it.
     async fn ask_page(
         &self,
