@@ -34,9 +34,12 @@ Options of -o (separated by commas):
                          on fsync
   overlay                Needed if overlayfs uses directories of the mount as layers. The kernel
                          then caches names for at most a second
-  remount                Change ro, suid, dev, exec and sync (for writes, not names) of an existing
-                         mount. Any of these that is not given returns to its default; mount(8)
-                         passes them all. All other options keep their values
+  nosymfollow            Do not follow symbolic links when resolving paths (symfollow turns it off)
+  context=LABEL          The SELinux label of all files; also fscontext, defcontext and rootcontext.
+                         Put a value that contains commas in double quotes
+  remount                Change ro, suid, dev, exec, symfollow and sync (for writes, not names) of an
+                         existing mount. Any of these that is not given returns to its default;
+                         mount(8) passes them all. All other options keep their values
 Also accepted: suid, dev, exec, sync and their opposites, and fstab's _netdev, nofail and x-….
 
 SOURCE may name the masters and a directory: HOST:PORT,HOST:PORT:/PATH. Any other name is a label.
@@ -58,7 +61,7 @@ struct Cli {
     /// Stay in the foreground, log to standard error, and notify systemd when the mount is usable
     #[arg(long)]
     foreground: bool,
-    /// Where to log [default: standard error with --foreground, else nowhere]
+    /// Where to log [default: standard error with --foreground, else syslog]
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
     /// Where to write the process id
@@ -76,6 +79,12 @@ struct Cli {
     /// With --unmount: unmount at once; calls in progress fail, and unflushed data is lost
     #[arg(long)]
     force: bool,
+    /// Ignore unknown and unsupported mount options instead of failing
+    #[arg(short = 's')]
+    sloppy: bool,
+    /// Mount, remount or unmount in this mount namespace: a process id or a namespace file
+    #[arg(short = 'N', value_name = "NAMESPACE")]
+    namespace: Option<PathBuf>,
     /// Runs as the helper process of a mount.
     #[arg(long, hide = true, value_enum)]
     assist: Option<HelperTask>,
@@ -83,9 +92,7 @@ struct Cli {
     #[arg(value_name = "MOUNTPOINT", required = true, num_args = 1..=2)]
     places: Vec<OsString>,
 
-    // What mount(8) and umount(8) may pass to their helpers and what means nothing here.
-    #[arg(short = 's', hide = true)]
-    _sloppy: bool,
+    // Further flags that mount(8) and umount(8) pass to their helpers. Only -f has an effect.
     #[arg(short = 'n', hide = true)]
     _no_mtab: bool,
     #[arg(short = 'v', hide = true)]
@@ -97,8 +104,6 @@ struct Cli {
     /// mount(8): everything but the mount itself. umount(8): even if it hangs.
     #[arg(short = 'f', hide = true)]
     fake: bool,
-    #[arg(short = 'N', hide = true)]
-    _namespace: Option<String>,
     #[arg(short = 't', hide = true)]
     _fs_type: Option<String>,
 }
@@ -110,11 +115,13 @@ pub enum Action {
     Unmount {
         place: PathBuf,
         how: UnmountMode,
+        namespace: Option<PathBuf>,
     },
     /// A call that dfs-mount cannot make itself.
     Assist {
         task: HelperTask,
         place: PathBuf,
+        namespace: Option<PathBuf>,
     },
     /// A text for standard output: help or version.
     Show(String),
@@ -124,6 +131,10 @@ pub enum Action {
 #[derive(Debug, PartialEq, Eq)]
 pub struct MountRequest {
     pub place: PathBuf,
+    /// The argument of `-N`.
+    pub namespace: Option<PathBuf>,
+    /// The program was called by the name that mount(8) uses.
+    pub is_mount_helper: bool,
     pub options: Options,
     pub foreground: bool,
     /// Check everything, mount nothing.
@@ -133,17 +144,15 @@ pub struct MountRequest {
     pub log: Option<String>,
 }
 
-/// Understands the command line.
+/// Parses the command line.
 ///
 /// # Errors
-/// With one line when it makes no sense.
+/// One line if it is invalid.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Failure> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    // umount(8) calls its helper by this name.
-    let umount = arguments
-        .first()
-        .and_then(|name| Path::new(name).file_name())
-        .is_some_and(|name| name == "umount.fuse.dfs");
+    // mount(8) and umount(8) call their helpers by these names.
+    let program = arguments.first().and_then(|name| Path::new(name).file_name()).unwrap_or_default();
+    let (is_mount_helper, umount) = (program == "mount.fuse.dfs", program == "umount.fuse.dfs");
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
@@ -155,7 +164,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     let place = PathBuf::from(places.pop().expect("clap wants at least one"));
     let source = places.pop();
     if let Some(task) = cli.assist {
-        return Ok(Action::Assist { task, place });
+        return Ok(Action::Assist { task, place, namespace: cli.namespace });
     }
     if umount || cli.unmount {
         if source.is_some() {
@@ -167,12 +176,12 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
             (false, true) => UnmountMode::Lazy,
             (false, false) => UnmountMode::Now,
         };
-        return Ok(Action::Unmount { place, how });
+        return Ok(Action::Unmount { place, how, namespace: cli.namespace });
     }
     if cli.lazy || cli.force {
         return Err(Failure::usage("--lazy and --force go with --unmount"));
     }
-    let mut options = Options::default();
+    let mut options = Options { sloppy: cli.sloppy, ..Options::default() };
     cli.options.iter().try_for_each(|list| options.add(list)).map_err(Failure::usage)?;
     if cli.masters.is_some() {
         options.masters = cli.masters;
@@ -187,6 +196,8 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     options.config = options.config.map(absolute).transpose()?;
     Ok(Action::Mount(Box::new(MountRequest {
         place,
+        namespace: cli.namespace,
+        is_mount_helper,
         options,
         foreground: cli.foreground,
         fake: cli.fake,
@@ -196,7 +207,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     })))
 }
 
-/// clap explains over many lines; the first says what is wrong.
+/// The first line of clap's error, which names the cause.
 fn first_line(error: &clap::Error) -> String {
     let text = error.to_string();
     // "the following required arguments were not provided:" goes on in the next line.
@@ -224,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_is_understood_in_every_spelling() {
+    fn parses_all_forms_of_a_mount() {
         let plain = mount("dfs-mount /mnt/dfs");
         assert_eq!((plain.place.as_path(), plain.foreground), (Path::new("/mnt/dfs"), false));
         let helper =
@@ -241,8 +252,8 @@ mod tests {
     }
 
     #[test]
-    fn unmounting_is_understood_in_both_spellings() {
-        let wanted = |how| Ok(Action::Unmount { place: "/mnt/dfs".into(), how });
+    fn parses_both_forms_of_an_unmount() {
+        let wanted = |how| Ok(Action::Unmount { place: "/mnt/dfs".into(), how, namespace: None });
         assert_eq!(parsed("dfs-mount --unmount /mnt/dfs"), wanted(UnmountMode::Now));
         assert_eq!(parsed("/sbin/umount.fuse.dfs /mnt/dfs -l"), wanted(UnmountMode::Lazy));
         assert_eq!(parsed("/sbin/umount.fuse.dfs /mnt/dfs -l -f"), wanted(UnmountMode::Abort));
@@ -250,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_gets_one_line_and_status_2() {
+    fn invalid_arguments_get_one_line_and_status_2() {
         for (line, words) in [
             ("dfs-mount", "required"),
             ("dfs-mount a b c", "unexpected"),

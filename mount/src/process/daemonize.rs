@@ -40,16 +40,16 @@ pub fn detach() -> io::Result<Role> {
         }
         _ => {
             drop(writer);
-            let mut said = Vec::new();
-            reader.read_to_end(&mut said)?;
-            Ok(Role::Parent(report(&said)))
+            let mut message = Vec::new();
+            reader.read_to_end(&mut message)?;
+            Ok(Role::Parent(report(&message)))
         }
     }
 }
 
-/// Prints what the child said, and answers the exit status: its first byte.
-fn report(said: &[u8]) -> u8 {
-    match said.split_first() {
+/// Prints the child's error and returns the exit status, which is the first byte of its message.
+fn report(message: &[u8]) -> u8 {
+    match message.split_first() {
         Some((0, _)) => 0,
         Some((&status, line)) => {
             eprintln!("dfs-mount: {}", String::from_utf8_lossy(line));
@@ -63,10 +63,10 @@ fn report(said: &[u8]) -> u8 {
 }
 
 impl StartupNotifier {
-    /// The mount is usable. From here on output goes to `log`, or nowhere.
+    /// The mount is usable. From here on the standard streams go to `log`, or to /dev/null.
     ///
     /// # Errors
-    /// When the starter or the log cannot be reached.
+    /// When the parent or the log cannot be reached.
     pub fn ready(self, log: Option<&PathBuf>) -> io::Result<()> {
         match self {
             Self::Foreground => {
@@ -89,15 +89,15 @@ impl StartupNotifier {
         }
     }
 
-    /// It did not work.
+    /// Reports that the mount failed.
     pub fn failed(self, failure: &Failure) {
         match self {
             Self::Foreground => eprintln!("dfs-mount: {failure}"),
             Self::Parent(mut pipe) => {
-                let mut said = vec![failure.status];
-                said.extend_from_slice(failure.line.as_bytes());
-                // A parent that was killed meanwhile has nobody to tell.
-                let _ = pipe.write_all(&said);
+                let mut message = vec![failure.status];
+                message.extend_from_slice(failure.line.as_bytes());
+                // The write fails only if the parent was killed meanwhile.
+                let _ = pipe.write_all(&message);
             }
         }
     }

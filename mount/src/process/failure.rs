@@ -10,7 +10,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The input makes no sense.
+    /// The input is invalid.
     pub fn usage(line: impl fmt::Display) -> Self {
         Self { status: 2, line: one_line(&line) }
     }

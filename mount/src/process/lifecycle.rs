@@ -2,8 +2,10 @@
 
 use super::cli::MountRequest;
 use super::daemonize::{PidFile, StartupNotifier};
+use super::direct_mount;
 use super::failure::Failure;
 use super::mountpoint::{self, Mount};
+use super::namespace::MountNamespace;
 use super::options::Options;
 use super::syscall_helper::{HelperTask, assist};
 use crate::fuse::Dfs;
@@ -28,15 +30,15 @@ const FUSE_THREADS: usize = 2;
 const READ_AHEAD_KIB: u32 = 1024;
 /// How long programs that still use the mount are served once it is being taken away.
 const LINGER: Duration = Duration::from_secs(5);
-/// How long until unmounting is tried again.
-const AGAIN: Duration = Duration::from_millis(100);
+/// The delay between attempts to unmount.
+const UNMOUNT_RETRY: Duration = Duration::from_millis(100);
 /// How long the kernel may take to hand over pages that were written to shared mappings.
 const KERNEL_FLUSH: Duration = Duration::from_secs(30);
 
 /// The client's settings: the file's and the environment's, then what the options say.
 ///
 /// # Errors
-/// They make no sense.
+/// They are invalid.
 pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConfig, Failure> {
     let file = options.config.as_deref();
     let loaded = match &options.masters {
@@ -55,7 +57,7 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
         let default = Duration::from_millis(limits::OPERATION_MS);
         config.operation_timeout = config.operation_timeout.or(Some(default));
     }
-    // Who may not write leaves no trace either.
+    // A read-only mount does not update access times either.
     config.noatime = options.noatime.unwrap_or(config.noatime) || options.read_only;
     config.nodiratime |= options.nodiratime;
     config.flush_on_close = options.flush_on_close.unwrap_or(config.flush_on_close);
@@ -63,36 +65,48 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
     Ok(config)
 }
 
-/// Serves a mount until it is unmounted or a signal asks for its end. Answers the exit status.
-pub fn serve(request: &MountRequest, place: PathBuf, config: ClientConfig, starter: StartupNotifier) -> u8 {
+/// Serves a mount until it is unmounted or a signal asks for its end. Returns the exit status.
+pub fn serve(
+    request: &MountRequest,
+    namespace: MountNamespace,
+    place: PathBuf,
+    config: ClientConfig,
+    startup: StartupNotifier,
+) -> u8 {
     let runtime = match dfs_env::runtime::build("dfs") {
         Ok(runtime) => runtime,
-        Err(error) => return fail(starter, &Failure::operation(error)),
+        Err(error) => return fail(startup, &Failure::operation(error)),
     };
     let limit =
         config.operation_timeout.map(|limit| limit + Duration::from_millis(limits::OPERATION_SLACK_MS));
     let bound = config.operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
     let client = match runtime.block_on(Client::connect(Env::real(), config)) {
         Ok(client) => client,
-        Err(error) => return fail(starter, &Failure::operation(error)),
+        Err(error) => return fail(startup, &Failure::operation(error)),
     };
-    let served = Served { place, client, runtime, bound, limit };
-    // Before there is a mount that a signal could leave behind.
+    let served = Served { namespace, place, client, runtime, bound, limit };
+    // Install the handlers before mounting, so that a signal cannot leave a dead mount.
     let listening = {
         let _runtime = served.runtime.enter();
         ShutdownRequests::listen()
     };
-    let mut ending = match listening {
-        Ok(ending) => ending,
+    let mut shutdown_requests = match listening {
+        Ok(shutdown_requests) => shutdown_requests,
         Err(error) => {
-            return fail(starter, &Failure::operation(format!("cannot install a signal handler: {error}")));
+            return fail(startup, &Failure::operation(format!("cannot install a signal handler: {error}")));
         }
     };
-    let (status, patience) = match served.start(request) {
-        Ok(running) => served.run(running, request, starter, &mut ending),
-        Err(failure) => (fail(starter, &failure), Duration::MAX),
+    let (status, flush_timeout) = match served.start(request) {
+        Ok(running) => served.run(running, request, startup, &mut shutdown_requests),
+        Err(failure) => {
+            // The FUSE library does not remove a mount that it did not make.
+            let dfs_mount =
+                served.topmost_mount().ok().flatten().filter(|mount| mount.fs_type == mountpoint::FS_TYPE);
+            served.remove_dead_mount(dfs_mount.as_ref(), true);
+            (fail(startup, &failure), Duration::MAX)
+        }
     };
-    let flushed = served.runtime.block_on(served.leave(patience, &mut ending));
+    let flushed = served.runtime.block_on(served.leave(flush_timeout, &mut shutdown_requests));
     served.runtime.shutdown_timeout(Duration::from_secs(1));
     match flushed {
         Ok(()) => {
@@ -110,32 +124,33 @@ pub fn serve(request: &MountRequest, place: PathBuf, config: ClientConfig, start
 struct ShutdownRequests {
     terminate: Signal,
     interrupt: Signal,
-    /// It was asked for before.
-    again: bool,
+    /// A shutdown has been requested before.
+    requested: bool,
 }
 
 impl ShutdownRequests {
     fn listen() -> io::Result<Self> {
         let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        Ok(Self { terminate, interrupt, again: false })
+        Ok(Self { terminate, interrupt, requested: false })
     }
 
-    async fn asked(&mut self) {
+    async fn next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}
         }
-        self.again = true;
+        self.requested = true;
     }
 }
 
-fn fail(starter: StartupNotifier, failure: &Failure) -> u8 {
+fn fail(startup: StartupNotifier, failure: &Failure) -> u8 {
     tracing::error!("{failure}");
-    starter.failed(failure);
+    startup.failed(failure);
     failure.status
 }
 
 struct Served {
+    namespace: MountNamespace,
     place: PathBuf,
     client: Client,
     runtime: Runtime,
@@ -168,7 +183,7 @@ impl Served {
         let fs = Dfs::new(self.client.clone(), root, Arc::clone(&registry), self.runtime.handle().clone());
         let shared = fs.shared();
         let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
-        let session = Session::new(fs, &self.place, &config).map_err(|error| {
+        let session = self.mount(fs, &request.options, config).map_err(|error| {
             let hint = match error.kind() {
                 io::ErrorKind::NotFound => "; is the kernel module loaded (modprobe fuse)?",
                 io::ErrorKind::PermissionDenied if !is_root() => "; may this user open /dev/fuse?",
@@ -186,12 +201,37 @@ impl Served {
             .map_err(|error| Failure::operation(format!("cannot start a thread: {error}")))?;
         // It ends by itself when the registry is stopped.
         drop(watching);
-        let mount = mountpoint::mounted_on(&self.place)
-            .map_err(|error| Failure::operation(format!("/proc: {error}")))?;
+        let mount = self.topmost_mount().map_err(|error| Failure::operation(format!("/proc: {error}")))?;
         if let Some(mount) = &mount {
             mountpoint::set_read_ahead(mount, READ_AHEAD_KIB);
         }
         Ok(ActiveMount { session, registry, mount, _pid_file: pid_file })
+    }
+
+    /// Mounts through the FUSE library, or directly where that cannot express the request.
+    fn mount(&self, fs: Dfs, options: &Options, mut config: Config) -> io::Result<Session<Dfs>> {
+        // A kernel without SELinux rejects these options, so mount(8) drops them too.
+        let has_selinux = Path::new("/sys/fs/selinux/enforce").exists();
+        let labels = if has_selinux { options.context_options() } else { Vec::new() };
+        if self.namespace.is_foreign() || (options.nosymfollow && is_root()) {
+            let source = source(options, &self.client.cluster_id(), true);
+            let device = direct_mount::mount(&self.namespace, &source, &self.place, options, &labels)?;
+            return Session::from_fd(fs, device, config.acl, config);
+        }
+        config.mount_options.extend(labels.into_iter().map(MountOption::CUSTOM));
+        if options.nosymfollow {
+            // fusermount3 applies it, or fails if it is too old to know it.
+            config.mount_options.push(MountOption::CUSTOM("nosymfollow".to_owned()));
+        }
+        Session::new(fs, &self.place, &config)
+    }
+
+    fn topmost_mount(&self) -> io::Result<Option<Mount>> {
+        self.namespace.enter(|| mountpoint::mounted_on(&self.place))
+    }
+
+    async fn assist(&self, task: HelperTask, timeout: Duration) -> io::Result<()> {
+        assist(task, &self.namespace, &self.place, timeout).await
     }
 
     /// The directory that becomes the root.
@@ -207,31 +247,31 @@ impl Served {
         Ok(InodeNo(attr.ino))
     }
 
-    /// Answers the exit status, and for how long what is left may be written.
+    /// Returns the exit status and the timeout for the final flush.
     fn run(
         &self,
         running: ActiveMount,
         request: &MountRequest,
-        starter: StartupNotifier,
-        ending: &mut ShutdownRequests,
+        startup: StartupNotifier,
+        shutdown_requests: &mut ShutdownRequests,
     ) -> (u8, Duration) {
         let ActiveMount { session, registry, mount, _pid_file } = running;
         let (ended, mut end) = oneshot::channel();
         let thread = std::thread::Builder::new().name("fuse".to_owned()).spawn(move || {
-            // Nobody listens any more when the process is about to exit.
+            // The receiver is gone when the process is about to exit.
             let _ = ended.send(serve_kernel(session));
         });
         // A thread that cannot be started has dropped the session, which unmounts.
         if let Err(error) = thread {
             return (
-                fail(starter, &Failure::operation(format!("cannot start a thread: {error}"))),
+                fail(startup, &Failure::operation(format!("cannot start a thread: {error}"))),
                 Duration::MAX,
             );
         }
         let mut unmounted = false;
         let ended = self.runtime.block_on(async {
             tracing::info!(place = %self.place.display(), cluster = %self.client.cluster_id(), "mounted");
-            if let Err(error) = starter.ready(request.log_file.as_ref()) {
+            if let Err(error) = startup.ready(request.log_file.as_ref()) {
                 tracing::warn!(%error, "cannot notify the parent process that the mount is usable");
             }
             tokio::select! {
@@ -239,39 +279,39 @@ impl Served {
                     unmounted = report_end(result);
                     (0, Duration::MAX)
                 }
-                () = ending.asked() => self.stop(&mut end, ending, &mut unmounted).await,
+                () = shutdown_requests.next() => self.stop(&mut end, shutdown_requests, &mut unmounted).await,
             }
         });
         registry.stop();
-        self.leave_nothing(mount.as_ref(), unmounted);
+        self.remove_dead_mount(mount.as_ref(), unmounted);
         ended
     }
 
-    /// Flushes and unmounts, as far as programs that use the mount allow. Answers as [`Served::run`]; `unmounted`: as [`report_end`].
+    /// Flushes and unmounts, as far as programs that use the mount allow. Returns as [`Served::run`]; `unmounted`: as [`report_end`].
     async fn stop(
         &self,
         end: &mut oneshot::Receiver<io::Result<()>>,
-        ending: &mut ShutdownRequests,
+        shutdown_requests: &mut ShutdownRequests,
         unmounted: &mut bool,
     ) -> (u8, Duration) {
         tracing::info!("unmounting");
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Stopping]) {
             tracing::debug!(%error, "cannot notify systemd");
         }
-        let (mut outcome, mut hurry) = ((1, Duration::ZERO), false);
+        let (mut outcome, mut forced) = ((1, Duration::ZERO), false);
         tokio::select! {
-            done = self.write_out() => outcome = done,
-            () = ending.asked() => hurry = true,
+            done = self.flush_all() => outcome = done,
+            () = shutdown_requests.next() => forced = true,
         }
-        if !hurry {
+        if !forced {
             tokio::select! {
-                done = tokio::time::timeout(LINGER, self.unmount()) => hurry = done.is_err(),
-                () = ending.asked() => hurry = true,
+                done = tokio::time::timeout(LINGER, self.unmount()) => forced = done.is_err(),
+                () = shutdown_requests.next() => forced = true,
             }
         }
-        if hurry {
+        if forced {
             tracing::warn!("programs that still use the mount get errors from here on");
-            if let Err(error) = assist(HelperTask::Abort, &self.place, LINGER).await {
+            if let Err(error) = self.assist(HelperTask::Abort, LINGER).await {
                 tracing::error!(%error, "the mount could not be removed");
             }
         }
@@ -282,10 +322,10 @@ impl Served {
         outcome
     }
 
-    /// What programs changed in shared mappings, then everything that is kept here. Answers as [`Served::run`].
-    async fn write_out(&self) -> (u8, Duration) {
+    /// Flushes dirty pages of shared mappings, then the client's buffers. Returns as [`Served::run`].
+    async fn flush_all(&self) -> (u8, Duration) {
         let all = async {
-            match assist(HelperTask::Write, &self.place, KERNEL_FLUSH.min(self.bound)).await {
+            match self.assist(HelperTask::Write, KERNEL_FLUSH.min(self.bound)).await {
                 Ok(()) => {}
                 Err(error) => tracing::warn!(%error, "the kernel's pages could not all be written"),
             }
@@ -307,54 +347,54 @@ impl Served {
 
     /// Unmounts as soon as nobody uses it.
     async fn unmount(&self) {
-        let mut told = false;
+        let mut logged = false;
         loop {
-            match assist(HelperTask::Unmount, &self.place, LINGER).await {
+            match self.assist(HelperTask::Unmount, LINGER).await {
                 Ok(()) => return,
                 // Somebody unmounted it meanwhile.
                 Err(error) if error.raw_os_error() == Some(libc::EINVAL) => return,
-                Err(error) if !told => {
+                Err(error) if !logged => {
                     tracing::warn!(%error, "the mount cannot be removed yet");
-                    told = true;
+                    logged = true;
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(UNMOUNT_RETRY).await;
         }
     }
 
-    /// Ends the session. `patience`: for how long what is left may be written first, if there is any.
-    async fn leave(&self, patience: Duration, ending: &mut ShutdownRequests) -> FsResult<()> {
-        if !patience.is_zero() {
-            let hurry = async {
-                let first = !ending.again;
-                ending.asked().await;
+    /// Ends the session. It first flushes for up to `flush_timeout`.
+    async fn leave(&self, flush_timeout: Duration, shutdown_requests: &mut ShutdownRequests) -> FsResult<()> {
+        if !flush_timeout.is_zero() {
+            let forced = async {
+                let first = !shutdown_requests.requested;
+                shutdown_requests.next().await;
                 // umount(8) does not wait for what is to be written, and a machine that goes down next must not lose it.
                 if first {
-                    let _in_time = tokio::time::timeout(2 * LINGER, ending.asked()).await;
+                    let _in_time = tokio::time::timeout(2 * LINGER, shutdown_requests.next()).await;
                 }
             };
             tokio::select! {
-                flushed = tokio::time::timeout(patience, self.client.shutdown()) => {
+                flushed = tokio::time::timeout(flush_timeout, self.client.shutdown()) => {
                     if let Ok(flushed) = flushed {
                         return flushed;
                     }
                 }
-                () = hurry => {}
+                () = forced => {}
             }
         }
         self.client.leave().await;
         Err(FsError::new(ErrorCode::ErrorTimedOut, "the flush was abandoned"))
     }
 
-    /// No dead mount stays behind, whatever ended the session.
-    fn leave_nothing(&self, ours: Option<&Mount>, unmounted: bool) {
-        let Ok(Some(there)) = mountpoint::mounted_on(&self.place) else { return };
-        // Another dfs-mount may have waited for this place, and its mount have the number that ours had: that one answers. As long as
-        // ours is there nobody else has its number, and it may be this process that answers.
+    /// Removes this process's mount if it still exists, however the session ended.
+    fn remove_dead_mount(&self, ours: Option<&Mount>, unmounted: bool) {
+        let Ok(Some(current)) = self.topmost_mount() else { return };
+        // After an unmount, another dfs-mount may have mounted here with the same device number, so only a dead mount is removed.
+        // Otherwise the number is still ours, and the mount is removed even if this process still responds.
         let task = if unmounted { HelperTask::Clear } else { HelperTask::Abort };
-        if ours == Some(&there)
-            && let Err(error) = self.runtime.block_on(assist(task, &self.place, 2 * LINGER))
+        if ours == Some(&current)
+            && let Err(error) = self.runtime.block_on(self.assist(task, 2 * LINGER))
         {
             tracing::error!(%error, "a dead mount stays behind");
         }
@@ -370,7 +410,7 @@ fn serve_kernel(session: Session<Dfs>) -> io::Result<()> {
     thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))
 }
 
-/// Answers whether the kernel has ended the session: nothing was wrong here.
+/// Returns whether the kernel has ended the session: nothing was wrong here.
 fn report_end(result: Result<io::Result<()>, oneshot::error::RecvError>) -> bool {
     let unmounted = matches!(result, Ok(Ok(())));
     match result {
@@ -427,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_shares_its_mount_and_keeps_devices_unless_told_otherwise() {
+    fn root_defaults_to_allow_other_suid_and_dev() {
         let config = kernel_config(&Options::default(), "a,b", true);
         assert_eq!(config.acl, SessionACL::All);
         assert!(config.mount_options.contains(&MountOption::Suid));
@@ -446,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_shows_the_source_that_it_was_asked_for_with() {
+    fn the_mount_table_shows_the_requested_source() {
         let mut options = Options::default();
         assert_eq!(source(&options, "a,b", true), "dfs#a_b");
         options.add_source("h:1,i:2:/a").expect("a good source");
@@ -457,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn who_only_reads_leaves_access_times_alone() {
+    fn read_only_implies_noatime() {
         let settings = |list: &str| {
             let mut options = Options::default();
             options.add(&format!("masters=h:1,{list}")).expect("good options");

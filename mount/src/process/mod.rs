@@ -2,9 +2,12 @@
 
 pub mod cli;
 pub mod daemonize;
+pub mod direct_mount;
 pub mod failure;
 pub mod lifecycle;
+pub mod logging;
 pub mod mountpoint;
+pub mod namespace;
 pub mod options;
 pub mod remount;
 pub mod syscall_helper;

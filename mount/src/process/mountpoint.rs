@@ -1,6 +1,7 @@
 //! Mount point handling: validation, lookup in the mount table, and unmounting.
 
 use super::failure::Failure;
+use super::namespace::read_mountinfo;
 use std::ffi::CString;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -11,11 +12,11 @@ use std::time::{Duration, Instant};
 /// The type that mounts of dfs show.
 pub const FS_TYPE: &str = "fuse.dfs";
 /// How long to wait for a mount's process to respond before assuming that it is alive.
-const ANSWER: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an existing mount may take to go away: its unmount flushes all data first.
-const LEAVING: Duration = Duration::from_secs(5);
-/// How often it is looked whether it is gone.
-const LOOK: Duration = Duration::from_millis(10);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the mount table is polled during that wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How to unmount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +87,7 @@ fn unescape(field: &[u8]) -> Vec<u8> {
 /// # Errors
 /// When `/proc` cannot be read.
 pub fn mounted_on(place: &Path) -> io::Result<Option<Mount>> {
-    let mounts = parse_mounts(&std::fs::read("/proc/self/mountinfo")?);
+    let mounts = parse_mounts(&read_mountinfo()?);
     Ok(mounts.into_iter().rev().find(|mount| mount.place == place))
 }
 
@@ -95,7 +96,7 @@ pub fn mounted_on(place: &Path) -> io::Result<Option<Mount>> {
 /// # Errors
 /// When `/proc` cannot be read.
 pub fn times_mounted(mount: &Mount) -> io::Result<usize> {
-    Ok(times_in(&parse_mounts(&std::fs::read("/proc/self/mountinfo")?), mount))
+    Ok(times_in(&parse_mounts(&read_mountinfo()?), mount))
 }
 
 fn times_in(mounts: &[Mount], mount: &Mount) -> usize {
@@ -118,7 +119,7 @@ pub fn check(named: &Path) -> Result<PathBuf, Failure> {
     let unknown = |error| Failure::operation(format!("/proc: {error}"));
     while let Some(mount) = mounted_on(&place).map_err(unknown)?.filter(|mount| mount.fs_type == FS_TYPE) {
         if !is_dead(&place) {
-            if goes(&mount).map_err(unknown)? {
+            if wait_until_unmounted(&mount).map_err(unknown)? {
                 continue;
             }
             return Err(Failure::usage(format!("mount point {shown} is busy: dfs is mounted there already")));
@@ -133,14 +134,14 @@ pub fn check(named: &Path) -> Result<PathBuf, Failure> {
     Ok(place)
 }
 
-/// Whether a mount is gone within a moment. The file system is not asked: umount(8) would find it busy.
-fn goes(mount: &Mount) -> io::Result<bool> {
+/// Waits for a mount to disappear; false on timeout. It polls the mount table, because a call on the mount would make it busy.
+fn wait_until_unmounted(mount: &Mount) -> io::Result<bool> {
     let began = Instant::now();
     while mounted_on(&mount.place)?.as_ref() == Some(mount) {
-        if began.elapsed() >= LEAVING {
+        if began.elapsed() >= UNMOUNT_TIMEOUT {
             return Ok(false);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(true)
 }
@@ -163,27 +164,27 @@ pub fn covers(place: &Path, file: &Path) -> bool {
     found.is_ok_and(|found| found.starts_with(place))
 }
 
-/// Whether a FUSE file system is mounted there whose process is gone. One that does not answer is not.
+/// Whether a FUSE file system is mounted there whose process is gone. An unresponsive one counts as alive.
 #[must_use]
 pub fn is_dead(place: &Path) -> bool {
-    let (sender, answer) = std::sync::mpsc::channel();
+    let (sender, response) = std::sync::mpsc::channel();
     let place = place.to_owned();
-    let asking = std::thread::Builder::new().name("statfs".to_owned()).spawn(move || {
-        // Nobody listens any more when it took too long.
+    let spawned = std::thread::Builder::new().name("statfs".to_owned()).spawn(move || {
+        // The receiver is gone after a timeout.
         let _late = sender.send(statfs(&place));
     });
-    let Ok(thread) = asking else { return false };
-    let Ok(answer) = answer.recv_timeout(ANSWER) else { return false };
+    let Ok(thread) = spawned else { return false };
+    let Ok(response) = response.recv_timeout(PROBE_TIMEOUT) else { return false };
     // Daemonizing, which follows, requires a single-threaded process.
     let _ended = thread.join();
-    answer.is_err_and(|error| error.raw_os_error() == Some(libc::ENOTCONN))
+    response.is_err_and(|error| error.raw_os_error() == Some(libc::ENOTCONN))
 }
 
-/// Asks a file system for its space. The kernel has no answer of its own for FUSE, as it has for stat(2) for a while after the end.
+/// statfs(2), which always reaches the FUSE process. The kernel may serve stat(2) from its cache after that process has died.
 fn statfs(place: &Path) -> io::Result<()> {
     let path = CString::new(place.as_os_str().as_bytes())?;
     let mut space = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: `path` ends with a zero byte, `space` has room for the answer, and both outlive the call.
+    // SAFETY: `path` ends with a zero byte, `space` is large enough for the result, and both outlive the call.
     if unsafe { libc::statfs(path.as_ptr(), space.as_mut_ptr()) } == 0 {
         Ok(())
     } else {
@@ -219,11 +220,11 @@ pub fn unmount(place: &Path, how: UnmountMode) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    if said.contains("busy") {
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
+    if stderr_text.contains("busy") {
         Err(io::Error::from_raw_os_error(libc::EBUSY))
     } else {
-        Err(io::Error::other(said.trim().to_owned()))
+        Err(io::Error::other(stderr_text.trim().to_owned()))
     }
 }
 
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_covers_what_lies_in_its_place_by_whatever_name() {
+    fn a_mount_covers_paths_below_it_also_through_symlinks() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let top = dir.path().canonicalize().expect("there");
         let (place, link) = (top.join("mnt"), top.join("link"));

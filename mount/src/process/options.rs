@@ -1,6 +1,7 @@
 //! Mount options: the parser for `-o`, as fstab and mount(8) pass it.
 
 use dfs_proto::units::parse_bytes;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,11 +15,14 @@ pub struct Options {
     pub subdir: Option<String>,
     /// Whether other users than the mounting one may enter; `None`: if root mounts.
     pub allow_other: Option<bool>,
-    /// `None`: what the settings say.
+    /// `None`: as in the settings.
     pub noatime: Option<bool>,
     pub nodiratime: bool,
     pub flush_on_close: Option<bool>,
     pub noexec: bool,
+    pub nosymfollow: bool,
+    /// SELinux labels by the name of their option, such as `context`.
+    pub contexts: BTreeMap<String, String>,
     /// `None`: allowed if root mounts.
     pub suid: Option<bool>,
     pub dev: Option<bool>,
@@ -34,19 +38,24 @@ pub struct Options {
     pub read_cache: Option<u64>,
     /// `Some(None)`: operations wait for the cluster as long as it takes.
     pub operation_timeout: Option<Option<Duration>>,
-    /// Operations fail after a while whatever the settings say.
+    /// Operations time out even if the settings disable the timeout.
     pub soft: bool,
-    /// What is mounted there already is to be changed.
+    /// Change the existing mount.
     pub remount: bool,
+    /// `_netdev` was given, so systemd treats this as a network mount.
+    pub netdev: bool,
+    /// `-s`: unknown and unsupported options are collected in `unsupported` instead of being errors.
+    pub sloppy: bool,
+    /// Their names only: a value meant for another file system may be a password.
+    pub unsupported: Vec<String>,
 }
 
-/// Options that are mount(8)'s or systemd's own business, or ask for what is so anyway.
+/// Options that concern only mount(8) or systemd, or that select the default.
 const IGNORED: &[&str] = &[
     "defaults",
     "auto",
     "noauto",
     "nofail",
-    "_netdev",
     "user",
     "nouser",
     "users",
@@ -64,16 +73,52 @@ const IGNORED: &[&str] = &[
     "iversion",
     "noiversion",
     "nomand",
+    "seclabel",
     "default_permissions",
 ];
+
+/// Splits off the first option of a list. As in mount(8), a value in double quotes may contain commas.
+fn split_first(list: &str) -> (&str, &str) {
+    let name_end = list.find([',', '=']).unwrap_or(list.len());
+    let closing_quote = list[name_end..].strip_prefix("=\"").and_then(|value| value.find('"'));
+    let start = closing_quote.map_or(name_end, |offset| name_end + 2 + offset);
+    match list[start..].find(',') {
+        Some(offset) => (&list[..start + offset], &list[start + offset + 1..]),
+        None => (list, ""),
+    }
+}
+
+fn unquote(value: &str) -> &str {
+    value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value)
+}
 
 impl Options {
     /// Adds a comma-separated list; later options win.
     ///
     /// # Errors
-    /// One line about the first option that is unknown or makes no sense.
-    pub fn add(&mut self, list: &str) -> Result<(), String> {
-        list.split(',').filter(|option| !option.is_empty()).try_for_each(|option| self.set(option))
+    /// One line about the first option that is unknown or invalid.
+    pub fn add(&mut self, mut list: &str) -> Result<(), String> {
+        while !list.is_empty() {
+            let (option, rest) = split_first(list);
+            if !option.is_empty() {
+                self.set(option)?;
+            }
+            list = rest;
+        }
+        Ok(())
+    }
+
+    /// The SELinux options as mount(2) takes them.
+    pub fn context_options(&self) -> Vec<String> {
+        self.contexts.iter().map(|(name, label)| format!("{name}=\"{label}\"")).collect()
+    }
+
+    fn reject_unless_sloppy(&mut self, name: &str, error: String) -> Result<(), String> {
+        if !self.sloppy {
+            return Err(error);
+        }
+        self.unsupported.push(name.to_owned());
+        Ok(())
     }
 
     fn set(&mut self, option: &str) -> Result<(), String> {
@@ -81,7 +126,7 @@ impl Options {
             return Ok(());
         }
         match option.split_once('=') {
-            Some((key, value)) => self.set_value(key, value),
+            Some((key, value)) => self.set_value(key, unquote(value)),
             None => self.set_flag(option),
         }
     }
@@ -100,6 +145,9 @@ impl Options {
             "noflush_on_close" => self.flush_on_close = Some(false),
             "noexec" => self.noexec = true,
             "exec" => self.noexec = false,
+            "nosymfollow" => self.nosymfollow = true,
+            "symfollow" => self.nosymfollow = false,
+            "_netdev" => self.netdev = true,
             "suid" => self.suid = Some(true),
             "nosuid" => self.suid = Some(false),
             "dev" => self.dev = Some(true),
@@ -110,21 +158,21 @@ impl Options {
             "overlay" => self.overlay = true,
             "hard" => (self.operation_timeout, self.soft) = (Some(None), false),
             "soft" => {
-                // The settings' time-out, unless it was said which one.
+                // Use the timeout of the settings unless an option gave one.
                 self.operation_timeout = self.operation_timeout.filter(Option::is_some);
                 self.soft = true;
             }
             "strictatime" => {
-                return Err("option 'strictatime' is not supported: access times are kept as relatime does"
-                    .to_owned());
+                let error = "option 'strictatime' is not supported: access times are kept as relatime does";
+                self.reject_unless_sloppy(option, error.to_owned())?;
             }
             "remount" => self.remount = true,
             "subdir" | "masters" | "config" | "write_memory" | "read_cache" | "timeout"
-            | "operation_timeout" => {
+            | "operation_timeout" | "context" | "fscontext" | "defcontext" | "rootcontext" => {
                 return Err(format!("option '{option}' needs a value ({option}=…)"));
             }
             ignored if IGNORED.contains(&ignored) => {}
-            unknown => return Err(format!("unknown option '{unknown}'")),
+            unknown => self.reject_unless_sloppy(unknown, format!("unknown option '{unknown}'"))?,
         }
         Ok(())
     }
@@ -159,17 +207,26 @@ impl Options {
                 self.operation_timeout = Some((seconds != 0).then(|| Duration::from_secs(seconds)));
                 self.soft &= seconds != 0;
             }
-            // The last ones are what the mount table shows of a mount: mount(8) repeats them when it is to be changed.
+            "context" | "fscontext" | "defcontext" | "rootcontext" => {
+                // A quote would end the label early, and the kernel would parse the rest as further options.
+                if value.is_empty() || value.contains(|c: char| c == '"' || c.is_control()) {
+                    return Err(format!(
+                        "option '{key}': {value:?} is not an SELinux label, or lacks a closing quote"
+                    ));
+                }
+                self.contexts.insert(key.to_owned(), value.to_owned());
+            }
+            // All but the first appear in the mount table, so mount(8) repeats them on a remount.
             "comment" | "user_id" | "group_id" | "max_read" | "blksize" => {}
-            _ => return Err(format!("unknown option '{key}'")),
+            _ => self.reject_unless_sloppy(key, format!("unknown option '{key}'"))?,
         }
         Ok(())
     }
 
-    /// What the SOURCE of mount(8) says: `[dfs#]HOST:PORT[,HOST:PORT…][:/SUBDIR]`; any other name says nothing.
+    /// Parses the SOURCE of mount(8): `[dfs#]HOST:PORT[,HOST:PORT…][:/SUBDIR]`; any other name is only a label.
     ///
     /// # Errors
-    /// One line about a directory that makes no sense.
+    /// One line about an invalid source or directory.
     pub fn add_source(&mut self, source: &str) -> Result<(), String> {
         self.source = Some(source.to_owned());
         let place = source.strip_prefix("dfs#").unwrap_or(source);
@@ -229,35 +286,35 @@ mod tests {
             read_cache: Some(1 << 30),
             operation_timeout: Some(Some(Duration::from_secs(5))),
             soft: false,
-            remount: false,
+            ..Options::default()
         };
         assert_eq!(options, wanted);
     }
 
     #[test]
-    fn what_fstab_adds_is_accepted_and_later_options_win() {
-        let noise = "defaults,_netdev,nofail,noauto,x-systemd.automount,X-mount.mkdir,comment=x,,user";
+    fn fstab_options_are_accepted_and_later_options_win() {
+        let noise = "defaults,nofail,noauto,x-systemd.automount,X-mount.mkdir,comment=x,,user";
         assert_eq!(parsed(noise), Ok(Options::default()));
         assert_eq!(parsed("ro,rw,noexec,exec,nodiratime,diratime,sync,async"), Ok(Options::default()));
         assert_eq!(parsed("noatime,relatime").map(|options| options.noatime), Ok(Some(false)));
         assert_eq!(parsed("subdir=/").map(|options| options.subdir), Ok(None));
-        let patience = |list: &str| {
+        let timeout_of = |list: &str| {
             let options = parsed(list).expect(list);
             (options.operation_timeout, options.soft)
         };
         let seconds = |seconds| Some(Some(Duration::from_secs(seconds)));
-        assert_eq!(patience("hard"), (Some(None), false));
-        assert_eq!(patience("soft"), (None, true));
-        assert_eq!(patience("hard,operation_timeout=0"), (Some(None), false));
-        assert_eq!(patience("timeout=5,hard"), (Some(None), false));
-        assert_eq!(patience("soft,timeout=0"), (Some(None), false));
-        assert_eq!(patience("hard,soft"), (None, true));
-        assert_eq!(patience("hard,timeout=7"), (seconds(7), false));
-        assert_eq!(patience("timeout=7,soft"), (seconds(7), true));
+        assert_eq!(timeout_of("hard"), (Some(None), false));
+        assert_eq!(timeout_of("soft"), (None, true));
+        assert_eq!(timeout_of("hard,operation_timeout=0"), (Some(None), false));
+        assert_eq!(timeout_of("timeout=5,hard"), (Some(None), false));
+        assert_eq!(timeout_of("soft,timeout=0"), (Some(None), false));
+        assert_eq!(timeout_of("hard,soft"), (None, true));
+        assert_eq!(timeout_of("hard,timeout=7"), (seconds(7), false));
+        assert_eq!(timeout_of("timeout=7,soft"), (seconds(7), true));
     }
 
     #[test]
-    fn what_is_unknown_or_senseless_gets_one_line() {
+    fn unknown_or_invalid_options_get_one_line() {
         for (list, line) in [
             ("ro,colour", "unknown option 'colour'"),
             ("colour=red", "unknown option 'colour'"),
@@ -267,11 +324,32 @@ mod tests {
             ("write_memory=1KiB", "at least 1MiB"),
             ("read_cache=apples", "option 'read_cache'"),
             ("timeout=soon", "option 'timeout': 'soon' is not a number of seconds"),
+            ("context", "option 'context' needs a value"),
+            ("context=", "not an SELinux label"),
+            ("context=\"a,ro", "lacks a closing quote"),
+            ("context=\"a\"b,ro", "not an SELinux label"),
             ("timeout", "option 'timeout' needs a value"),
         ] {
             let error = parsed(list).expect_err(list);
             assert!(error.contains(line) && !error.contains('\n'), "{list}: {error}");
         }
+    }
+
+    #[test]
+    fn quoted_values_may_contain_commas() {
+        let options =
+            parsed(r#"context="u:r:t:s0:c1,c2",x-a="b,noexec",ro,rootcontext=u:r:t"#).expect("valid");
+        assert_eq!(options.context_options(), [r#"context="u:r:t:s0:c1,c2""#, r#"rootcontext="u:r:t""#]);
+        assert!(options.read_only && !options.noexec);
+    }
+
+    #[test]
+    fn sloppy_ignores_unsupported_options_but_not_invalid_values() {
+        let mut options = Options { sloppy: true, ..Options::default() };
+        options.add("colour,ro,password=secret,strictatime").expect("sloppy");
+        assert!(options.read_only);
+        assert_eq!(options.unsupported, ["colour", "password", "strictatime"]);
+        assert!(options.add("timeout=soon").is_err());
     }
 
     #[test]

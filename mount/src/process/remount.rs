@@ -30,12 +30,13 @@ pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
 }
 
 /// The mount flags for the kernel. They exclude access times, which dfs-mount maintains itself.
-fn flags(options: &Options) -> libc::c_ulong {
+pub fn flags(options: &Options) -> libc::c_ulong {
     let chosen = [
         (options.read_only, libc::MS_RDONLY),
         (options.noexec, libc::MS_NOEXEC),
         (options.suid == Some(false), libc::MS_NOSUID),
         (options.dev == Some(false), libc::MS_NODEV),
+        (options.nosymfollow, libc::MS_NOSYMFOLLOW),
         (options.sync, libc::MS_SYNCHRONOUS),
     ];
     chosen.into_iter().filter(|(wanted, _)| *wanted).fold(0, |flags, (_, flag)| flags | flag)
@@ -46,23 +47,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_is_told_what_it_decides() {
-        let told = |list: &str| {
+    fn only_kernel_options_become_flags() {
+        let flags_of = |list: &str| {
             let mut options = Options::default();
             options.add(list).expect("good options");
             flags(&options)
         };
-        assert_eq!(told("remount,rw,noatime,subdir=/a,timeout=5"), 0);
+        assert_eq!(flags_of("remount,rw,noatime,subdir=/a,timeout=5"), 0);
         // As the mount table shows a mount.
         assert_eq!(
-            told("remount,rw,nosuid,nodev,relatime,user_id=0,group_id=0,default_permissions,allow_other,ro"),
+            flags_of(
+                "remount,rw,nosuid,nodev,relatime,user_id=0,group_id=0,default_permissions,allow_other,ro"
+            ),
             libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV
         );
-        assert_eq!(told("remount,noexec,sync"), libc::MS_NOEXEC | libc::MS_SYNCHRONOUS);
+        assert_eq!(flags_of("remount,noexec,sync"), libc::MS_NOEXEC | libc::MS_SYNCHRONOUS);
     }
 
     #[test]
-    fn what_is_not_mounted_cannot_be_changed() {
+    fn remount_requires_a_dfs_mount() {
         let dir = tempfile::tempdir().expect("temporary directory");
         for place in [dir.path().to_owned(), dir.path().join("missing"), "/proc".into()] {
             assert_eq!(run(&place, &Options::default()).expect_err("not ours").status, 2);

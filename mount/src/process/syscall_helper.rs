@@ -4,6 +4,7 @@
 //! could then end the mount.
 
 use super::mountpoint::{self, UnmountMode};
+use super::namespace::MountNamespace;
 use clap::ValueEnum;
 use std::io;
 use std::path::Path;
@@ -11,9 +12,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often it is looked whether the process has ended.
+/// How often the helper process is polled for its exit.
 const POLL: Duration = Duration::from_millis(20);
-/// The exit status for what has no errno.
+/// The exit status for an error without an errno.
 const OTHER: u8 = 255;
 
 /// The call that a helper process makes. Its exit status is an errno.
@@ -41,32 +42,38 @@ impl Drop for HelperProcess {
     }
 }
 
-/// Has a process do it.
+/// Runs a task in a helper process.
 ///
 /// # Errors
-/// What the call said; TimedOut after `bound`.
-pub async fn assist(task: HelperTask, place: &Path, bound: Duration) -> io::Result<()> {
+/// The call's error; TimedOut after `bound`.
+pub async fn assist(
+    task: HelperTask,
+    namespace: &MountNamespace,
+    place: &Path,
+    bound: Duration,
+) -> io::Result<()> {
     let name = task.to_possible_value().expect("no task is hidden").get_name().to_owned();
     let mut command = Command::new("/proc/self/exe");
     command.args(["--assist", &name]).arg(place);
-    let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    let (mut assistant, until) = (HelperProcess(child), Instant::now() + bound);
+    namespace.pass_to(&mut command)?;
+    let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let (mut helper, deadline) = (HelperProcess(child), Instant::now() + bound);
     loop {
-        if let Some(status) = assistant.0.try_wait()? {
+        if let Some(status) = helper.0.try_wait()? {
             return match status.code() {
                 Some(0) => Ok(()),
                 Some(code) if code != i32::from(OTHER) => Err(io::Error::from_raw_os_error(code)),
                 _ => Err(io::Error::other(format!("the helper process ended with {status}"))),
             };
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(io::ErrorKind::TimedOut.into());
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-/// Does it, in that process. Answers the exit status.
+/// Runs a task in this process, which is the helper. Returns the exit status.
 pub fn run(task: HelperTask, place: &Path) -> u8 {
     let done = match task {
         HelperTask::Write => write_pages(place),
@@ -98,7 +105,7 @@ mod tests {
     fn the_exit_status_is_the_errno() {
         let dir = tempfile::tempdir().expect("temporary directory");
         assert_eq!(run(HelperTask::Write, dir.path()), 0);
-        assert_eq!(run(HelperTask::Clear, dir.path()), 0, "it is not dead, and left alone");
+        assert_eq!(run(HelperTask::Clear, dir.path()), 0, "a live directory is not unmounted");
         assert_eq!(i32::from(run(HelperTask::Write, &dir.path().join("missing"))), libc::ENOENT);
     }
 }

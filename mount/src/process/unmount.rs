@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long the process may take to end once it is unmounted: what is left to do is bounded by its operation time-out.
-const END: Duration = Duration::from_secs(120);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a lazy unmount waits for the flush. dfs-mount continues the flush afterwards.
 const LAZY_FLUSH: Duration = Duration::from_secs(10);
 /// How long a busy mount is retried, and how often. A single stat(2) or statfs(2) of another process makes it busy while the call lasts.
@@ -56,7 +56,7 @@ pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
     };
     let times_mounted =
         || mountpoint::times_mounted(&mount).map_err(|error| Failure::operation(format!("/proc: {error}")));
-    // Asked before, too: afterwards another file system may have its number.
+    // Checked before the unmount too: afterwards another file system may reuse the device number.
     let is_bound = times_mounted()? > 1;
     unmount(how)?;
     // Where directories above it are bound (`mount --rbind`), the other mounts have gone with this one.
@@ -65,11 +65,11 @@ pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
     if how == UnmountMode::Lazy || stays {
         return Ok(());
     }
-    match wait_for_end(process, END) {
+    match wait_for_end(process, EXIT_TIMEOUT) {
         Ok(true) => Ok(()),
-        Ok(false) => {
-            Err(Failure::operation(format!("{shown}: process {process} has not ended after {END:?}")))
-        }
+        Ok(false) => Err(Failure::operation(format!(
+            "{shown}: process {process} has not ended after {EXIT_TIMEOUT:?}"
+        ))),
         Err(error) => Err(Failure::operation(format!("{shown}: process {process}: {error}"))),
     }
 }
@@ -98,19 +98,19 @@ pub fn check_mounted(place: &Path, named: &Path) -> Result<Mount, Failure> {
         .ok_or_else(|| Failure::usage(format!("{}: no dfs is mounted there", named.display())))
 }
 
-/// As [`flush`], but for so long at most: what hangs then ends with this process.
+/// As [`flush`], with a timeout. A flush that still hangs then ends with this process.
 fn flush_within(place: &Path, bound: Option<Duration>) -> io::Result<u32> {
     let Some(bound) = bound else { return flush(place) };
     let (sender, flushed) = std::sync::mpsc::channel();
     let place = place.to_owned();
     std::thread::Builder::new().name("flush".to_owned()).spawn(move || {
-        // Nobody listens any more when it took too long.
+        // The receiver is gone after a timeout.
         let _late = sender.send(flush(&place));
     })?;
     flushed.recv_timeout(bound).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Makes everything durable that was written through a mount, and answers the process that serves it.
+/// Makes everything durable that was written through a mount, and returns the id of the process that serves it.
 pub fn flush(place: &Path) -> io::Result<u32> {
     let root = File::open(place)?;
     // SAFETY: the descriptor is open. Dirty pages of shared mappings go to the process.
@@ -119,7 +119,7 @@ pub fn flush(place: &Path) -> io::Result<u32> {
     }
     root.sync_all()?;
     let mut process = 0_u32;
-    // SAFETY: the ioctl writes four bytes (its number says so), which `process` has room for.
+    // SAFETY: the ioctl writes four bytes (its number says so), which is the size of `process`.
     if unsafe { libc::ioctl(root.as_raw_fd(), libc::Ioctl::from(SERVER_PID), &raw mut process) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_mounted_cannot_be_unmounted() {
+    fn unmount_requires_a_dfs_mount() {
         let dir = tempfile::tempdir().expect("temporary directory");
         for place in [dir.path().to_owned(), dir.path().join("missing"), "/proc".into()] {
             let failure = run(&place, UnmountMode::Now).expect_err("not ours");
