@@ -125,7 +125,7 @@ mod tests {
     "#;
 
     #[test]
-    fn the_least_that_must_be_said_is_enough() {
+    fn minimal_settings_are_accepted() {
         let config = Config::parse(LEAST).expect("complete");
         assert_eq!(config.reserve, ByteSize(1 << 30));
         assert_eq!((config.capacity, config.host, config.rack.as_str()), (None, None, ""));

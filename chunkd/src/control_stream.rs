@@ -36,7 +36,7 @@ const PAUSE_MS: (u64, u64) = (50, 1_000);
 const REDIRECTS: u32 = 4;
 /// What is not sealed is reported again so often. A replica of a chunk that was given to another daemon at this address, which lost its
 /// disk, comes to be after the first report, and is needed by nobody once the chunk is sealed without it.
-const UNSEALED_AGAIN: Duration = Duration::from_secs(30);
+const UNSEALED_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// An order that takes longer does not count among those that are carried out at once: its disk may hang for good.
 const SLOT_KEPT: Duration = Duration::from_secs(60);
@@ -59,13 +59,13 @@ pub struct ControlStream {
     pub copier: Arc<Copier>,
     pub key: ClusterKey,
     pub masters: Vec<String>,
-    /// What masters said of who they are; tried besides `masters`, which are those of the settings.
-    pub told: Arc<Mutex<Vec<String>>>,
+    /// Addresses that masters have reported. They are tried in addition to `masters`, which come from the settings.
+    pub learned_masters: Arc<Mutex<Vec<String>>>,
     pub info: NodeInfo,
     pub terms: Arc<TermFence>,
     pub history: Arc<History>,
     /// Shared with the chunk service, which takes no appends while it is set.
-    pub barred: Arc<AtomicBool>,
+    pub awaiting_admission: Arc<AtomicBool>,
 }
 
 /// How an attempt ended.
@@ -91,7 +91,7 @@ impl ControlStream {
     async fn attach_for_ever(&self) {
         let (mut next, mut redirects, mut hint) = (0, 0, None);
         let mut pause_ms = PAUSE_MS.0;
-        let mut told = String::new();
+        let mut last_error = String::new();
         loop {
             let address = hint.take().unwrap_or_else(|| {
                 let known = self.known();
@@ -108,14 +108,14 @@ impl ControlStream {
                 End::Detached(error) => {
                     tracing::warn!(master = address, %error, "detached from the master");
                     pause_ms = PAUSE_MS.0;
-                    told.clear();
+                    last_error.clear();
                 }
                 End::Failed(error) => {
                     // Log each cause once, not every second.
                     let text = error.during(&address).to_string();
-                    if text != told {
+                    if text != last_error {
                         tracing::warn!("no master yet: {text}");
-                        told = text;
+                        last_error = text;
                     }
                 }
             }
@@ -127,9 +127,9 @@ impl ControlStream {
         }
     }
 
-    /// The masters there may be: what they said last, then those of the settings.
+    /// The addresses to try: the learned ones, then those of the settings.
     fn known(&self) -> Vec<String> {
-        let mut known = self.told.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut known = self.learned_masters.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for address in &self.masters {
             if !known.contains(address) {
                 known.push(address.clone());
@@ -138,20 +138,20 @@ impl ControlStream {
         known
     }
 
-    /// Takes down who the masters are. Only the leader's word makes any of them forgotten: another master may have been
-    /// removed itself.
+    /// Records the masters' addresses. Only the leader's list removes addresses, because another master may itself have
+    /// been removed.
     fn learn(&self, masters: Vec<String>, leader: bool) {
         if masters.is_empty() {
             return;
         }
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut learned = self.learned_masters.lock().unwrap_or_else(PoisonError::into_inner);
         if leader {
-            *told = masters;
+            *learned = masters;
         } else {
-            let new: Vec<String> = masters.into_iter().filter(|address| !told.contains(address)).collect();
-            told.extend(new);
+            let new: Vec<String> = masters.into_iter().filter(|address| !learned.contains(address)).collect();
+            learned.extend(new);
         }
-        told.truncate(MASTER_ADDRESSES_MAX);
+        learned.truncate(MASTER_ADDRESSES_MAX);
     }
 
     async fn attach(&self, address: &str) -> End {
@@ -186,9 +186,9 @@ impl ControlStream {
             return End::Failed(error);
         }
         self.history.store().await;
-        self.barred.store(false, Ordering::Relaxed);
+        self.awaiting_admission.store(false, Ordering::Relaxed);
         self.learn(first.masters, true);
-        // A leader that has been replaced and does not know it yet is left alone.
+        // A leader that has been replaced and does not know it yet is not followed.
         if let Err(error) = self.terms.observe(welcome.term) {
             return End::Failed(error);
         }
@@ -198,7 +198,7 @@ impl ControlStream {
         tracing::info!(master = address, term = welcome.term, "attached to the master");
         let every_ms = if welcome.heartbeat_ms == 0 { HEARTBEAT_MS } else { welcome.heartbeat_ms };
         tokio::select! {
-            error = self.speak(&frames, Duration::from_millis(every_ms)) => End::Detached(error),
+            error = self.send_reports(&frames, Duration::from_millis(every_ms)) => End::Detached(error),
             error = self.listen(&mut orders, &frames) => End::Detached(error),
         }
     }
@@ -253,15 +253,19 @@ impl ControlStream {
         }
     }
 
-    /// Reports everything once, then beats until the stream is gone, and says from time to time what is not sealed.
-    async fn speak(&self, frames: &Frames, every: Duration) -> FsError {
-        match self.speak_until_gone(frames, every).await {
+    /// Sends a full report, then heartbeats and periodic reports of unsealed chunks until the stream closes.
+    async fn send_reports(&self, frames: &Frames, every: Duration) -> FsError {
+        match self.report_until_closed(frames, every).await {
             Ok(never) => match never {},
             Err(error) => error,
         }
     }
 
-    async fn speak_until_gone(&self, frames: &Frames, every: Duration) -> FsResult<std::convert::Infallible> {
+    async fn report_until_closed(
+        &self,
+        frames: &Frames,
+        every: Duration,
+    ) -> FsResult<std::convert::Infallible> {
         // The first beat goes first: the master knows the space before it hears of many chunks.
         send(frames, self.heartbeat(0).await).await?;
         let mut first = 1;
@@ -280,7 +284,8 @@ impl ControlStream {
         while let Some(part) = parts.next() {
             send(frames, report(part, parts.peek().is_none())).await?;
         }
-        let mut unsealed = tokio::time::interval_at(Instant::now() + UNSEALED_AGAIN, UNSEALED_AGAIN);
+        let mut unsealed =
+            tokio::time::interval_at(Instant::now() + UNSEALED_REPORT_INTERVAL, UNSEALED_REPORT_INTERVAL);
         unsealed.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut beats = tokio::time::interval(every);
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -288,7 +293,7 @@ impl ControlStream {
             loop {
                 tokio::select! {
                     _ = beats.tick() => break,
-                    noted = self.store.noted() => send(frames, report(&noted, false)).await?,
+                    changed = self.store.next_reports() => send(frames, report(&changed, false)).await?,
                     _ = unsealed.tick() => self.report_those(frames, |found| !found.sealed).await?,
                 }
             }
@@ -363,7 +368,7 @@ impl ControlStream {
             let (control, frames) = (self.clone(), frames.clone());
             tokio::spawn(async move {
                 let mut slot = Some(slot);
-                let mut work = pin!(control.carry_out(order));
+                let mut work = pin!(control.execute(order));
                 let (chunk, done) = match tokio::time::timeout(SLOT_KEPT, work.as_mut()).await {
                     Ok(done) => done,
                     Err(_) => {
@@ -380,7 +385,7 @@ impl ControlStream {
         }
     }
 
-    async fn carry_out(&self, order: v1::Order) -> (ChunkId, v1::OrderDone) {
+    async fn execute(&self, order: v1::Order) -> (ChunkId, v1::OrderDone) {
         let id = order.id;
         let chunk = match &order.op {
             Some(v1::order::Op::Fence(fence)) => fence.chunk,
@@ -388,11 +393,11 @@ impl ControlStream {
             Some(v1::order::Op::Delete(delete)) => delete.chunk,
             Some(v1::order::Op::Copy(copy)) => copy.chunk,
             Some(v1::order::Op::Verify(verify)) => verify.chunk,
-            Some(v1::order::Op::Gather(gather)) => gather.chunk,
+            Some(v1::order::Op::Gather(rewrite)) => rewrite.chunk,
             None => 0,
         };
         let discards = matches!(&order.op, Some(v1::order::Op::Seal(seal)) if seal.length == 0);
-        let done = match self.obey(order).await {
+        let done = match self.dispatch(order).await {
             Ok(settled) => v1::OrderDone {
                 id,
                 failure: None,
@@ -413,7 +418,7 @@ impl ControlStream {
         (ChunkId(chunk), done)
     }
 
-    async fn obey(&self, order: v1::Order) -> FsResult<CommandOutcome> {
+    async fn dispatch(&self, order: v1::Order) -> FsResult<CommandOutcome> {
         use v1::order::Op;
         // To verify needs no disk that can be written.
         match order.op {
@@ -427,7 +432,7 @@ impl ControlStream {
             }
             Some(Op::Delete(delete)) => (delete.chunk, ChunkCommand::Delete),
             Some(Op::Copy(copy)) => return self.copier.copy(copy).await,
-            Some(Op::Gather(gather)) => return self.copier.gather_pieces(gather).await,
+            Some(Op::Gather(rewrite)) => return self.copier.rewrite_chunk(rewrite).await,
             Some(Op::Verify(verify)) => return self.store.verify(ChunkId(verify.chunk)).await,
             None => {
                 return Err(FsError::new(

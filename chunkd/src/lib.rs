@@ -51,7 +51,7 @@ pub struct Daemon {
     address: String,
     node: u64,
     store: Store,
-    barred: Arc<AtomicBool>,
+    awaiting_admission: Arc<AtomicBool>,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
     _locks: Vec<Box<dyn Any + Send + Sync>>,
@@ -77,7 +77,7 @@ impl Daemon {
         } else {
             env
         };
-        // Before anything is claimed: a start on a port in use leaves no new data directory behind.
+        // Before anything is claimed: a start on a port in use creates no data directory.
         let listener =
             env.net.listen(&config.listen).await.map_err(|error| {
                 StartError::Failed(format!("cannot listen on {}: {error}", config.listen))
@@ -123,8 +123,8 @@ impl Daemon {
             address.clone(),
             stopping.clone(),
         ));
-        let barred = Arc::clone(&context.barred);
-        barred.store(!claim.terms.has_followed(), Ordering::Relaxed);
+        let awaiting_admission = Arc::clone(&context.awaiting_admission);
+        awaiting_admission.store(!claim.terms.has_followed(), Ordering::Relaxed);
         let service = v1::chunk_server::ChunkServer::new(ChunkService(context))
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
@@ -144,7 +144,7 @@ impl Daemon {
         };
         let (masters, terms) = (config.masters, Arc::new(claim.terms));
         let copier = Arc::new(Copier::new(env.clone(), store.clone(), key.clone()));
-        let told = Arc::default();
+        let learned_masters = Arc::default();
         let history = Arc::new(claim.history);
         let control = ControlStream {
             env,
@@ -152,11 +152,11 @@ impl Daemon {
             copier,
             key,
             masters,
-            told,
+            learned_masters,
             info,
             terms,
             history,
-            barred: Arc::clone(&barred),
+            awaiting_admission: Arc::clone(&awaiting_admission),
         };
         let (scrubbed, mut stopped) = (store.clone(), stopping.clone());
         let scrub = async move {
@@ -175,13 +175,13 @@ impl Daemon {
             tokio::spawn(scrub),
         ];
         tracing::info!(node = claim.node, address, cluster, "chunk daemon started");
-        Ok(Self { address, node: claim.node, store, barred, stop, tasks, _locks: claim.locks })
+        Ok(Self { address, node: claim.node, store, awaiting_admission, stop, tasks, _locks: claim.locks })
     }
 
     /// Makes a new daemon take appends without the leader's admission, for tests that run no master.
     #[doc(hidden)]
     pub fn assume_admitted(&self) {
-        self.barred.store(false, Ordering::Relaxed);
+        self.awaiting_admission.store(false, Ordering::Relaxed);
     }
 
     /// What others reach this daemon by.
@@ -230,7 +230,7 @@ fn read_key(env: &Env, config: &Config) -> Result<ClusterKey, StartError> {
 /// This machine's name.
 fn hostname() -> String {
     let mut name = [0_u8; 256];
-    // SAFETY: the buffer is writable and one byte longer than told, so the name ends with a zero byte.
+    // SAFETY: the buffer is writable and one byte longer than the length passed, so the name ends with a zero byte.
     let result = unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) };
     if result != 0 {
         tracing::warn!(

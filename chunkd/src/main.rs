@@ -90,12 +90,12 @@ async fn serve(env: Env, config: Config) -> Result<(), StartError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let mut starting = Daemon::start(env, config);
-    let mut goes_on = tokio::time::interval(STARTING_EVERY);
+    let mut progress_timer = tokio::time::interval(STARTING_EVERY);
     let daemon = loop {
         tokio::select! {
             started = &mut starting => break started?,
             // With millions of chunks a start takes longer than systemd waits: it would end the daemon again and again.
-            _ = goes_on.tick() => tell_systemd(&[
+            _ = progress_timer.tick() => notify_systemd(&[
                 NotifyState::ExtendTimeoutUsec(STARTING_MORE_USEC),
                 NotifyState::Status("scanning the chunk files"),
             ]),
@@ -103,19 +103,19 @@ async fn serve(env: Env, config: Config) -> Result<(), StartError> {
             _ = interrupt.recv() => return Ok(()),
         }
     };
-    tell_systemd(&[NotifyState::Ready, NotifyState::Status("serving")]);
+    notify_systemd(&[NotifyState::Ready, NotifyState::Status("serving")]);
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    tell_systemd(&[NotifyState::Stopping]);
+    notify_systemd(&[NotifyState::Stopping]);
     tracing::info!("stopping");
     daemon.shutdown().await;
     Ok(())
 }
 
 /// Without systemd this does nothing.
-fn tell_systemd(state: &[NotifyState<'_>]) {
+fn notify_systemd(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
         tracing::warn!(%error, "cannot notify systemd");
     }

@@ -17,7 +17,7 @@ struct Attached {
     frames: Streaming<v1::NodeFrame>,
     orders: mpsc::Sender<Result<v1::OrderFrame, Status>>,
     /// What it reported while it carried out orders.
-    told: Vec<v1::ChunkFound>,
+    reported: Vec<v1::ChunkFound>,
 }
 
 impl Attached {
@@ -60,7 +60,7 @@ impl Attached {
         .await;
         loop {
             let frame = self.frame().await;
-            self.told.extend(frame.report.into_iter().flat_map(|report| report.chunks));
+            self.reported.extend(frame.report.into_iter().flat_map(|report| report.chunks));
             if let Some(done) = frame.done {
                 assert_eq!(done.id, 5);
                 return done;
@@ -80,7 +80,7 @@ impl v1::control_server::Control for Master {
         request: Request<Streaming<v1::NodeFrame>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
         let (orders, outgoing) = mpsc::channel(16);
-        let attached = Attached { frames: request.into_inner(), orders, told: Vec::new() };
+        let attached = Attached { frames: request.into_inner(), orders, reported: Vec::new() };
         self.0.send(attached).await.map_err(|_| Status::unavailable("the test ended"))?;
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
@@ -147,7 +147,7 @@ async fn hello_report_heartbeats_and_orders() {
     assert_eq!((done.failure.clone(), done.length), (None, 10));
     assert_eq!(attached.order(3, seal(1, 2, 10)).await, done, "again");
     let short = attached.order(3, seal(2, 2, 30)).await;
-    assert_eq!(short.length, 20, "what is here is told");
+    assert_eq!(short.length, 20, "the local length is reported");
     assert_eq!(refused(short), ErrorCode::ErrorRange);
     assert_eq!(attached.order(4, fence(9, 2)).await.length, 0);
     // A leader that was replaced.
@@ -258,7 +258,7 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
     let (first, mut first_master, _keep) = holder(dir.path(), "d0", 7).await;
     let (second, _second_master, _keep_too) = holder(dir.path(), "d1", 7).await;
     let (third, mut third_master, _keep_all) = holder(dir.path(), "d2", 8).await;
-    let copy = |chunk, sources: &[&dfs_chunkd::Daemon], anew| {
+    let copy = |chunk, sources: &[&dfs_chunkd::Daemon], replace| {
         Op::Copy(v1::CopyOrder {
             chunk,
             epoch: 2,
@@ -266,7 +266,7 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
             capacity: 64 << 20,
             sources: sources.iter().map(|daemon| daemon.address().to_owned()).collect(),
             bytes_per_second: 0,
-            anew,
+            anew: replace,
         })
     };
     damage(dir.path(), "d0", 100_000);
@@ -279,16 +279,19 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
         assert!(client.read(7, offset, 100_000).await.expect("whole") == payload(offset, 100_000));
     }
     assert_eq!(third_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
-    // Those that were found damaged tell their master.
-    let told = loop {
+    // The daemons report corrupt replicas to their master.
+    let damage_report = loop {
         if let Some(report) = first_master.frame().await.report {
             break report;
         }
     };
-    assert!(told.chunks.len() == 1 && told.chunks[0].damaged && !told.last, "{told:?}");
+    assert!(
+        damage_report.chunks.len() == 1 && damage_report.chunks[0].damaged && !damage_report.last,
+        "{damage_report:?}"
+    );
     let verified = first_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await;
     assert_eq!(refused(verified), ErrorCode::ErrorCorrupt);
-    // One is made anew in its place, of what the other one has and of what it has itself.
+    // One replica is rebuilt in place from its own good records and those of the other.
     let done = first_master.order(1, copy(7, &[&second], true)).await;
     assert_eq!((done.failure, done.length), (None, 400_000));
     assert_eq!(first_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
@@ -307,7 +310,7 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn daemons_gather_a_chunk_each_for_itself_of_what_is_good_and_say_the_same_of_it() {
+async fn daemons_rewrite_a_chunk_independently_from_good_replicas_with_equal_results() {
     use v1::order::Op;
     let dir = tempfile::tempdir().expect("temporary directory");
     let (first, mut first_master, _keep) = holder(dir.path(), "d0", 7).await;
@@ -356,9 +359,9 @@ async fn daemons_gather_a_chunk_each_for_itself_of_what_is_good_and_say_the_same
     }
     assert_eq!(third_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 20 })).await.failure, None);
     // The master hears of it also if it did not wait for it.
-    while !third_master.told.iter().any(|found| found.chunk == 20 && found.sealed) {
+    while !third_master.reported.iter().any(|found| found.chunk == 20 && found.sealed) {
         let report = third_master.frame().await.report;
-        third_master.told.extend(report.into_iter().flat_map(|report| report.chunks));
+        third_master.reported.extend(report.into_iter().flat_map(|report| report.chunks));
     }
     // What nobody has is not made, and nothing of it stays.
     damage(dir.path(), "d1", 0);

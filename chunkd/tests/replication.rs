@@ -60,7 +60,7 @@ async fn pipelined_appends_of_several_chunks_are_on_all_three() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_shows_no_good_token_or_another_version_gets_nothing() {
+async fn an_invalid_token_or_another_version_is_rejected() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let [daemon] = start_all(dir.path()).await;
     let mut client = Client::connect(&daemon).await;
@@ -206,7 +206,7 @@ async fn chunks_of_eight_bytes_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_on_disk_is_found_by_whoever_reads_and_the_daemon_lives_on() {
+async fn a_read_detects_a_flipped_bit_and_the_daemon_survives() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let [daemon] = start_all(dir.path()).await;
     let mut client = Client::connect(&daemon).await;

@@ -23,15 +23,18 @@ fn systemd_hears_that_it_is_starting_before_it_is_ready() {
         .env("NOTIFY_SOCKET", file("notify"))
         .spawn()
         .expect("started");
-    let (mut told, mut bytes) = (Vec::new(), [0; 4096]);
+    let (mut notifications, mut bytes) = (Vec::new(), [0; 4096]);
     while let Ok(length) = systemd.recv(&mut bytes) {
-        told.push(String::from_utf8_lossy(&bytes[..length]).into_owned());
-        if told.last().is_some_and(|last| last.contains("READY=1")) {
+        notifications.push(String::from_utf8_lossy(&bytes[..length]).into_owned());
+        if notifications.last().is_some_and(|last| last.contains("READY=1")) {
             break;
         }
     }
     daemon.kill().expect("killed");
     daemon.wait().expect("ended");
-    assert!(told.len() >= 2 && told[0].contains("EXTEND_TIMEOUT_USEC="), "{told:?}");
-    assert!(told.last().is_some_and(|last| last.contains("READY=1")), "{told:?}");
+    assert!(
+        notifications.len() >= 2 && notifications[0].contains("EXTEND_TIMEOUT_USEC="),
+        "{notifications:?}"
+    );
+    assert!(notifications.last().is_some_and(|last| last.contains("READY=1")), "{notifications:?}");
 }

@@ -8,7 +8,7 @@ use dfs_proto::checksum::{crc32c, crc32c_append};
 use dfs_proto::limits::{CHECKSUM_UNIT, RECORD_MAX};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo};
 
-/// The version of this format. Files of another one are left alone.
+/// The version of this format. Files of another one are ignored.
 pub const FORMAT_VERSION: u32 = 1;
 /// The length of a file's header.
 pub const FILE_HEADER: usize = 64;

@@ -43,7 +43,7 @@ impl<K: Hash + Eq> Indexes<K> {
         if let Some(old) = kept.by_file.put(file, index) {
             kept.entries -= weight(&old);
         }
-        // The newest stays even when it alone is beyond the bound: it is in use anyway.
+        // The newest stays even if it exceeds the bound by itself: it is in use anyway.
         while kept.entries > self.entries_max && kept.by_file.len() > 1 {
             let Some((_, old)) = kept.by_file.pop_lru() else { break };
             kept.entries -= weight(&old);
@@ -62,17 +62,17 @@ impl<K: Hash + Eq> Indexes<K> {
 mod tests {
     use super::*;
 
-    const MOST: usize = 1000;
+    const ENTRIES_MAX: usize = 1000;
 
     #[test]
     fn indexes_stay_within_their_bound_and_the_newest_stays() {
-        let indexes = Indexes::new(MOST);
-        let index = Arc::new(vec![Entry { offset: 0, position: 64, length: 1 }; MOST / 2]);
+        let indexes = Indexes::new(ENTRIES_MAX);
+        let index = Arc::new(vec![Entry { offset: 0, position: 64, length: 1 }; ENTRIES_MAX / 2]);
         for file in 0..4 {
             indexes.keep(file, Arc::clone(&index));
         }
         assert!(indexes.get(&2).is_none() && indexes.get(&3).is_some());
-        indexes.keep(9, Arc::new(vec![index[0]; MOST + 1]));
+        indexes.keep(9, Arc::new(vec![index[0]; ENTRIES_MAX + 1]));
         assert!(indexes.get(&3).is_none() && indexes.get(&9).is_some());
         indexes.forget(&9);
         assert_eq!(indexes.lock().entries, 0);

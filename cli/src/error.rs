@@ -22,7 +22,7 @@ pub enum CliError {
 }
 
 impl CliError {
-    /// What to tell the user.
+    /// The message for the user.
     pub fn line(&self) -> Option<&str> {
         match self {
             Self::Usage(line) | Self::Failed(line) => Some(line),
@@ -47,10 +47,10 @@ impl CliError {
     }
 }
 
-/// Tells the user what went wrong: one line, whatever names are in it. It is no fault if nobody can hear it.
-pub fn complain(line: &str) {
+/// Prints an error as one line, whatever names it contains. A closed standard error is ignored.
+pub fn print_error(line: &str) {
     let line = format!("dfs: {}\n", format::name(line.as_bytes()));
-    // eprintln would panic, and leave behind what is half done.
+    // eprintln would panic, and skip the cleanup of partial work.
     let _ = io::stderr().write_all(line.as_bytes());
 }
 

@@ -10,7 +10,7 @@ mod transfer;
 
 use clap::Parser;
 use clap::error::ErrorKind;
-use error::{CliError, complain};
+use error::{CliError, print_error};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
@@ -23,7 +23,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         Err(error) => {
-            complain(&one_line(&error));
+            print_error(&one_line(&error));
             return ExitCode::from(2);
         }
     };
@@ -35,7 +35,7 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            complain(&format!("cannot start: {error}"));
+            print_error(&format!("cannot start: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if let Some(line) = error.line() {
-                complain(line);
+                print_error(line);
             }
             ExitCode::from(error.status())
         }

@@ -203,10 +203,10 @@ pub fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
 
 fn process_cred() -> Cred {
     let mut groups: Vec<libc::gid_t> = vec![0; limits::GROUPS_MAX];
-    // SAFETY: `groups` has room for as many as the length says; the calls cannot fail otherwise and keep nothing.
+    // SAFETY: `groups` holds as many entries as the length passed; the calls cannot fail otherwise and keep nothing.
     let (uid, gid, count) = unsafe {
-        let room = libc::c_int::try_from(groups.len()).unwrap_or(libc::c_int::MAX);
-        (libc::geteuid(), libc::getegid(), libc::getgroups(room, groups.as_mut_ptr()))
+        let capacity = libc::c_int::try_from(groups.len()).unwrap_or(libc::c_int::MAX);
+        (libc::geteuid(), libc::getegid(), libc::getgroups(capacity, groups.as_mut_ptr()))
     };
     groups.truncate(usize::try_from(count).unwrap_or(0));
     Cred { uid, gid, groups }

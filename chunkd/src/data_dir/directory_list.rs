@@ -1,7 +1,7 @@
 //! Unmounted disk detection for a daemon with several data directories.
 //!
 //! The file `DIRECTORIES` in each of them lists the paths that the daemon has used. An empty directory at a listed path
-//! is a mount point without its disk, or a new disk. The daemon cannot tell which, so it leaves the directory out of
+//! is a mount point without its disk, or a new disk. The daemon cannot distinguish them, so it leaves the directory out of
 //! use until the operator creates the file `NEW-DISK` in it.
 
 use crate::store::dirs::DataDir;
@@ -31,7 +31,7 @@ impl DirectoryList {
     }
 
     /// Why a directory without an identity must not be initialised, if it must not.
-    pub fn objection(&self, disk: &dyn Disk, dir: &Path) -> Option<String> {
+    pub fn refusal_reason(&self, disk: &dyn Disk, dir: &Path) -> Option<String> {
         let marker = dir.join(NEW_DISK);
         (self.0.contains(dir) && disk.read(&marker).is_err()).then(|| {
             format!(

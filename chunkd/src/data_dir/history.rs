@@ -37,7 +37,7 @@ struct Record {
 /// The recorded history.
 pub struct History {
     env: Env,
-    /// Locked alone.
+    /// No other lock is held with it.
     current: Mutex<Option<Record>>,
     files: Vec<Arc<HistoryFile>>,
 }
@@ -45,7 +45,7 @@ pub struct History {
 /// `HISTORY` of one data directory.
 struct HistoryFile {
     dir: Arc<DataDir>,
-    /// What is on the disk, and the time since boot before which no write is tried. Locked alone.
+    /// What is on the disk, and the time since boot before which no write is tried. No other lock is held with it.
     stored: Mutex<(Option<Record>, Duration)>,
     /// Held by the thread that writes.
     writing: Arc<Semaphore>,

@@ -111,7 +111,7 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
     let mut dirs = Vec::new();
     for (path, seen) in paths.iter().zip(seen) {
         let seen = match seen {
-            Seen::New => siblings.objection(disk, path).map_or(Seen::New, Seen::Failed),
+            Seen::New => siblings.refusal_reason(disk, path).map_or(Seen::New, Seen::Failed),
             Seen::Ours(_) | Seen::Failed(_) => seen,
         };
         let is_new = matches!(seen, Seen::New);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn a_disk_that_hangs_at_the_start_is_told_from_the_others() {
+    async fn a_disk_that_hangs_at_startup_is_distinguished_from_the_others() {
         let disk = TestDisk::default();
         let env = Env { disk: Arc::new(disk.clone()), ..Env::real() };
         let paths = dirs(Path::new("/"), &["a", "b"]);

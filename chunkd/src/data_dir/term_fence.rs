@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 const MAGIC: [u8; 8] = *b"dfs term";
-/// What a disk writes whole or leaves alone, at most.
+/// The largest unit that a disk writes atomically.
 const SLOT: usize = 512;
 /// What is written of a slot.
 const RECORD: usize = 20;
@@ -101,7 +101,7 @@ impl TermFence {
         let is_kept = || self.files.iter().any(|file| file.kept() >= term);
         // One disk is enough: others that stand still get it when they go on.
         let lacks = |file: &&Arc<TermFile>| {
-            let is_awaited = !is_kept() || file.dir.changes.still_for() < PATIENCE;
+            let is_awaited = !is_kept() || file.dir.changes.stalled_for() < PATIENCE;
             file.kept() < term && file.dir.failure().is_none() && is_awaited
         };
         let lacking: Vec<_> = self.files.iter().filter(lacks).cloned().collect();
@@ -137,12 +137,12 @@ impl TermFile {
 
     /// Writes a term unless a higher one is there, durably. Goes on when nobody waits for it any more.
     async fn raise(self: Arc<Self>, env: Env, term: u64) -> FsResult<()> {
-        let alone = slot(&self.writing).await;
+        let write_permit = slot(&self.writing).await;
         let disk = Arc::clone(&env.disk);
         let write = move || {
             let _call = self.dir.changes.begin();
             let written = if self.kept() < term { self.write(&*disk, term) } else { Ok(()) };
-            drop(alone);
+            drop(write_permit);
             Ok(written.map_err(|error| {
                 let error = durable::failed("writing", &self.path, error);
                 self.dir.fail(&error);
@@ -187,7 +187,7 @@ impl TermFile {
     fn write_slot(&self, disk: &dyn Disk, term: u64) -> io::Result<()> {
         let file = match disk.open(&self.path, OpenMode::Write) {
             Ok(file) if file.len()? == 2 * SLOT as u64 => file,
-            // It could not be made when the daemon started, or somebody removed it.
+            // The file could not be created at startup, or was removed since.
             Ok(_) => return disk.replace(&self.path, &file_of(term)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return disk.replace(&self.path, &file_of(term));
@@ -303,7 +303,7 @@ mod tests {
         for (text, term) in [("term = 41\n", 41), ("term = \n", 0), ("\0\0\0", 0)] {
             std::fs::write(root.path().join("TERM"), text).expect("written");
             assert_eq!(*lock(&open(root.path()).highest), term);
-            assert_eq!(*lock(&open(root.path()).highest), term, "made anew");
+            assert_eq!(*lock(&open(root.path()).highest), term, "recreated");
         }
     }
 

@@ -30,8 +30,8 @@ pub struct Copier {
     pub(crate) store: Store,
     pub(crate) key: ClusterKey,
     throttle: Throttle,
-    /// Of what is gathered: it must not take from what repair may.
-    pub(crate) gathering: Throttle,
+    /// Rewrites have their own throttle, so that they do not use the bandwidth of repair.
+    pub(crate) rewrite_throttle: Throttle,
 }
 
 /// Which side caused the flow of records to stop.
@@ -91,7 +91,7 @@ impl Throttle {
 impl Copier {
     #[must_use]
     pub fn new(env: Env, store: Store, key: ClusterKey) -> Self {
-        Self { env, store, key, throttle: Throttle::default(), gathering: Throttle::default() }
+        Self { env, store, key, throttle: Throttle::default(), rewrite_throttle: Throttle::default() }
     }
 
     /// Carries out a copy order: answers when the replica is whole, in its place and durable.
@@ -110,20 +110,20 @@ impl Copier {
             CopyStart::Here(settled) => return Ok(settled),
             CopyStart::Staged(draft) => draft,
         };
-        self.gather(&draft, &order).await?;
+        self.fetch_from_sources(&draft, &order).await?;
         self.install(what.chunk, draft).await
     }
 
-    /// Starts a replica unless a good one exists locally. `anew` marks the local one as corrupt.
-    pub(crate) async fn begin(&self, what: &TargetReplica, mut anew: bool) -> FsResult<CopyStart> {
+    /// Starts a replica unless a good one exists locally. `replace` marks the local one as corrupt.
+    pub(crate) async fn begin(&self, what: &TargetReplica, mut replace: bool) -> FsResult<CopyStart> {
         loop {
-            if !anew && let Some(settled) = self.is_here(what).await? {
+            if !replace && let Some(settled) = self.is_here(what).await? {
                 return Ok(CopyStart::Here(settled));
             }
             match self.store.draft(what.chunk, what.epoch, what.capacity, what.length).await {
                 // The order was repeated: the copy that is being made is the one that is wanted.
                 Err(error) if error.code == ErrorCode::ErrorBusy => {
-                    anew = false;
+                    replace = false;
                     tokio::time::sleep(JOIN).await;
                 }
                 draft => return Ok(CopyStart::Staged(StagedHandle(Arc::new(Mutex::new(draft?))))),
@@ -144,7 +144,7 @@ impl Copier {
     }
 
     /// Goes round the sources until every record is here, or a whole round brought nothing.
-    async fn gather(&self, draft: &StagedHandle, order: &v1::CopyOrder) -> FsResult<()> {
+    async fn fetch_from_sources(&self, draft: &StagedHandle, order: &v1::CopyOrder) -> FsResult<()> {
         let chunk = ChunkId(order.chunk);
         loop {
             let (before, mut cause) = (draft.length(), None);

@@ -156,7 +156,7 @@ impl Link {
                     (Ok(permit), Some(request)) => permit.send(request),
                     _ => break self.error("the stream broke"),
                 },
-                call = self.calls.recv(), if next.is_none() && waiting.has_room() => match call {
+                call = self.calls.recv(), if next.is_none() && waiting.has_capacity() => match call {
                     Some(call) => {
                         if waiting.is_empty() {
                             progress = Instant::now();
@@ -198,7 +198,7 @@ impl PendingForwards {
         self.by_id.is_empty()
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.by_id.len() < FORWARD_REQUESTS
     }
 

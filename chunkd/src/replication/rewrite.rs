@@ -183,19 +183,19 @@ fn cut(start: u64, units: &[v1::Unit], data: &Bytes, offset: u64, length: usize)
 }
 
 impl Copier {
-    /// Carries out a gather order: answers when the chunk is whole, in its place and durable.
+    /// Executes a rewrite command. Returns when the chunk is complete, installed and durable.
     ///
     /// # Errors
     /// ERROR_INVALID; ERROR_NO_SPACE; ERROR_UNAVAILABLE or ERROR_CORRUPT when a piece is not to be had; what the disk says.
-    pub async fn gather_pieces(&self, order: v1::GatherOrder) -> FsResult<CommandOutcome> {
+    pub async fn rewrite_chunk(&self, order: v1::GatherOrder) -> FsResult<CommandOutcome> {
         check(&order)?;
         let wait = Duration::from_millis(if order.wait_ms > 0 { order.wait_ms } else { FETCH_TOKEN_MS });
         let late =
             |_| FsError::new(ErrorCode::ErrorTimedOut, format!("the rewrite did not finish within {wait:?}"));
-        tokio::time::timeout(wait, self.gather_all(&order)).await.map_err(late)?
+        tokio::time::timeout(wait, self.rewrite_pieces(&order)).await.map_err(late)?
     }
 
-    async fn gather_all(&self, order: &v1::GatherOrder) -> FsResult<CommandOutcome> {
+    async fn rewrite_pieces(&self, order: &v1::GatherOrder) -> FsResult<CommandOutcome> {
         let what = TargetReplica {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),
@@ -240,12 +240,12 @@ impl Copier {
                 })?;
             }
             let limit = match order.bytes_per_second {
-                limit if !self.store.gives_way() => limit,
+                limit if !self.store.should_throttle() => limit,
                 // No limit.
                 0 => COMPACTION_BESIDE,
                 limit => limit.min(COMPACTION_BESIDE),
             };
-            self.gathering.pass(length as u64, limit).await;
+            self.rewrite_throttle.pass(length as u64, limit).await;
         }
         Ok(())
     }
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_that_do_not_add_up_are_refused() {
+    fn inconsistent_rewrite_commands_are_refused() {
         let order = |pieces: Vec<v1::GatherPiece>, length| v1::GatherOrder {
             length,
             sources: vec![v1::GatherSource::default()],

@@ -77,7 +77,7 @@ async fn take(
 ) -> FsResult<()> {
     let chunk = ChunkId(request.chunk);
     gate.check(request.version, chunk, &request.token)?;
-    if context.barred.load(std::sync::atomic::Ordering::Relaxed) {
+    if context.awaiting_admission.load(std::sync::atomic::Ordering::Relaxed) {
         // The client means the daemon that had this address before. Its disk may hide these bytes when it is mounted.
         let text = format!(
             "chunk {chunk}: this daemon has an empty data directory and the master has not admitted it"
@@ -121,7 +121,7 @@ async fn take(
                     held: WriteProgress { length: reply.length, synced: reply.synced },
                     free_bytes: reply.free_bytes,
                 }),
-                // A daemon that does not answer does not tell its number.
+                // The id of a daemon that does not respond is unknown.
                 Err(error) => Err(Failed { error, node: 0, address }),
             }
         });
@@ -129,7 +129,7 @@ async fn take(
         for answer in remote {
             all.push(futures::future::Either::Right(answer));
         }
-        let reply = match gather(&mut all).await {
+        let reply = match await_replicas(&mut all).await {
             Ok(Reached { held, free_bytes }) => v1::AppendReply {
                 id,
                 chunk: chunk.get(),
@@ -176,7 +176,7 @@ fn new_record(request: v1::AppendRequest) -> NewRecord {
 }
 
 /// What all replicas hold; the first failure ends the wait.
-async fn gather(all: &mut FuturesUnordered<impl Future<Output = ReplicaResult>>) -> ReplicaResult {
+async fn await_replicas(all: &mut FuturesUnordered<impl Future<Output = ReplicaResult>>) -> ReplicaResult {
     let mut least =
         Reached { held: WriteProgress { length: u64::MAX, synced: u64::MAX }, free_bytes: u64::MAX };
     while let Some(one) = all.next().await {

@@ -43,7 +43,7 @@ pub(crate) struct Context {
     /// Bytes of answers to reads that are not taken yet; each stream has its [`read_backpressure::StreamBudget`].
     pub read_bytes: Arc<AtomicUsize>,
     /// Set until a leader admits this daemon for the first time: it takes no appends meanwhile.
-    pub barred: Arc<AtomicBool>,
+    pub awaiting_admission: Arc<AtomicBool>,
     /// Turns true when the daemon stops: streams end.
     pub stopping: watch::Receiver<bool>,
 }
@@ -69,7 +69,7 @@ impl Context {
             forwarded_memory: Arc::new(Semaphore::new(APPEND_MEMORY)),
             fetch_memory: Arc::new(Semaphore::new(READ_MEMORY)),
             read_bytes: Arc::default(),
-            barred: Arc::default(),
+            awaiting_admission: Arc::default(),
             stopping,
         }
     }
@@ -126,7 +126,7 @@ impl RequestValidator {
     /// # Errors
     /// ERROR_VERSION, ERROR_BAD_TOKEN.
     fn check(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<()> {
-        self.judge(version, chunk, token).inspect_err(|error| {
+        self.validate(version, chunk, token).inspect_err(|error| {
             static REFUSED: LogRateLimit = LogRateLimit::new();
             if let Some(unsaid) = REFUSED.now() {
                 tracing::info!(%error, unsaid, "a request was refused");
@@ -134,7 +134,7 @@ impl RequestValidator {
         })
     }
 
-    fn judge(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<()> {
+    fn validate(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<()> {
         let ours = Versions::SUPPORTED;
         if !ours.contains(version) {
             let text = format!("this daemon speaks protocol version {ours}, the peer version {version}");

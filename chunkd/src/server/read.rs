@@ -39,7 +39,7 @@ pub(super) async fn serve(
         tokio::spawn(async move {
             let id = request.id;
             // Before the disk is read: a client that takes nothing gets nothing more.
-            let room = share.room(request.length as usize).await;
+            let permit = share.reserve(request.length as usize).await;
             let reply = context.read(&gate, request).await.unwrap_or_else(|error| {
                 if error.code == ErrorCode::ErrorCorrupt {
                     tracing::error!(%error, "damaged bytes were found on a read");
@@ -47,7 +47,7 @@ pub(super) async fn serve(
                 v1::ReadReply { failure: Some(error.into()), ..Default::default() }
             });
             // The client may have gone.
-            drop(replies.send((v1::ReadReply { id, ..reply }, room)).await);
+            drop(replies.send((v1::ReadReply { id, ..reply }, permit)).await);
             drop(slot);
         });
     }

@@ -26,30 +26,30 @@ pub(crate) struct StreamBudget {
     own: AtomicUsize,
     /// Requests reserve memory in order.
     turn: Mutex<()>,
-    less: Notify,
+    released: Notify,
 }
 
 impl StreamBudget {
     pub(super) fn new(all: &Arc<AtomicUsize>) -> Arc<Self> {
-        let (own, turn, less) = (AtomicUsize::new(0), Mutex::new(()), Notify::new());
-        Arc::new(Self { all: Arc::clone(all), own, turn, less })
+        let (own, turn, released) = (AtomicUsize::new(0), Mutex::new(()), Notify::new());
+        Arc::new(Self { all: Arc::clone(all), own, turn, released })
     }
 
     /// Waits for memory for the response to a read of `length` bytes.
-    pub(super) async fn room(self: &Arc<Self>, length: usize) -> ReplyPermit {
+    pub(super) async fn reserve(self: &Arc<Self>, length: usize) -> ReplyPermit {
         let bytes = length.min(READ_MAX) + SURPLUS;
         let _turn = self.turn.lock().await;
-        while !self.has_room(bytes) {
+        while !self.has_capacity(bytes) {
             // This stream has queued responses, or the reservation would have succeeded. It checks again when one is
             // taken.
-            self.less.notified().await;
+            self.released.notified().await;
         }
         self.own.fetch_add(bytes, Ordering::Relaxed);
         self.all.fetch_add(bytes, Ordering::Relaxed);
         ReplyPermit { share: Arc::clone(self), bytes }
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         let left = READ_MEMORY.saturating_sub(self.all.load(Ordering::Relaxed));
         self.own.load(Ordering::Relaxed) + bytes <= LONGEST.max(left / 8)
     }
@@ -65,7 +65,7 @@ impl Drop for ReplyPermit {
     fn drop(&mut self) {
         self.share.own.fetch_sub(self.bytes, Ordering::Relaxed);
         self.share.all.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.share.less.notify_one();
+        self.share.released.notify_one();
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) type Answers = Map<ReceiverStream<Answer>, fn(Answer) -> Result<v1::R
 
 /// The response stream for gRPC. Taking a response releases its memory.
 pub(super) fn answers(queue: mpsc::Receiver<Answer>) -> Answers {
-    let take: fn(Answer) -> Result<v1::ReadReply, Status> = |(reply, _room)| Ok(reply);
+    let take: fn(Answer) -> Result<v1::ReadReply, Status> = |(reply, _permit)| Ok(reply);
     ReceiverStream::new(queue).map(take)
 }
 
@@ -84,17 +84,17 @@ mod tests {
     use futures::FutureExt;
     use std::pin::pin;
 
-    /// Room for as many answers as a stream may have waiting.
+    /// Reserves as many responses as a stream may queue.
     fn fill(share: &Arc<StreamBudget>, length: usize) -> Vec<ReplyPermit> {
-        std::iter::from_fn(|| share.room(length).now_or_never()).collect()
+        std::iter::from_fn(|| share.reserve(length).now_or_never()).collect()
     }
 
     #[test]
-    fn who_takes_nothing_holds_up_nobody() {
+    fn stalled_streams_do_not_block_other_streams() {
         let all = Arc::new(AtomicUsize::new(0));
         let slow: Vec<_> = (0..1000).map(|_| fill(&StreamBudget::new(&all), READ_MAX)).collect();
         assert!(slow[0].len() > 16, "there is much for a few");
-        assert!(slow.iter().all(|rooms| !rooms.is_empty()));
+        assert!(slow.iter().all(|permits| !permits.is_empty()));
         assert!(all.load(Ordering::Relaxed) <= READ_MEMORY + slow.len() * LONGEST);
         let other = StreamBudget::new(&all);
         assert_eq!(fill(&other, READ_MAX).len(), 1);
@@ -104,13 +104,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_its_room_until_it_is_taken() {
+    fn a_response_holds_its_memory_until_it_is_taken() {
         let share = StreamBudget::new(&Arc::new(AtomicUsize::new(READ_MEMORY)));
         let (replies, queue) = mpsc::channel(1);
         let mut answers = answers(queue);
-        let room = share.room(READ_MAX).now_or_never().expect("one it may always have");
-        assert!(replies.try_send((v1::ReadReply::default(), room)).is_ok());
-        let mut next = pin!(share.room(READ_MAX));
+        let permit = share.reserve(READ_MAX).now_or_never().expect("one it may always have");
+        assert!(replies.try_send((v1::ReadReply::default(), permit)).is_ok());
+        let mut next = pin!(share.reserve(READ_MAX));
         assert!(next.as_mut().now_or_never().is_none());
         assert!(answers.next().now_or_never().flatten().is_some());
         assert!(next.now_or_never().is_some());

@@ -14,7 +14,7 @@ use dfs_proto::{ByteLen, ByteOffset, Epoch, FsResult, InodeNo};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::IoSlice;
 
-/// Zeroes that a small append writes behind itself. An fdatasync of bytes that lengthen a file or get their first blocks
+/// Zeroes that a small append writes after its record. An fdatasync of bytes that lengthen a file or get their first blocks
 /// waits for the file system's journal; of bytes written over blocks that are there it does not (docs/PERFORMANCE.md).
 static AHEAD: [u8; 256 << 10] = [0; 256 << 10];
 /// Appends up to this many bytes get zeroes ahead of the next ones. Longer ones come in streams, where an fdatasync
@@ -64,7 +64,7 @@ impl Chunk {
                 self.write_plan(&mut plan, &mut results);
                 state = self.snapshot();
             }
-            let result = self.judge(&mut state, record);
+            let result = self.validate(&mut state, record);
             if result.is_ok() && is_new {
                 plan.push(self.plan(&mut state, record));
             }
@@ -75,7 +75,7 @@ impl Chunk {
     }
 
     /// Decides on a record: the length after it when it may be written or is here already.
-    fn judge(&self, state: &mut ChunkState, record: &NewRecord) -> FsResult<u64> {
+    fn validate(&self, state: &mut ChunkState, record: &NewRecord) -> FsResult<u64> {
         let (offset, length) = (record.offset.get(), record.payload.len() as u64);
         let end = offset
             .checked_add(length)
@@ -127,12 +127,12 @@ impl Chunk {
             let text = format_args!("{end} bytes are beyond its capacity of {capacity}");
             return Err(self.error(ErrorCode::ErrorRange, text));
         }
-        self.make_room(state, record, length)?;
+        self.reserve_space(state, record, length)?;
         Ok(end)
     }
 
-    /// Room for a record, and a place for the file when it is the first one.
-    fn make_room(&self, state: &mut ChunkState, record: &NewRecord, length: u64) -> FsResult<()> {
+    /// Reserves space for a record. The first record also creates the file.
+    fn reserve_space(&self, state: &mut ChunkState, record: &NewRecord, length: u64) -> FsResult<()> {
         let bytes = length + (RECORD_HEADER_MAX + FILE_HEADER) as u64;
         if state.phase == Phase::Absent {
             return self.create(state, record.epoch, record.capacity, Some(bytes));
@@ -240,7 +240,7 @@ impl Chunk {
                 dir.account(end - state.file_bytes, 0);
                 // The disk begins now; the fdatasync that comes waits for less.
                 let stream = if bytes > SMALL { at..at + bytes } else { 0..0 };
-                durable::pass_by(&*file, path, &stream);
+                durable::stream_through_cache(&*file, path, &stream);
                 let mut state = lock(&self.state);
                 state.file_bytes = end;
                 if !stream.is_empty() {
@@ -278,11 +278,11 @@ impl Chunk {
     /// The zeroes to write after `bytes` at `at`. None while earlier ones remain, if little data is expected, or if the
     /// disk is low on space.
     fn zeroes_after(&self, state: &ChunkState, dir: &DataDir, at: u64, bytes: u64) -> &'static [u8] {
-        let room = state.capacity.get().saturating_sub(state.length + bytes);
-        if bytes > SMALL || at + bytes <= state.file_bytes || room < SMALL {
+        let remaining = state.capacity.get().saturating_sub(state.length + bytes);
+        if bytes > SMALL || at + bytes <= state.file_bytes || remaining < SMALL {
             return &[];
         }
-        let length = AHEAD.len().min(usize::try_from(room).unwrap_or(usize::MAX));
+        let length = AHEAD.len().min(usize::try_from(remaining).unwrap_or(usize::MAX));
         match self.shared.dirs.admit(dir, bytes + length as u64) {
             Ok(()) => &AHEAD[..length],
             Err(_) => &[],
@@ -295,12 +295,12 @@ impl Chunk {
         state: &mut ChunkState,
         epoch: Epoch,
         capacity: ByteLen,
-        room_bytes: Option<u64>,
+        required_bytes: Option<u64>,
     ) -> FsResult<()> {
         let disk = &*self.shared.env.disk;
         loop {
             let dir = self.shared.dirs.place()?;
-            if let Some(bytes) = room_bytes {
+            if let Some(bytes) = required_bytes {
                 self.shared.dirs.admit(&dir, bytes)?;
             }
             let call = dir.changes.begin();

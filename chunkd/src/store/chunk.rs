@@ -53,7 +53,7 @@ pub struct Chunk {
     pub(super) state: Mutex<ChunkState>,
     /// Every data record while the chunk is not sealed; empty afterwards. Locked after `state`.
     pub(super) index: Mutex<Vec<Entry>>,
-    /// Held from an fdatasync until what it said is noted: the kernel tells of an error once, to whichever comes first.
+    /// Held from an fdatasync until its result is recorded: the kernel reports an error only to the first caller.
     pub(super) syncing: Mutex<()>,
     /// Held from the unlink or replacement of the chunk's file until `state` reflects it. Readers only wait for it: they never
     /// hold it across I/O.
@@ -61,7 +61,7 @@ pub struct Chunk {
     /// Lock order: the store's map, `jobs`, `syncs`, `syncing`, `unlinking`, `state`, `index`.
     pub(super) jobs: Mutex<Jobs>,
     pub(super) syncs: Mutex<durable::GroupSync>,
-    /// Counts what got done, so that those who wait can tell slow from stuck.
+    /// Counts completed work, so that waiters can distinguish a slow disk from a stalled one.
     pub progress: AtomicU64,
 }
 
@@ -83,14 +83,14 @@ pub(super) struct ChunkState {
     /// Where long appends lie in the file that no fdatasync has covered: the system need not keep them in memory after it.
     pub(super) streamed: Range<u64>,
     pub(super) digest: u32,
-    /// Tells a file from one that was made again under the same name.
+    /// Distinguishes a file from one recreated under the same name.
     pub(super) generation: u64,
     /// No more appends: a write or an fdatasync failed.
     pub(super) broken: Option<FsError>,
     /// No more syncs either: an fdatasync failed, nobody knows what is on disk.
     pub(super) sync_failed: bool,
     /// Damage was found in it since the start.
-    pub(super) rotten: bool,
+    pub(super) corruption_found: bool,
 }
 
 impl Chunk {
@@ -112,7 +112,7 @@ impl Chunk {
             generation: shared.next_generation(),
             broken: None,
             sync_failed: false,
-            rotten: false,
+            corruption_found: false,
         };
         Self {
             id,
@@ -177,7 +177,7 @@ impl Chunk {
         let hangs = dir.is_some_and(|dir| dir.hangs());
         let damaged = state.phase == Phase::Damaged { proven: true }
             || state.sync_failed
-            || state.rotten
+            || state.corruption_found
             || dir.is_some_and(|dir| dir.has_failed());
         (state.phase != Phase::Absent).then(|| v1::ChunkFound {
             chunk: self.id.get(),
@@ -268,7 +268,7 @@ impl Chunk {
     /// # Errors
     /// When the disk fails now, or failed an earlier sync of this chunk.
     pub fn sync(&self) -> FsResult<WriteProgress> {
-        let _alone = lock(&self.syncing);
+        let _sync_guard = lock(&self.syncing);
         let state = self.snapshot();
         self.check_synced(&state)?;
         let Some((dir, path)) = &state.place else {
@@ -278,7 +278,7 @@ impl Chunk {
         let file = self.open(&state)?;
         match durable::sync_file(&*self.shared.env.disk, &*file, path, state.name_synced) {
             Ok(()) => {
-                durable::pass_by(&*file, path, &state.streamed);
+                durable::stream_through_cache(&*file, path, &state.streamed);
                 let mut now = lock(&self.state);
                 if now.generation != state.generation {
                     return Err(self.error(ErrorCode::ErrorNoChunk, "it was deleted meanwhile"));
@@ -306,7 +306,7 @@ impl Chunk {
 
     /// Reads the chunk, and notes damage that is found. A failed read is repeated if the chunk was deleted, replaced by a copy or
     /// cut by a seal meanwhile.
-    pub(super) fn noting<T>(&self, read: impl Fn() -> FsResult<T>) -> FsResult<T> {
+    pub(super) fn checked_read<T>(&self, read: impl Fn() -> FsResult<T>) -> FsResult<T> {
         loop {
             let (generation, length) = {
                 let state = lock(&self.state);
@@ -321,7 +321,7 @@ impl Chunk {
             if error.code != ErrorCode::ErrorCorrupt {
                 return result;
             }
-            if !std::mem::replace(&mut state.rotten, true) {
+            if !std::mem::replace(&mut state.corruption_found, true) {
                 drop(state);
                 self.shared.note(self.id);
             }

@@ -45,7 +45,7 @@ impl Chunk {
             self.refuse_if_elsewhere()?;
             self.create(&mut state, epoch, ByteLen(0), None)?;
         } else if epoch > state.epoch || lock(&self.shared.spares).contains_key(&self.id) {
-            // What is refused already may stand in another file alone, whose disk may be away at the next start.
+            // An existing fence may be recorded only in another file, whose disk may be missing at the next start.
             let record = self.mark(&state, RecordKind::Epoch, epoch).encode();
             self.write(&[IoSlice::new(&record)], state.position, false)?;
             let mut now = lock(&self.state);
@@ -137,7 +137,7 @@ impl Chunk {
     }
 
     /// Cuts whole records beyond `length`, durably. The epoch goes into the file header before, because an Epoch record
-    /// behind the cut is cut too.
+    /// after the cut is cut too.
     fn cut(&self, state: &mut ChunkState, file: &dyn DiskFile, epoch: Epoch, length: u64) -> FsResult<()> {
         let mut index = lock(&self.index).clone();
         index.truncate(index.partition_point(|entry| entry.end() <= length));
@@ -207,7 +207,7 @@ impl Chunk {
             cluster: self.shared.cluster,
             sealed: true,
         };
-        let _alone = lock(&self.syncing);
+        let _sync_guard = lock(&self.syncing);
         let _call = dir.changes.begin();
         self.check_synced(&self.snapshot())?;
         let end = match recovery::write_footer(&**file, &header, epoch, at, &index, sum) {
@@ -228,7 +228,7 @@ impl Chunk {
         (now.phase, now.epoch, now.file) = (Phase::Sealed, epoch, None);
         (now.position, now.file_bytes, now.synced) = (end, end, now.length);
         now.broken = None;
-        if now.rotten {
+        if now.corruption_found {
             // Of a chunk that is not sealed nobody takes note.
             drop(now);
             self.shared.note(self.id);

@@ -21,7 +21,7 @@ pub struct DataDir {
     pub path: PathBuf,
     /// Bytes of all chunk files here.
     used_bytes: AtomicU64,
-    room: Mutex<SpaceEstimate>,
+    estimate: Mutex<SpaceEstimate>,
     /// A start has not seen all of its files yet.
     unread: AtomicBool,
     /// Apart, as reads may be answered from memory while nothing can be written.
@@ -30,7 +30,7 @@ pub struct DataDir {
     /// Bounds the fdatasyncs that run at once.
     pub syncs: Arc<Semaphore>,
     /// Held while the file system is queried for free space.
-    pub asking: Arc<Semaphore>,
+    pub space_query: Arc<Semaphore>,
 }
 
 #[derive(Clone, Default)]
@@ -64,16 +64,16 @@ pub struct Totals {
 impl DataDir {
     #[must_use]
     pub fn new(path: PathBuf, failed: Option<String>) -> Arc<Self> {
-        let room = Mutex::new(SpaceEstimate { failed, ..SpaceEstimate::default() });
+        let estimate = Mutex::new(SpaceEstimate { failed, ..SpaceEstimate::default() });
         Arc::new(Self {
             path,
             used_bytes: AtomicU64::new(0),
-            room,
+            estimate,
             unread: AtomicBool::new(false),
             reads: DiskWatchdog::default(),
             changes: DiskWatchdog::default(),
             syncs: Arc::new(Semaphore::new(SYNCS_AT_ONCE)),
-            asking: Arc::new(Semaphore::new(1)),
+            space_query: Arc::new(Semaphore::new(1)),
         })
     }
 
@@ -86,13 +86,13 @@ impl DataDir {
     /// Its disk answered with an error, or not at all when the daemon started.
     #[must_use]
     pub fn has_failed(&self) -> bool {
-        lock(&self.room).failed.is_some()
+        lock(&self.estimate).failed.is_some()
     }
 
     /// Why this directory is out of use, if it is. One whose disk hangs is used again when that goes on.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        let failed = lock(&self.room).failed.clone();
+        let failed = lock(&self.estimate).failed.clone();
         failed.or_else(|| self.hangs().then(|| format!("its disk has made no progress for {HUNG:?}")))
     }
 
@@ -110,11 +110,11 @@ impl DataDir {
     /// Nothing that is asked of its disk can be waited for.
     #[must_use]
     pub fn hangs(&self) -> bool {
-        self.still_for() >= HUNG
+        self.stalled_for() >= HUNG
     }
 
-    fn still_for(&self) -> Duration {
-        self.changes.still_for().max(self.reads.still_for())
+    fn stalled_for(&self) -> Duration {
+        self.changes.stalled_for().max(self.reads.stalled_for())
     }
 
     /// Excludes the directory from new chunks after a disk error. A full disk does not count: the write is refused, and
@@ -124,10 +124,10 @@ impl DataDir {
             tracing::warn!(dir = %self.path.display(), %error, "the disk of this data directory is full");
             return;
         }
-        let mut room = lock(&self.room);
-        if room.failed.is_none() {
+        let mut estimate = lock(&self.estimate);
+        if estimate.failed.is_none() {
             tracing::error!(dir = %self.path.display(), %error, "this data directory has failed and takes no new chunks");
-            room.failed = Some(error.to_string());
+            estimate.failed = Some(error.to_string());
         }
     }
 
@@ -135,8 +135,8 @@ impl DataDir {
     pub fn account(&self, grown: u64, shrunk: u64) {
         self.used_bytes.fetch_add(grown, Ordering::Relaxed);
         self.used_bytes.fetch_sub(shrunk, Ordering::Relaxed);
-        let mut room = lock(&self.room);
-        room.free_bytes = room.free_bytes.saturating_sub(grown).saturating_add(shrunk);
+        let mut estimate = lock(&self.estimate);
+        estimate.free_bytes = estimate.free_bytes.saturating_sub(grown).saturating_add(shrunk);
     }
 
     fn used_bytes(&self) -> u64 {
@@ -168,11 +168,11 @@ impl Dirs {
     }
 
     /// Queries a file system's free space. Blocks.
-    pub fn ask_room(&self, dir: &DataDir) {
+    pub fn refresh_space(&self, dir: &DataDir) {
         match self.env.disk.space(&dir.path) {
             Ok(space) => {
-                let mut room = lock(&dir.room);
-                (room.total_bytes, room.free_bytes) = (space.total_bytes, space.free_bytes);
+                let mut estimate = lock(&dir.estimate);
+                (estimate.total_bytes, estimate.free_bytes) = (space.total_bytes, space.free_bytes);
             }
             Err(error) => dir.fail(&FsError::from(error).during("space")),
         }
@@ -197,7 +197,7 @@ impl Dirs {
     pub fn late(&self) -> Vec<Arc<DataDir>> {
         let good = self.all.iter().filter(|dir| !dir.has_failed()).cloned();
         let (unread, known): (Vec<_>, Vec<_>) = good.partition(|dir| dir.is_unread());
-        let moves = |dir: &Arc<DataDir>| dir.still_for() < self.patience;
+        let moves = |dir: &Arc<DataDir>| dir.stalled_for() < self.patience;
         if known.is_empty() || unread.iter().any(moves) { Vec::new() } else { unread }
     }
 
@@ -210,7 +210,7 @@ impl Dirs {
         self.all
             .iter()
             .filter(|dir| dir.failure().is_none() && !dir.is_unread())
-            .max_by_key(|dir| (dir.still_for() < self.patience, lock(&dir.room).free_bytes))
+            .max_by_key(|dir| (dir.stalled_for() < self.patience, lock(&dir.estimate).free_bytes))
             .cloned()
             .ok_or_else(|| FsError::new(ErrorCode::ErrorIo, "every data directory has failed"))
     }
@@ -226,7 +226,7 @@ impl Dirs {
             let text = format!("the daemon's capacity of {capacity} bytes is used up");
             return Err(FsError::new(ErrorCode::ErrorNoSpace, text));
         }
-        if lock(&dir.room).free_bytes < self.reserve_bytes.saturating_add(bytes) {
+        if lock(&dir.estimate).free_bytes < self.reserve_bytes.saturating_add(bytes) {
             let text = format!("{} has less than its reserve free", dir.path.display());
             return Err(FsError::new(ErrorCode::ErrorNoSpace, text));
         }
@@ -242,10 +242,10 @@ impl Dirs {
     pub fn totals(&self) -> Totals {
         let mut totals = Totals { used_bytes: self.used_bytes(), ..Totals::default() };
         for dir in &self.all {
-            let room = lock(&dir.room);
-            if room.failed.is_none() && !dir.hangs() && !dir.is_unread() {
-                totals.total_bytes += room.total_bytes;
-                totals.free_bytes += room.free_bytes.saturating_sub(self.reserve_bytes);
+            let estimate = lock(&dir.estimate);
+            if estimate.failed.is_none() && !dir.hangs() && !dir.is_unread() {
+                totals.total_bytes += estimate.total_bytes;
+                totals.free_bytes += estimate.free_bytes.saturating_sub(self.reserve_bytes);
             }
         }
         if let Some(capacity) = self.capacity_bytes {
@@ -261,12 +261,12 @@ impl Dirs {
         self.all
             .iter()
             .map(|dir| {
-                let room = lock(&dir.room);
+                let estimate = lock(&dir.estimate);
                 v1::DirState {
                     path: dir.path.display().to_string(),
-                    total_bytes: room.total_bytes,
-                    free_bytes: room.free_bytes.saturating_sub(self.reserve_bytes),
-                    failed: room.failed.is_some() || dir.hangs(),
+                    total_bytes: estimate.total_bytes,
+                    free_bytes: estimate.free_bytes.saturating_sub(self.reserve_bytes),
+                    failed: estimate.failed.is_some() || dir.hangs(),
                 }
             })
             .collect()
@@ -280,21 +280,21 @@ mod tests {
     fn dirs(capacity: Option<u64>) -> Dirs {
         let all = vec![DataDir::new("/a".into(), None), DataDir::new("/b".into(), None)];
         for (dir, free) in all.iter().zip([1000, 2000]) {
-            *lock(&dir.room) = SpaceEstimate { total_bytes: 5000, free_bytes: free, failed: None };
+            *lock(&dir.estimate) = SpaceEstimate { total_bytes: 5000, free_bytes: free, failed: None };
         }
         Dirs::new(Env::real(), all, capacity, 100)
     }
 
     #[test]
-    fn new_chunks_go_where_most_room_is_and_never_to_a_failed_directory() {
+    fn new_chunks_go_to_the_healthy_directory_with_most_free_space() {
         let dirs = dirs(None);
-        assert_eq!(dirs.place().expect("room").path, Path::new("/b"));
+        assert_eq!(dirs.place().expect("free space").path, Path::new("/b"));
         dirs.all[1].account(1500, 0);
-        assert_eq!(dirs.place().expect("room").path, Path::new("/a"));
+        assert_eq!(dirs.place().expect("free space").path, Path::new("/a"));
         dirs.all[0].fail(&ErrorCode::ErrorNoSpace.into());
         assert_eq!(dirs.place().expect("full is not broken").path, Path::new("/a"));
         dirs.all[0].fail(&ErrorCode::ErrorIo.into());
-        assert_eq!(dirs.place().expect("room").path, Path::new("/b"));
+        assert_eq!(dirs.place().expect("free space").path, Path::new("/b"));
         dirs.all[1].fail(&ErrorCode::ErrorIo.into());
         assert!(dirs.place().is_err());
         assert!(dirs.report().iter().all(|dir| dir.failed));

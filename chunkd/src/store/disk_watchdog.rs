@@ -54,8 +54,8 @@ impl DiskWatchdog {
         Call(self)
     }
 
-    /// Something came of a call that is still under way.
-    pub fn goes_on(&self) {
+    /// Records progress of a call that is still running.
+    pub fn record_progress(&self) {
         lock(&self.calls).since = Some(Instant::now());
     }
 
@@ -65,7 +65,7 @@ impl DiskWatchdog {
     }
 
     /// For how long nothing has ended although something is under way.
-    pub fn still_for(&self) -> Duration {
+    pub fn stalled_for(&self) -> Duration {
         let calls = lock(&self.calls);
         let since = calls.since.filter(|_| calls.under_way > 0);
         since.map_or(Duration::ZERO, |since| since.elapsed())
@@ -90,16 +90,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_stands_still_only_while_something_is_under_way_and_nothing_ends() {
+    fn a_disk_is_stalled_only_while_calls_are_pending_without_progress() {
         let (pace, long) = (DiskWatchdog::default(), Duration::from_millis(20));
-        assert!(pace.is_idle() && pace.still_for().is_zero());
+        assert!(pace.is_idle() && pace.stalled_for().is_zero());
         let (hanging, quick) = (pace.begin(), pace.begin());
         std::thread::sleep(long);
-        assert!(pace.still_for() >= long);
+        assert!(pace.stalled_for() >= long);
         drop(quick);
         assert!(!pace.is_idle());
         drop(hanging);
         std::thread::sleep(long);
-        assert!(pace.is_idle() && pace.still_for().is_zero());
+        assert!(pace.is_idle() && pace.stalled_for().is_zero());
     }
 }

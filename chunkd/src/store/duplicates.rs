@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Bytes a second that are verified so that other files of the same chunks can go.
 const BANDWIDTH: u64 = 64 << 20;
 /// The pause after which those are looked at again that had to stay.
-const REST: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Chunk {
     /// Which of two files of a chunk is used: the greater one.
@@ -41,8 +41,8 @@ impl Chunk {
     /// Takes in another file of this chunk, which is used if it is the better one.
     pub(super) fn take_in(&self, other: Arc<Self>) -> CommandOutcome {
         if self.phase() == Phase::Absent || other.rank() > self.rank() {
-            // No sync of one file may tell of the other.
-            let _alone = lock(&self.syncing);
+            // A sync of one file must not be credited to the other.
+            let _sync_guard = lock(&self.syncing);
             let (mut here, mut there) = (lock(&self.state), lock(&other.state));
             std::mem::swap(&mut *here, &mut *there);
             std::mem::swap(&mut *lock(&self.index), &mut *lock(&other.index));
@@ -82,25 +82,25 @@ impl Chunk {
         });
         let is_same = |state: &ChunkState| (state.length, state.digest) == (used.length, used.digest);
         if used.phase != Phase::Absent {
-            let needless = |spare: &Arc<Self>| {
+            let is_redundant = |spare: &Arc<Self>| {
                 let state = spare.snapshot();
                 state.phase != Phase::Sealed || is_same(&state)
             };
             let has_failed = used.place.as_ref().is_some_and(|(dir, _)| dir.failure().is_some());
-            if used.phase != Phase::Sealed || has_failed || !spares.iter().any(needless) {
+            if used.phase != Phase::Sealed || has_failed || !spares.iter().any(is_redundant) {
                 return Ok(self.settled());
             }
             // What a start found may be in the machine's memory only.
             self.sync()?;
-            if let Err(error) = self.noting(|| self.verify()) {
+            if let Err(error) = self.checked_read(|| self.verify()) {
                 let is_good = |spare: &&Arc<Self>| spare.phase() == Phase::Sealed && spare.verify().is_ok();
                 let good = spares.iter().filter(|spare| is_same(&spare.snapshot())).find(is_good);
                 let Some(good) = good.filter(|_| error.code == ErrorCode::ErrorCorrupt) else {
                     return Err(error);
                 };
                 tracing::warn!(chunk = %self.id, %error, "switching to a duplicate file of this chunk");
-                // No sync of one file may tell of the other.
-                let _alone = lock(&self.syncing);
+                // A sync of one file must not be credited to the other.
+                let _sync_guard = lock(&self.syncing);
                 std::mem::swap(&mut *lock(&self.state), &mut *lock(&good.state));
                 self.shared.note(self.id);
                 return Ok(self.settled());
@@ -109,8 +109,8 @@ impl Chunk {
         while let Some(at) = spares.iter().position(|spare| {
             let state = spare.snapshot();
             // One whose disk stands still has to wait, and nobody for it.
-            let stands_still = |dir: Arc<DataDir>| dir.changes.still_for() >= self.shared.dirs.patience;
-            if spare.dir().is_some_and(stands_still) {
+            let is_stalled = |dir: Arc<DataDir>| dir.changes.stalled_for() >= self.shared.dirs.patience;
+            if spare.dir().is_some_and(is_stalled) {
                 return false;
             }
             used.phase == Phase::Absent || state.phase != Phase::Sealed || is_same(&state)
@@ -140,7 +140,7 @@ impl Store {
                 };
                 tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / BANDWIDTH as f64)).await;
             }
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }

@@ -32,7 +32,7 @@ pub struct WriteProgress {
 /// ```text
 ///   idle ── ask ──► running ── done, nobody waits ──► idle
 ///                     │  ▲
-///                     └──┘ done, somebody came meanwhile: once more
+///                     └──┘ done, with new requests: sync again
 /// ```
 #[derive(Default)]
 pub struct GroupSync {
@@ -41,7 +41,7 @@ pub struct GroupSync {
 }
 
 impl GroupSync {
-    /// Somebody wants everything below `upto` on disk. True: the caller must start running.
+    /// Requests a sync of everything below `upto`. True: the caller must run the sync.
     pub fn ask(&mut self, upto: u64, done: oneshot::Sender<FsResult<WriteProgress>>) -> bool {
         self.waiting.push((upto, done));
         !std::mem::replace(&mut self.running, true)
@@ -94,7 +94,7 @@ pub fn sync_file(disk: &dyn Disk, file: &dyn DiskFile, path: &Path, name_is_sync
 
 /// Streams large appends through the page cache. Starts write-back of dirty data, which shortens the next fdatasync,
 /// and evicts clean data, so that appends reuse memory instead of allocating more.
-pub fn pass_by(file: &dyn DiskFile, path: &Path, written: &Range<u64>) {
+pub fn stream_through_cache(file: &dyn DiskFile, path: &Path, written: &Range<u64>) {
     if written.is_empty() {
         return;
     }
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_sync_serves_all_who_asked_before_it_began() {
+    fn one_sync_serves_all_earlier_requests() {
         let mut syncs = GroupSync::default();
         let (first, mut first_done) = oneshot::channel();
         let (second, mut second_done) = oneshot::channel();
@@ -222,7 +222,7 @@ mod tests {
         let (first, mut first_done) = oneshot::channel();
         let (late, mut late_done) = oneshot::channel();
         assert!(syncs.ask(40, first));
-        // Written and asked for between the end of the fdatasync and its being told.
+        // A write and a sync request arrive after the fdatasync ends, but before its result is published.
         assert!(!syncs.ask(50, late));
         assert!(syncs.ended(&Ok(WriteProgress { length: 40, synced: 40 }), 50));
         assert!(first_done.try_recv().expect("answered").is_ok());
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_fails_all_who_wait() {
+    fn a_failed_sync_fails_all_waiters() {
         let mut syncs = GroupSync::default();
         let (done, mut answer) = oneshot::channel();
         assert!(syncs.ask(10, done));

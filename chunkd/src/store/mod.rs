@@ -43,8 +43,8 @@ use tokio::time::Instant;
 /// when it may choose among them.
 const SCANS: u8 = 8;
 
-/// How often it is looked whether a chunk has been found.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often a request checks whether the scan has found its chunk.
+const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The state that all chunks of a store share.
 pub struct StoreContext {
@@ -53,10 +53,10 @@ pub struct StoreContext {
     cluster: [u8; 16],
     pub(crate) dirs: Dirs,
     cache: cache::Cache,
-    /// Tells files of one chunk apart.
+    /// Distinguishes the files of one chunk.
     generations: AtomicU64,
-    /// The chunks of which damage was found, or that the master should hear of for another reason: for the next report.
-    noted: Mutex<BTreeSet<ChunkId>>,
+    /// Chunks for the next report to the master, such as those found corrupt.
+    unreported: Mutex<BTreeSet<ChunkId>>,
     found: Notify,
     /// The chunks of which a copy is being made.
     drafts: Mutex<HashSet<ChunkId>>,
@@ -93,7 +93,7 @@ impl Store {
             dirs,
             cache: cache::Cache::default(),
             generations: AtomicU64::new(0),
-            noted: Mutex::default(),
+            unreported: Mutex::default(),
             found: Notify::new(),
             drafts: Mutex::default(),
             spares: Mutex::default(),
@@ -114,7 +114,7 @@ impl Store {
         store
     }
 
-    /// Looks at the files of all directories. As soon as one can be served, disks that get nothing done are left behind.
+    /// Scans all directories. Once one can be served, the start does not wait for stalled disks.
     async fn read_dirs(&self) {
         let good = self.0.dirs.all.iter().filter(|dir| dir.failure().is_none());
         let reads: Vec<_> = good.map(|dir| Arc::clone(&self.0).read_dir(Arc::clone(dir))).collect();
@@ -137,11 +137,11 @@ impl Store {
     /// responds.
     pub async fn refresh(&self) {
         let asked = self.0.dirs.all.iter().filter_map(|dir| {
-            let alone = Arc::clone(&dir.asking).try_acquire_owned().ok()?;
+            let permit = Arc::clone(&dir.space_query).try_acquire_owned().ok()?;
             let (shared, dir, env) = (Arc::clone(&self.0), Arc::clone(dir), self.0.env.clone());
             let ask = move || {
-                shared.dirs.ask_room(&dir);
-                drop(alone);
+                shared.dirs.refresh_space(&dir);
+                drop(permit);
                 Ok(())
             };
             Some(async move { env.blocking(ask).await })
@@ -163,8 +163,8 @@ impl Store {
         self.0.dirs.patience
     }
 
-    /// Waits for what was asked of a chunk's disk, or of `dir`, as long as that gets anything done.
-    async fn patiently<T>(
+    /// Waits for a request to a chunk's disk, or to `dir`, as long as that disk makes progress.
+    async fn await_unless_stalled<T>(
         &self,
         id: ChunkId,
         dir: Option<Arc<DataDir>>,
@@ -180,8 +180,8 @@ impl Store {
             // A file that is not there yet may be made in any of them.
             let concerned = |dir: &&Arc<DataDir>| here.as_ref().is_none_or(|here| Arc::ptr_eq(here, dir));
             let mut dirs = self.0.dirs.all.iter().filter(concerned);
-            if dirs.any(|dir| pace(dir).still_for() >= self.patience()) {
-                return Err(self.in_vain(id, here.as_ref()));
+            if dirs.any(|dir| pace(dir).stalled_for() >= self.patience()) {
+                return Err(self.stalled_error(id, here.as_ref()));
             }
         }
     }
@@ -193,10 +193,10 @@ impl Store {
     /// The error for those who waited for a chunk's disk in vain.
     #[must_use]
     pub fn no_progress(&self, id: ChunkId) -> FsError {
-        self.in_vain(id, self.dir_of(id).as_ref())
+        self.stalled_error(id, self.dir_of(id).as_ref())
     }
 
-    fn in_vain(&self, id: ChunkId, dir: Option<&Arc<DataDir>>) -> FsError {
+    fn stalled_error(&self, id: ChunkId, dir: Option<&Arc<DataDir>>) -> FsError {
         let place = dir.map_or_else(String::new, |dir| format!(" of {}", dir.path.display()));
         let text = format!("chunk {id}: the disk{place} made no progress within {:?}", self.patience());
         // One that hangs for good has failed: the master then has the replica made elsewhere.
@@ -220,13 +220,13 @@ impl Store {
             let reader = Arc::clone(&chunk);
             let reading = self.0.env.blocking(move || {
                 let call = dir.as_ref().map(|dir| dir.reads.begin());
-                let result = reader.noting(|| read(&reader));
+                let result = reader.checked_read(|| read(&reader));
                 drop((call, slot));
                 Ok(result)
             });
             reading.await.unwrap_or_else(|error| Err(error.into()))
         };
-        self.patiently(id, None, |dir| &dir.reads, work).await
+        self.await_unless_stalled(id, None, |dir| &dir.reads, work).await
     }
 
     fn known(&self, id: ChunkId) -> Option<Arc<Chunk>> {
@@ -235,7 +235,7 @@ impl Store {
 
     fn existing(&self, id: ChunkId) -> FsResult<Arc<Chunk>> {
         self.known(id).ok_or_else(|| match self.0.dirs.unread() {
-            Some(dir) => self.in_vain(id, Some(&dir)),
+            Some(dir) => self.stalled_error(id, Some(&dir)),
             None => {
                 let text = format!("chunk {id}: there is no such chunk here");
                 FsError::new(ErrorCode::ErrorNoChunk, text)
@@ -250,9 +250,9 @@ impl Store {
             && let Some(dir) = self.0.dirs.unread()
         {
             if Instant::now() >= end {
-                return Err(self.in_vain(id, Some(&dir)));
+                return Err(self.stalled_error(id, Some(&dir)));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(SCAN_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -270,7 +270,7 @@ impl Store {
         async move { answer.await.unwrap_or_else(|_| Err(unanswered(id))) }
     }
 
-    /// How much has been done on a chunk: it changes while somebody who waits is not stuck.
+    /// A chunk's progress counter, which advances unless its disk is stalled.
     #[must_use]
     pub fn progress(&self, id: ChunkId) -> u64 {
         self.known(id).map_or(0, |chunk| chunk.progress.load(Ordering::Relaxed))
@@ -289,7 +289,7 @@ impl Store {
         let (done, answer) = oneshot::channel();
         self.0.submit(id, Job::Order { order, done });
         let answer = async { answer.await.unwrap_or_else(|_| Err(unanswered(id))) };
-        self.patiently(id, dir, |dir| &dir.changes, answer).await
+        self.await_unless_stalled(id, dir, |dir| &dir.changes, answer).await
     }
 
     /// Reads whole units that cover a range.
@@ -323,17 +323,17 @@ impl Store {
         self.0.env.blocking(move || Ok(shared.draft(id, epoch, capacity, length))).await?
     }
 
-    /// The master should hear how this chunk's replica is.
+    /// Queues a report of this chunk's replica for the master.
     pub fn note(&self, id: ChunkId) {
         self.0.note(id);
     }
 
-    /// Waits until there are replicas of which the master should hear, and answers which.
-    pub async fn noted(&self) -> Vec<v1::ChunkFound> {
+    /// Waits for queued replica reports and returns them.
+    pub async fn next_reports(&self) -> Vec<v1::ChunkFound> {
         loop {
-            let noted = std::mem::take(&mut *lock(&self.0.noted));
-            if !noted.is_empty() {
-                return noted.into_iter().filter_map(|id| self.found(id)).collect();
+            let chunks = std::mem::take(&mut *lock(&self.0.unreported));
+            if !chunks.is_empty() {
+                return chunks.into_iter().filter_map(|id| self.found(id)).collect();
             }
             self.0.found.notified().await;
         }
@@ -355,7 +355,7 @@ impl Store {
     #[must_use]
     pub fn files(&self) -> v1::Files {
         let good = self.0.dirs.all.iter().filter(|dir| dir.failure().is_none());
-        // A relative path means something to this process alone.
+        // A relative path is valid only in this process.
         let paths = good.filter_map(|dir| std::path::absolute(&dir.path).ok());
         v1::Files {
             machine: self.0.env.disk.machine(),
@@ -377,7 +377,7 @@ impl Store {
 
     /// Whether background work should be throttled: clients were served recently, and there is enough free space.
     #[must_use]
-    pub fn gives_way(&self) -> bool {
+    pub fn should_throttle(&self) -> bool {
         let lately = Duration::from_millis(SERVED_LATELY_MS);
         let space = self.0.dirs.totals();
         lock(&self.0.served).is_some_and(|served| served.elapsed() < lately)
@@ -425,7 +425,7 @@ impl StoreContext {
     }
 
     fn note(&self, id: ChunkId) {
-        lock(&self.noted).insert(id);
+        lock(&self.unreported).insert(id);
         self.found.notify_one();
     }
 
@@ -466,8 +466,9 @@ impl StoreContext {
                     tracing::warn!(path = %path.display(), "not a chunk file; ignored");
                     continue;
                 };
-                let goes_on = || dir.reads.goes_on();
-                let opened = recovery::open_telling(&*self.env.disk, &path, id, self.cluster, &goes_on);
+                let on_progress = || dir.reads.record_progress();
+                let opened =
+                    recovery::open_with_progress(&*self.env.disk, &path, id, self.cluster, &on_progress);
                 drop(call);
                 match opened {
                     Ok(Opened::Chunk(found)) => self.add_found(dir, id, found),

@@ -199,7 +199,7 @@ impl Chunk {
                         tokio::spawn(Arc::clone(self).run_syncs());
                     }
                 }
-                Ok(_) if sync && self.held().synced < end => self.ask_sync(end, done),
+                Ok(_) if sync && self.held().synced < end => self.request_sync(end, done),
                 // The caller may have been cancelled.
                 Ok(length) => drop(done.send(Ok(WriteProgress { length, synced: self.held().synced }))),
                 Err(error) => drop(done.send(Err(error))),
@@ -212,7 +212,7 @@ impl Chunk {
     }
 
     /// Answers `done` when everything below `upto` is on disk.
-    fn ask_sync(self: &Arc<Self>, upto: u64, done: ProgressSender) {
+    fn request_sync(self: &Arc<Self>, upto: u64, done: ProgressSender) {
         if lock(&self.syncs).ask(upto, done) {
             tokio::spawn(Arc::clone(self).run_syncs());
         }

@@ -63,7 +63,7 @@ pub enum Opened {
     Chunk(Found),
     /// The file was being created when the power went: nothing was ever in it. It has been removed.
     Nothing,
-    /// Not a chunk file of this name, cluster and format; left alone. Says why.
+    /// Not a chunk file of this name, cluster and format; the file is not modified. Gives the reason.
     Foreign(String),
 }
 
@@ -72,19 +72,19 @@ pub enum Opened {
 /// # Errors
 /// What the disk says.
 pub fn open(disk: &dyn Disk, path: &Path, chunk: ChunkId, cluster: [u8; 16]) -> io::Result<Opened> {
-    open_telling(disk, path, chunk, cluster, &|| ())
+    open_with_progress(disk, path, chunk, cluster, &|| ())
 }
 
-/// The same; `goes_on` is called whenever a part of the file was read: an unsealed one is read whole.
+/// The same; `on_progress` is called whenever a part of the file was read: an unsealed one is read whole.
 ///
 /// # Errors
 /// What the disk says.
-pub fn open_telling(
+pub fn open_with_progress(
     disk: &dyn Disk,
     path: &Path,
     chunk: ChunkId,
     cluster: [u8; 16],
-    goes_on: &dyn Fn(),
+    on_progress: &dyn Fn(),
 ) -> io::Result<Opened> {
     let file = disk.open(path, OpenMode::Write)?;
     let file_len = file.len()?;
@@ -112,7 +112,7 @@ pub fn open_telling(
     }
     read_from_medium(&*file, file_len)?;
     let mut scan = Scan::new(&*file, chunk, file_len);
-    scan.window.goes_on = goes_on;
+    scan.window.on_progress = on_progress;
     scan.run()?;
     if scan.records == 0 && header.is_err() && !scan.gap_before_records()? {
         drop(file);
@@ -237,7 +237,7 @@ struct Scan<'a> {
 
 impl<'a> Scan<'a> {
     fn new(file: &'a dyn DiskFile, chunk: ChunkId, file_len: u64) -> Self {
-        let window = Window { file, file_len, base: 0, bytes: Vec::new(), goes_on: &|| () };
+        let window = Window { file, file_len, base: 0, bytes: Vec::new(), on_progress: &|| () };
         let (position, epoch) = (FILE_HEADER as u64, Epoch(0));
         let (length, digest, records, index) = (0, 0, 0, Vec::new());
         Self { window, chunk, position, length, epoch, digest, index, records, seal: false }
@@ -368,7 +368,7 @@ struct Window<'a> {
     file_len: u64,
     base: u64,
     bytes: Vec<u8>,
-    goes_on: &'a dyn Fn(),
+    on_progress: &'a dyn Fn(),
 }
 
 impl Window<'_> {
@@ -387,7 +387,7 @@ impl Window<'_> {
             self.bytes.resize(size, 0);
             self.base = position;
             self.file.read_exact_at(&mut self.bytes, position)?;
-            (self.goes_on)();
+            (self.on_progress)();
         }
         let from = usize::try_from(position - self.base).map_err(io::Error::other)?;
         let to = usize::try_from(end - self.base).map_err(io::Error::other)?;

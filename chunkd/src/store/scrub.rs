@@ -13,12 +13,12 @@ use dfs_proto::{ChunkId, FsResult};
 use std::time::Duration;
 
 /// The pause between two rounds, and after a chunk at least.
-const REST: Duration = Duration::from_secs(60);
+const SCRUB_PAUSE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(10);
 
 impl Chunk {
     /// Reads a sealed chunk from the disk, past what the machine has in memory, and verifies every byte of it: headers,
-    /// payloads, footer. A chunk that is not sealed is left alone. Blocks.
+    /// payloads, footer. A chunk that is not sealed is skipped. Blocks.
     ///
     /// # Errors
     /// ERROR_NO_CHUNK when it was deleted; ERROR_CORRUPT with the first damage; what the disk says.
@@ -51,7 +51,7 @@ impl Store {
     /// See [`Chunk::verify`].
     pub async fn verify(&self, id: ChunkId) -> FsResult<CommandOutcome> {
         let chunk = self.existing(id)?;
-        self.0.env.blocking(move || Ok(chunk.noting(|| chunk.verify()))).await?
+        self.0.env.blocking(move || Ok(chunk.checked_read(|| chunk.verify()))).await?
     }
 
     /// Verifies all chunks, one after the other, so many bytes a second at most; 0: none.
@@ -65,7 +65,7 @@ impl Store {
             let found = self.report();
             let sealed: Vec<u64> = found.iter().filter(|one| one.sealed).map(|one| one.chunk).collect();
             if sealed.is_empty() {
-                tokio::time::sleep(REST).await;
+                tokio::time::sleep(SCRUB_PAUSE).await;
                 continue;
             }
             let first = sealed.partition_point(|chunk| *chunk <= after % (sealed[sealed.len() - 1] + 1));
@@ -84,7 +84,7 @@ impl Store {
             }
             tracing::info!(chunks = sealed.len(), "every sealed chunk has been verified");
             after = 0;
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(SCRUB_PAUSE).await;
         }
     }
 }

@@ -163,7 +163,7 @@ impl StagedReplica {
             self.shared.dirs.admit(&self.dir, bytes)?;
             let _call = self.dir.changes.begin();
             self.file.write_vectored_at(&parts, from).map_err(|error| self.disk_failed("writing", error))?;
-            durable::pass_by(&*self.file, &self.path, &(from..self.position));
+            durable::stream_through_cache(&*self.file, &self.path, &(from..self.position));
             self.dir.account(bytes, 0);
             self.file_bytes = self.position;
         }
@@ -243,7 +243,7 @@ impl StagedReplica {
                 recovery::write_footer(&*self.file, &self.header, epoch, at, &self.index, self.digest)
             })
             .map_err(|error| self.disk_failed("sealing", error))?;
-        durable::pass_by(&*self.file, &self.path, &(0..end));
+        durable::stream_through_cache(&*self.file, &self.path, &(0..end));
         self.dir.account(end.saturating_sub(self.file_bytes), 0);
         self.file_bytes = end;
         Ok(())
@@ -283,8 +283,8 @@ impl Chunk {
         }
         let (dir, path) = (draft.dir(), draft.dir.chunk_path(self.id));
         let _call = dir.changes.begin();
-        // No sync of the file that was here may tell of the new one.
-        let _alone = lock(&self.syncing);
+        // A sync of the old file must not be credited to the new one.
+        let _sync_guard = lock(&self.syncing);
         // No reader may open the new file with the old state. Readers of a file on another disk do not wait for this one.
         let replaces = old.place.as_ref().is_some_and(|(_, there)| *there == path);
         let unlinking = replaces.then(|| lock(&self.unlinking));
@@ -310,7 +310,7 @@ impl Chunk {
                 generation: self.shared.next_generation(),
                 broken: None,
                 sync_failed: false,
-                rotten: false,
+                corruption_found: false,
             };
         }
         drop(unlinking);

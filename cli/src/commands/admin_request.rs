@@ -14,10 +14,10 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 /// How long the master may take to answer: it may have others agree, or hand over.
-const ANSWER: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leader is looked for, and how often.
-const PATIENCE: Duration = Duration::from_secs(20);
-const AGAIN: Duration = Duration::from_millis(250);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args, Debug)]
 pub struct KeyFile {
@@ -39,14 +39,14 @@ impl RequestSigner {
         self.now_ms
     }
 
-    pub fn proof(&self, what: &str, number: u64) -> bytes::Bytes {
+    pub fn sign(&self, what: &str, number: u64) -> bytes::Bytes {
         self.key.proof(what, number, self.now_ms, self.challenge).to_vec().into()
     }
 }
 
 impl KeyFile {
-    /// Has the leader carry out an order. When the leader changes meanwhile the next one is asked: orders may be repeated, each
-    /// time with a proof of its own.
+    /// Sends an administrative request to the leader, and retries on a leader change. Requests may be repeated, each
+    /// time with a new signature.
     pub async fn order<T>(
         &self,
         context: &Context,
@@ -57,12 +57,12 @@ impl KeyFile {
         let key = key.map_err(|error| CliError::Failed(format!("{shown}: {error}")))?;
         let key = ClusterKey::new(&key).map_err(|error| CliError::Failed(format!("{shown}: {error}")))?;
         let network = context.network()?;
-        let end = Instant::now() + PATIENCE;
-        let mut doubted = None;
+        let end = Instant::now() + LEADER_TIMEOUT;
+        let mut rejected_challenge = None;
         loop {
             let status = ask(context, false).await;
             if status.is_err() && Instant::now() < end {
-                sleep(AGAIN).await;
+                sleep(RETRY_INTERVAL).await;
                 continue;
             }
             let status = status?;
@@ -78,23 +78,27 @@ impl KeyFile {
                     RequestSigner { key: key.clone(), now_ms: context.env.clock.system_ms(), challenge };
                 order(AdminClient::new(channel), authority).await
             };
-            match timeout(ANSWER, ordering).await {
+            match timeout(RESPONSE_TIMEOUT, ordering).await {
                 Ok(Ok(answer)) => return Ok(answer),
-                // Aborted: somebody else has given the same order in this very millisecond.
+                // Aborted: another client sent the same request in the same millisecond.
                 Ok(Err(status))
                     if matches!(status.code(), Code::Unavailable | Code::Aborted) && Instant::now() < end =>
                 {
-                    sleep(AGAIN).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
-                // The key is another one, or the leader that the proof was made for leads no more: which, the next answer shows.
-                Ok(Err(status)) if status.code() == Code::Unauthenticated && doubted != Some(challenge) => {
-                    doubted = Some(challenge);
+                // Either the key is wrong, or the signature was for a former leader. The next response shows which.
+                Ok(Err(status))
+                    if status.code() == Code::Unauthenticated && rejected_challenge != Some(challenge) =>
+                {
+                    rejected_challenge = Some(challenge);
                 }
                 Ok(Err(status)) if status.code() == Code::InvalidArgument => {
                     return Err(CliError::Usage(format!("{leader}: {}", status.message())));
                 }
                 Ok(Err(status)) => return Err(CliError::Failed(format!("{leader}: {}", status.message()))),
-                Err(_) => return Err(CliError::Failed(format!("{leader}: no answer within {ANSWER:?}"))),
+                Err(_) => {
+                    return Err(CliError::Failed(format!("{leader}: no answer within {RESPONSE_TIMEOUT:?}")));
+                }
             }
         }
     }

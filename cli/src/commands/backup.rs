@@ -44,8 +44,8 @@ pub async fn run(context: &Context, command: Command) -> Result {
             let ids = if all { known } else { ids };
             for &id in &ids {
                 let released = key.order(context, async |mut master, by| {
-                    let (now_ms, proof) = (by.now_ms(), by.proof("release backup", id));
-                    master.release_backup(ReleaseBackupRequest { id, now_ms, proof }).await
+                    let (now_ms, signature) = (by.now_ms(), by.sign("release backup", id));
+                    master.release_backup(ReleaseBackupRequest { id, now_ms, proof: signature }).await
                 });
                 released.await?;
             }

@@ -27,8 +27,8 @@ pub enum Command {
 pub async fn run(context: &Context, command: Command) -> Result {
     let Command::Evict { session, key, wait } = command;
     key.order(context, async |mut master, by| {
-        let (now_ms, proof) = (by.now_ms(), by.proof("evict", session));
-        master.evict(EvictRequest { session, now_ms, proof }).await
+        let (now_ms, signature) = (by.now_ms(), by.sign("evict", session));
+        master.evict(EvictRequest { session, now_ms, proof: signature }).await
     })
     .await?;
     let ended = becomes(context, true, Duration::from_secs(wait), |status| {

@@ -20,7 +20,7 @@ pub enum Command {
 pub async fn run(context: &Context, command: Command) -> Result {
     let Command::Upgrade { key } = command;
     let reply = key.order(context, async |mut master, by| {
-        let request = UpgradeRequest { now_ms: by.now_ms(), proof: by.proof("upgrade cluster", 0) };
+        let request = UpgradeRequest { now_ms: by.now_ms(), proof: by.sign("upgrade cluster", 0) };
         master.upgrade(request).await.map_err(|status| match status.code() {
             Code::Unimplemented => Status::failed_precondition(
                 "cannot raise the feature level: this master leads and supports only level 1; upgrade its dfs-master",

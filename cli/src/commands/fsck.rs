@@ -26,12 +26,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut stream = args
         .key
         .order(context, async |mut master, by| {
-            let (now_ms, proof) = (by.now_ms(), by.proof(purpose, 0));
-            master.fsck(FsckRequest { deep, now_ms, proof, repair }).await
+            let (now_ms, signature) = (by.now_ms(), by.sign(purpose, 0));
+            master.fsck(FsckRequest { deep, now_ms, proof: signature, repair }).await
         })
         .await?
         .into_inner();
-    let (mut problems, mut mended, mut last) = (Vec::new(), Vec::new(), FsckReply::default());
+    let (mut problems, mut repaired, mut last) = (Vec::new(), Vec::new(), FsckReply::default());
     loop {
         let reply = stream.message().await.map_err(|status| CliError::Failed(status.message().to_owned()))?;
         let Some(mut reply) = reply else { break };
@@ -39,7 +39,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             if !context.output.json {
                 context.output.text(&format!("repaired: {line}\n"))?;
             }
-            mended.push(line);
+            repaired.push(line);
         }
         for problem in std::mem::take(&mut reply.problems) {
             if !context.output.json {
@@ -57,7 +57,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         context.output.value(&json!({
             "files": files, "chunks": chunks, "replicas": replicas, "replicas_checked": replicas_checked,
             "away": away, "lacking": lacking, "deep": deep, "problems": problems,
-            "repair": repair, "mended": mended,
+            "repair": repair, "mended": repaired,
         }))?;
     } else {
         let text =

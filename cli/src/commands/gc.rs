@@ -22,8 +22,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let reply = args
         .key
         .order(context, async |mut master, by| {
-            let (now_ms, proof) = (by.now_ms(), by.proof("gc", 0));
-            master.gc(GcRequest { dry_run, now_ms, proof }).await
+            let (now_ms, signature) = (by.now_ms(), by.sign("gc", 0));
+            master.gc(GcRequest { dry_run, now_ms, proof: signature }).await
         })
         .await?
         .into_inner();
@@ -42,7 +42,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 fn human(reply: &GcReply, dry_run: bool) -> String {
     let compact = if dry_run { "would be" } else { "are being" };
-    // No order makes deletion sooner: somebody may still read there, or need the bytes for a backup.
+    // No command hastens deletion: a client may still read these chunks, or a backup may need them.
     let mut text = format!(
         "{} chunks that no file uses are deleted when session_ttl_s and keep_deleted_s are over and no backup holds them: {}\n\
          {} sparse chunks {compact} compacted: {}, copying {}\n",
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_what_is_done_or_would_be() {
+    fn the_summary_reports_real_and_dry_runs() {
         let reply = GcReply { dead_chunks: 2, orphans: 3, ..GcReply::default() };
         let (would, does) = (human(&reply, true), human(&reply, false));
         assert!(would.contains("would be compacted") && does.contains("are being compacted"));

@@ -45,7 +45,7 @@ struct Row {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let listing = Listing { context, remote, args: &args, people: People::load() };
+            let listing = Listing { context, remote, args: &args, owner_names: OwnerNames::load() };
             let paths: Vec<Vec<u8>> = args.paths.iter().map(|path| path.clone().into_vec()).collect();
             let headed = args.recursive || paths.len() > 1;
             let (mut each, mut values, mut first) = (Each::new(), Vec::new(), true);
@@ -65,7 +65,7 @@ struct Listing<'a> {
     context: &'a Context,
     remote: &'a Remote,
     args: &'a Args,
-    people: People,
+    owner_names: OwnerNames,
 }
 
 impl Listing<'_> {
@@ -160,8 +160,8 @@ impl Listing<'_> {
         vec![
             format::mode(attr),
             attr.nlink.to_string(),
-            self.people.user(attr.uid),
-            self.people.group(attr.gid),
+            self.owner_names.user(attr.uid),
+            self.owner_names.group(attr.gid),
             size,
             format::local_time(attr.mtime),
             name,
@@ -170,12 +170,12 @@ impl Listing<'_> {
 }
 
 /// The names of users and groups on this machine.
-struct People {
+struct OwnerNames {
     users: HashMap<u32, String>,
     groups: HashMap<u32, String>,
 }
 
-impl People {
+impl OwnerNames {
     fn load() -> Self {
         Self { users: Self::table("/etc/passwd"), groups: Self::table("/etc/group") }
     }

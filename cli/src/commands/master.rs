@@ -73,8 +73,16 @@ async fn order(
         Change::Remove | Change::None => "remove master".to_owned(),
     };
     let reply = key.order(context, async |mut master, by| {
-        let (now_ms, proof, address) = (by.now_ms(), by.proof(&what, id), address.to_owned());
-        master.change_master(ChangeMasterRequest { change: change.into(), id, address, now_ms, proof }).await
+        let (now_ms, signature, address) = (by.now_ms(), by.sign(&what, id), address.to_owned());
+        master
+            .change_master(ChangeMasterRequest {
+                change: change.into(),
+                id,
+                address,
+                now_ms,
+                proof: signature,
+            })
+            .await
     });
     Ok(reply.await?.into_inner())
 }

@@ -85,7 +85,7 @@ async fn make(
         ..Create::default()
     };
     match remote.client.create(&remote.cred, what).await {
-        // Somebody else was quicker.
+        // Another client created it first.
         Err(error) if error.code == ErrorCode::ErrorExists && may_exist => Ok(()),
         result => {
             result.about(place.shown())?;

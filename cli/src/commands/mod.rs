@@ -24,7 +24,7 @@ mod sync;
 mod tree;
 
 use crate::Result;
-use crate::error::{CliError, complain};
+use crate::error::{CliError, print_error};
 use crate::output::Output;
 use crate::remote::Remote;
 use crate::settings;
@@ -187,7 +187,7 @@ impl Each {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(CliError::Failed(line)) => {
-                complain(&line);
+                print_error(&line);
                 self.failed = true;
                 Ok(None)
             }

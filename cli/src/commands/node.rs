@@ -58,21 +58,21 @@ pub async fn run(context: &Context, command: Command) -> Result {
             if let Some(seconds) = wait {
                 emptied(context, number, Duration::from_secs(seconds)).await?;
             }
-            tell(context, number, if wait.is_some() { "empty" } else { "draining" })
+            print_state(context, number, if wait.is_some() { "empty" } else { "draining" })
         }
         Command::Undrain { node } => {
             let number = change(context, &node, Change::Undrain).await?;
-            tell(context, number, "in use")
+            print_state(context, number, "in use")
         }
         Command::Remove { node } => {
             let number = change(context, &node, Change::Remove).await?;
-            tell(context, number, "removed")
+            print_state(context, number, "removed")
         }
     }
 }
 
 /// What has become of a daemon.
-fn tell(context: &Context, number: u64, state: &str) -> Result {
+fn print_state(context: &Context, number: u64, state: &str) -> Result {
     let node = format!("{number:016x}");
     context.output.summary(&json!({"node": node, "state": state}), &format!("chunk daemon {node} is {state}"))
 }
@@ -87,8 +87,10 @@ async fn change(context: &Context, node: &Node, change: Change) -> Result<u64> {
     let number = find(&ask(context, false).await?.nodes, &node.name)?;
     let order = async |mut master: dfs_client::v1::admin_client::AdminClient<_>,
                        by: super::admin_request::RequestSigner| {
-        let (now_ms, proof) = (by.now_ms(), by.proof(what, number));
-        master.change_node(ChangeNodeRequest { node: number, change: change.into(), now_ms, proof }).await
+        let (now_ms, signature) = (by.now_ms(), by.sign(what, number));
+        master
+            .change_node(ChangeNodeRequest { node: number, change: change.into(), now_ms, proof: signature })
+            .await
     };
     node.key.order(context, order).await?;
     Ok(number)

@@ -90,7 +90,7 @@ async fn empty(remote: &Remote, ino: InodeNo, path: Vec<u8>, removed: &mut u64) 
     each.end()
 }
 
-/// What somebody else has removed already is removed.
+/// An entry that another client has already removed counts as removed.
 fn gone(result: FsResult<()>) -> FsResult<()> {
     match result {
         Err(error) if error.code == ErrorCode::ErrorNotFound => Ok(()),

@@ -102,10 +102,14 @@ async fn layout(
     let (mut slices, mut chunks) = (Vec::new(), BTreeMap::new());
     let mut offset = 0;
     while offset < attr.size {
-        let question =
+        let slices_query =
             GetSlices { ino: attr.ino, offset, length: attr.size - offset, max_slices: LAYOUT_SLICES_MAX };
-        let answer =
-            remote.client.master().query(&remote.cred, query::Op::GetSlices(question)).await.about(shown)?;
+        let answer = remote
+            .client
+            .master()
+            .query(&remote.cred, query::Op::GetSlices(slices_query))
+            .await
+            .about(shown)?;
         let answer::Body::Layout(Layout { slices: found, chunks: access, complete_to, .. }) = answer else {
             return Err(CliError::failed(
                 shown,

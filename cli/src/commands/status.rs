@@ -20,15 +20,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-/// How long until the cluster is asked again, for a leader or whether it is as somebody wants it; and until another
-/// master is asked beside a silent one.
-const AGAIN: Duration = Duration::from_millis(250);
+/// The delay between polls for a leader or for an awaited state, and before a further master is queried in parallel
+/// with an unresponsive one.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The minimum number of sampled reads for which the cache hit rate is shown.
 const CACHE_SHOWN: u64 = 20;
 
 /// How long one master may take to answer unless `--timeout` says otherwise.
-const ANSWER: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -83,7 +83,7 @@ pub async fn ask(context: &Context, sessions: bool) -> Result<StatusReply> {
     loop {
         match ask_once(&config, &network, sessions).await {
             Ok(status) => return Ok(status),
-            Err(silence) if silence.electing && Instant::now() < end => sleep(AGAIN).await,
+            Err(silence) if silence.electing && Instant::now() < end => sleep(RETRY_INTERVAL).await,
             Err(silence) => return Err(CliError::Failed(silence.cause)),
         }
     }
@@ -99,7 +99,7 @@ pub async fn becomes(
     let end = Instant::now() + wait;
     loop {
         // What was just ordered may show a moment later.
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
         let late = Instant::now() >= end;
         match ask(context, sessions).await {
             Ok(status) => {
@@ -122,7 +122,7 @@ async fn ask_once(
     network: &Env,
     sessions: bool,
 ) -> std::result::Result<StatusReply, StatusUnavailable> {
-    let bound = config.operation_timeout.unwrap_or(ANSWER).min(ANSWER);
+    let bound = config.operation_timeout.unwrap_or(RESPONSE_TIMEOUT).min(RESPONSE_TIMEOUT);
     let end = Instant::now() + bound;
     let ask = |address: String| async move {
         let answer = tokio::time::timeout(bound, one(network, &address, sessions)).await;
@@ -143,7 +143,7 @@ async fn ask_once(
         let answer = tokio::select! {
             biased;
             answer = asking.next() => answer,
-            () = sleep(AGAIN), if Instant::now() < end => {
+            () = sleep(RETRY_INTERVAL), if Instant::now() < end => {
                 if todo.is_empty() {
                     // The silent one may have led: the others may know a new leader by now.
                     asked.retain(|address| !answered.contains(address));

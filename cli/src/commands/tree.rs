@@ -3,7 +3,7 @@
 use super::Context;
 use super::ls::nested;
 use crate::Result;
-use crate::error::{CliError, complain};
+use crate::error::{CliError, print_error};
 use crate::format;
 use crate::remote::{Last, Remote, join};
 use dfs_client::InodeNo;
@@ -70,14 +70,14 @@ impl Walk<'_> {
             return Ok(nested(&path, &attr, &[]));
         }
         if level > DEPTH_MAX {
-            complain(&format!("{}: deeper than {DEPTH_MAX} levels: not shown", format::name(&path)));
+            print_error(&format!("{}: deeper than {DEPTH_MAX} levels: not shown", format::name(&path)));
             self.failed = true;
             return Ok(nested(&path, &attr, &[]));
         }
         let mut entries = match self.remote.list(InodeNo(attr.ino), &path).await {
             Ok(entries) => entries,
             Err(CliError::Failed(line)) => {
-                complain(&line);
+                print_error(&line);
                 self.failed = true;
                 return Ok(nested(&path, &attr, &[]));
             }

@@ -96,7 +96,7 @@ impl Download {
             Ok(meta) if meta.is_dir() => Err(CliError::failed(local.display(), "Is a directory")),
             // A device or a named pipe is written to, not replaced.
             Ok(meta) if !meta.is_file() => {
-                // A named pipe opens when somebody reads it, which may be never.
+                // A named pipe opens only when it has a reader, which may be never.
                 let opening =
                     async { tokio::fs::File::options().write(true).open(local).await.about(local.display()) };
                 let mut output = self.progress.stop.or(opening).await?;
@@ -142,7 +142,7 @@ impl Download {
     fn finish(&self, attr: &Attr, file: &File, old: Option<&Metadata>) -> std::io::Result<()> {
         file.set_len(attr.size)?;
         if let Some(old) = old {
-            resemble(file, old)?;
+            copy_owner_and_mode(file, old)?;
         }
         if self.options.preserve { keep(attr, file) } else { Ok(()) }
     }
@@ -161,10 +161,10 @@ impl Download {
                 return Err(shorter(shown));
             }
             let pieces = ranges::pieces(&data, PIECE);
-            let alone = pieces.len() == 1;
+            let is_single_piece = pieces.len() == 1;
             futures::stream::iter(pieces.into_iter().map(Ok))
                 .try_for_each_concurrent(PIECES_AT_ONCE, |piece| {
-                    let open = alone.then(|| Arc::clone(&open));
+                    let open = is_single_piece.then(|| Arc::clone(&open));
                     self.piece(shown, ino, open, piece, file, local)
                 })
                 .await?;
@@ -309,7 +309,7 @@ impl Download {
 
 /// Gives a file the owner and the mode of the one that it replaces, as far as that is possible: a disk of FAT has one owner for
 /// all its files, and the root of a container cannot give any to those whom the container does not know.
-fn resemble(file: &File, old: &Metadata) -> std::io::Result<()> {
+fn copy_owner_and_mode(file: &File, old: &Metadata) -> std::io::Result<()> {
     let new = file.metadata()?;
     // Only root can give files away.
     if new.uid() == 0

@@ -5,7 +5,7 @@ pub mod ranges;
 pub mod upload;
 
 use crate::Result;
-use crate::error::{CliError, complain};
+use crate::error::{CliError, print_error};
 use crate::output::Output;
 use futures::StreamExt;
 use indicatif::ProgressBar;
@@ -74,7 +74,7 @@ impl Progress {
         {
             self.errors.fetch_add(1, Ordering::Relaxed);
             if let Some(line) = error.line() {
-                self.bar.suspend(|| complain(line));
+                self.bar.suspend(|| print_error(line));
             }
         }
     }
@@ -161,7 +161,7 @@ impl Stop {
 /// Whether this process was started with a signal ignored.
 fn is_ignored(signal: libc::c_int) -> bool {
     let mut action = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
-    // SAFETY: without a new action nothing is changed, and `action` has room for the one that holds.
+    // SAFETY: without a new action nothing is changed, and `action` is large enough for the current one.
     let result = unsafe { libc::sigaction(signal, std::ptr::null(), action.as_mut_ptr()) };
     // SAFETY: it was zeroed, which is a valid value, if the call did not fill it.
     let action = unsafe { action.assume_init() };

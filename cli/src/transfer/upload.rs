@@ -51,7 +51,7 @@ impl Upload {
         if self.leave(&place)? {
             return Ok(());
         }
-        // A named pipe opens when somebody writes to it, which may be never.
+        // A named pipe opens only when it has a writer, which may be never.
         let opening = async { tokio::fs::File::open(local).await.about(local.display()) };
         let input = self.progress.stop.or(opening).await?;
         self.stream(input, &place, 0o666).await

@@ -351,7 +351,7 @@ impl Served {
         loop {
             match self.assist(HelperTask::Unmount, LINGER).await {
                 Ok(()) => return,
-                // Somebody unmounted it meanwhile.
+                // Another process unmounted it meanwhile.
                 Err(error) if error.raw_os_error() == Some(libc::EINVAL) => return,
                 Err(error) if !logged => {
                     tracing::warn!(%error, "the mount cannot be removed yet");

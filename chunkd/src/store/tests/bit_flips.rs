@@ -63,9 +63,9 @@ async fn written(dir: &Path) -> Vec<Written> {
     all
 }
 
-/// Every byte that is told of an offset is the one that was written there; answers how many are told.
-async fn told(store: &Store, chunk: &Written, length: usize) -> usize {
-    let (whole, mut told) = (chunk.bytes(), 0);
+/// Checks that every byte read equals the byte written at its offset. Returns how many are readable.
+async fn readable_bytes(store: &Store, chunk: &Written, length: usize) -> usize {
+    let (whole, mut readable) = (chunk.bytes(), 0);
     for entry in entries(&chunk.lengths).iter().filter(|entry| entry.end() <= length as u64) {
         // A client looks at the checksums, too; a daemon says nothing that does not fit them.
         let Ok(piece) = store.read(chunk.id, entry.offset, entry.length as usize).await else { continue };
@@ -76,9 +76,9 @@ async fn told(store: &Store, chunk: &Written, length: usize) -> usize {
         }
         let start = usize::try_from(piece.start).expect("small");
         assert!(piece.data[..] == whole[start..start + piece.data.len()], "chunk {}: wrong bytes", chunk.id);
-        told += entry.length as usize;
+        readable += entry.length as usize;
     }
-    told
+    readable
 }
 
 #[tokio::test]
@@ -110,14 +110,14 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
             Some(found) => {
                 let length = usize::try_from(found.length).expect("small");
                 assert!(length <= whole, "{shown}: longer than it ever was");
-                let told = told(&store, chunk, length).await;
-                let is_whole = length == whole && told == whole && !found.damaged;
+                let readable = readable_bytes(&store, chunk, length).await;
+                let is_whole = length == whole && readable == whole && !found.damaged;
                 if chunk.sealed {
-                    // Of a file that nobody has read yet a scrub tells.
+                    // A scrub finds the damage in a file that has not been read yet.
                     let scrubbed = store.verify(chunk.id).await.is_ok() && found.sealed;
                     if scrubbed {
                         let now = std::fs::read(&place).expect("read");
-                        // A header that was made anew does not know how much the chunk might have held before it was sealed.
+                        // A header that was rebuilt does not know how much the chunk might have held before it was sealed.
                         let same = now[FILE_HEADER..] == chunk.file[FILE_HEADER..];
                         assert!(is_whole && same, "{shown}: a scrub found nothing");
                         healed += 1;
@@ -125,7 +125,7 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
                         damaged += 1;
                     }
                 } else if is_whole {
-                    // Zeroes written ahead, or the epoch of a fence: no byte of data is behind it.
+                    // Zeroes written ahead, or the epoch of a fence: no data follows it.
                     healed += 1;
                 } else if length < whole && !found.damaged {
                     // The last record seems to be one that was never synced. The master knows how long the chunk must be.
@@ -136,7 +136,7 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
             }
         }
         drop(store);
-        // A damaged header may have made it nobody's: left alone, or removed.
+        // A damaged header may have made the file unrecognisable: it is ignored or removed.
         let _ = std::fs::remove_file(&place);
     }
     println!("{damaged} damaged, {healed} healed or without a meaning, {shorter} shorter");

@@ -79,14 +79,14 @@ pub struct Faults {
     pub longest: Mutex<Option<usize>>,
     pub sync: AtomicBool,
     pub syncs: AtomicU64,
-    /// Which ranges the system was told not to keep in memory, and whether they were on the disk then.
+    /// The ranges evicted from the page cache, and whether they were durable at that time.
     pub forgotten: Mutex<Vec<(Range<u64>, bool)>>,
     /// How many more changes the machine lives to make.
     pub changes_left: Mutex<Option<u64>>,
     /// Syncs below this path hang while it is set, and so do writes as soon as one does: the file system's journal waits.
     pub hung: Mutex<Option<PathBuf>>,
     pub hanging: AtomicU64,
-    goes_on: Condvar,
+    resumed: Condvar,
 }
 
 impl Faults {
@@ -108,7 +108,7 @@ impl Faults {
         if hangs && (is_sync || self.hanging.load(Ordering::Relaxed) > 0) {
             self.hanging.fetch_add(1, Ordering::Relaxed);
             while hung.is_some() {
-                hung = self.goes_on.wait(hung).unwrap_or_else(PoisonError::into_inner);
+                hung = self.resumed.wait(hung).unwrap_or_else(PoisonError::into_inner);
             }
             self.hanging.fetch_sub(1, Ordering::Relaxed);
         }
@@ -117,7 +117,7 @@ impl Faults {
     /// Whatever hangs goes on.
     pub fn go_on(&self) {
         *lock(&self.hung) = None;
-        self.goes_on.notify_all();
+        self.resumed.notify_all();
     }
 
     fn change(&self) -> io::Result<()> {
@@ -161,7 +161,7 @@ impl TestDisk {
         }
     }
 
-    /// Changes a file behind everybody's back.
+    /// Changes a file without going through the store.
     pub fn tamper(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let file = Arc::clone(lock(&self.names).live.get(path).expect("the file is there"));
         let mut file = lock(&file);

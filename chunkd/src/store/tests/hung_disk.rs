@@ -30,7 +30,7 @@ async fn start(disk: &TestDisk) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_disk_that_hangs_holds_up_no_other_one_and_those_who_need_it_are_told() {
+async fn a_hung_disk_fails_its_own_requests_and_blocks_no_other_disk() {
     let disk = TestDisk::default();
     let store = start(&disk).await;
     let append = |chunk: u64, offset: u64, sync: bool| {
@@ -77,7 +77,7 @@ async fn a_disk_that_hangs_holds_up_no_other_one_and_those_who_need_it_are_told(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_disk_that_hangs_while_a_start_looks_at_its_files_is_used_when_it_goes_on() {
+async fn a_disk_that_hangs_during_the_startup_scan_is_used_when_it_resumes() {
     let disk = TestDisk::default();
     let append = |store: &Store, chunk| store.append(ChunkId(chunk), record(1, 0, payload(0, 100)), true);
     let before = start(&disk).await;
@@ -139,10 +139,10 @@ async fn that_a_disk_hung_says_nothing_against_what_is_on_it() {
     tokio::time::advance(HUNG).await;
     assert_eq!(found(), Some((true, true)));
     assert_eq!(code(seal().await), ErrorCode::ErrorIo);
-    lock(&chunk.state).rotten = true;
+    lock(&chunk.state).corruption_found = true;
     assert_eq!(found(), Some((true, false)), "that is known, too");
     assert_eq!(code(seal().await), ErrorCode::ErrorCorrupt);
-    lock(&chunk.state).rotten = false;
+    lock(&chunk.state).corruption_found = false;
     drop(hanging);
     assert_eq!(found(), Some((false, false)));
     seal().await.expect("as good as before");

@@ -149,7 +149,7 @@ async fn a_seal_that_cuts_what_is_being_read_is_no_damage() {
     let store = open(&TestDisk::default()).await;
     build(&store, &[10, 10], true).await;
     let chunk = store.known(ID).expect("known");
-    let found = chunk.noting(|| {
+    let found = chunk.checked_read(|| {
         let (file, entries) = chunk.locate(10, 20)?;
         if chunk.phase() == Phase::Open {
             chunk.seal(Epoch(2), 10)?;
@@ -161,7 +161,7 @@ async fn a_seal_that_cuts_what_is_being_read_is_no_damage() {
 }
 
 #[tokio::test]
-async fn a_stream_passes_by_and_small_records_stay_in_memory() {
+async fn streamed_appends_are_evicted_and_small_records_stay_cached() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     let entries = entries(&[1000, 200_000, 300_000, 1000]);
@@ -306,13 +306,13 @@ async fn full_means_no_space_and_nothing_is_lost() {
     *lock(&disk.faults.write_below) = Some(("/a".into(), std::io::ErrorKind::StorageFull));
     assert_eq!(code(add(&store, 1, 1_000, 10, true).await), ErrorCode::ErrorNoSpace);
     *lock(&disk.faults.write_below) = None;
-    assert_eq!(add(&store, 1, 1_000, 10, true).await.expect("room again").length, 1_010);
+    assert_eq!(add(&store, 1, 1_000, 10, true).await.expect("space is free again").length, 1_010);
     let again = open(&disk).await;
     assert!(read(&again, 0, 1_010).await.expect("read") == bytes_of(&[1_000, 10]));
 }
 
 #[tokio::test]
-async fn a_seal_that_a_full_disk_refuses_is_made_when_there_is_room() {
+async fn a_seal_refused_by_a_full_disk_succeeds_once_space_is_free() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     // Long enough that no zeroes are written ahead.
@@ -324,7 +324,7 @@ async fn a_seal_that_a_full_disk_refuses_is_made_when_there_is_room() {
     assert_eq!(code(seal().await), ErrorCode::ErrorNoSpace);
     assert!(!store.report()[0].damaged, "everything is there");
     *lock(&disk.faults.longest) = None;
-    assert!(seal().await.expect("room again").sealed);
+    assert!(seal().await.expect("space is free again").sealed);
     store.verify(ID).await.expect("every byte");
 }
 
@@ -385,14 +385,14 @@ async fn zeroes_are_not_what_fills_a_disk() {
     let disk = TestDisk::default();
     let store = store_of(&disk, Some(120_000), &["/a"]).await;
     for at in 0..25 {
-        add(&store, 1, at * 4_000, 4_000, true).await.expect("there is room for the bytes");
+        add(&store, 1, at * 4_000, 4_000, true).await.expect("the bytes fit");
     }
     assert!(disk.content(&path()).expect("there").len() < 120_000);
     // Nor do they stand in their own way.
     let disk = TestDisk::default();
     let store = store_of(&disk, Some(266_600), &["/a"]).await;
     for at in 0..60 {
-        add(&store, 1, at * 4_000, 4_000, true).await.expect("the zeroes make room");
+        add(&store, 1, at * 4_000, 4_000, true).await.expect("the zeroes are released");
     }
 }
 
@@ -429,7 +429,7 @@ async fn a_failed_fdatasync_is_never_made_good() {
 }
 
 #[tokio::test]
-async fn a_process_that_starts_again_does_not_believe_what_the_last_one_could_not_sync() {
+async fn a_restart_does_not_trust_data_whose_sync_failed() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[2000], true).await;
@@ -447,7 +447,7 @@ async fn a_process_that_starts_again_does_not_believe_what_the_last_one_could_no
 }
 
 #[tokio::test]
-async fn many_who_sync_share_a_few_fdatasyncs() {
+async fn concurrent_syncs_share_a_few_fdatasyncs() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     let appends = (0..500).map(|n| store.append(ID, record(1, n * 10, payload(n * 10, 10)), true));
@@ -475,7 +475,7 @@ async fn a_flipped_bit_in_the_middle_is_reported_and_nothing_is_cut() {
     assert_eq!(error.code, ErrorCode::ErrorCorrupt);
     assert!(error.message.contains("chunk 4660") && error.message.contains("offset 100"), "{error}");
     assert_eq!(code(add(&store, 1, 100, 10, false).await), ErrorCode::ErrorCorrupt);
-    // A fence is kept behind the damage; a seal below it heals the file.
+    // A fence is kept after the damage; a seal below it heals the file.
     assert_eq!(store.order(ID, ChunkCommand::Fence(Epoch(2))).await.expect("fenced").length, 100);
     let store = open(&disk).await;
     assert_eq!((store.report()[0].epoch, store.report()[0].length), (2, 100));
@@ -517,19 +517,19 @@ async fn flipped_bits_in_a_sealed_chunk_are_found_by_reads_and_the_store_lives_o
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_an_open_chunk_is_told_to_the_master_and_again_when_it_is_sealed() {
+async fn a_flipped_bit_in_an_open_chunk_is_reported_before_and_after_the_seal() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[100, 100], true).await;
     let at = usize::try_from(entries(&[100])[0].payload_position()).expect("small");
     disk.tamper(&path(), |bytes| bytes[at + 5] ^= 4);
     assert_eq!(code(read(&store, 0, 100).await), ErrorCode::ErrorCorrupt);
-    let told = store.noted().await;
-    assert!(told.len() == 1 && told[0].damaged && !told[0].sealed, "{told:?}");
+    let reports = store.next_reports().await;
+    assert!(reports.len() == 1 && reports[0].damaged && !reports[0].sealed, "{reports:?}");
     assert!(read(&store, 100, 100).await.is_ok(), "what is good is read");
     store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
-    let told = store.noted().await;
-    assert!(told.len() == 1 && told[0].damaged && told[0].sealed, "{told:?}");
+    let reports = store.next_reports().await;
+    assert!(reports.len() == 1 && reports[0].damaged && reports[0].sealed, "{reports:?}");
 }
 
 #[tokio::test]
@@ -568,7 +568,7 @@ async fn a_torn_footer_is_written_again() {
 }
 
 #[tokio::test]
-async fn what_is_no_chunk_file_of_ours_is_left_alone() {
+async fn foreign_files_are_not_modified() {
     let disk = TestDisk::default();
     let store = open(&disk).await;
     build(&store, &[100], true).await;
@@ -611,7 +611,7 @@ fn a_record_inside_a_payload_is_no_record() {
     runtime.block_on(async {
         let store = open(&disk).await;
         build(&store, &[100, 100], true).await;
-        // Somebody stores this very chunk file in the chunk, and the end of it is torn.
+        // A client stores this very chunk file in the chunk, and the end of it is torn.
         let copy = Bytes::from(disk.content(&path()).expect("there"));
         store.append(ID, record(1, 200, copy), false).await.expect("appended");
         disk.tamper(&path(), |bytes| bytes.truncate(bytes.len() - 1));
@@ -714,7 +714,7 @@ proptest! {
                 let range = usize::try_from(entry.offset).expect("small")..usize::try_from(entry.end()).expect("small");
                 assert!(read(&store, entry.offset, entry.length as usize).await.expect("read") == expected[range]);
             }
-            // Whatever was left behind, the master can always end the chunk at what was synced, and again after that.
+            // Whatever the crash left, the master can always end the chunk at what was synced, and again after that.
             let seal = ChunkCommand::Seal { epoch: Epoch(3), length: synced };
             if found.chunk != 0 {
                 let length = store.order(ID, seal).await.expect("sealed").length;

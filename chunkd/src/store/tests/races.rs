@@ -37,7 +37,7 @@ impl Reader {
             Self::Fetch => chunk.records(0, LENGTH).map(drop),
             Self::Verify => chunk.verify().map(drop),
         };
-        chunk.noting(read).map_err(|error| error.code)
+        chunk.checked_read(read).map_err(|error| error.code)
     }
 
     /// Runs on another thread between the next unlink or rename and the update of the chunk's state.
@@ -79,7 +79,7 @@ async fn copy_for(store: &Store) -> StagedReplica {
 }
 
 fn reports_damage(store: &Store) -> bool {
-    !lock(&store.0.noted).is_empty() || store.report().iter().any(|found| found.damaged)
+    !lock(&store.0.unreported).is_empty() || store.report().iter().any(|found| found.damaged)
 }
 
 #[tokio::test]

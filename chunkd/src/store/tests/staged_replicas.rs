@@ -80,7 +80,7 @@ async fn what_is_in_the_wrong_place_or_damaged_is_not_taken() {
     assert_eq!(code(draft.finish()), ErrorCode::ErrorRange);
     drop(draft);
     assert_eq!((disk.files().len(), to.0.dirs.totals().used_bytes), (0, 0));
-    copy(&from, &to, 60).await.expect("anew");
+    copy(&from, &to, 60).await.expect("replaced");
 }
 
 #[tokio::test]
@@ -148,10 +148,10 @@ async fn damage_that_is_found_is_reported_once_and_healed_by_a_copy() {
     let position = usize::try_from(entries(&lengths)[1].payload_position()).unwrap();
     disk.tamper(&path(), |bytes| bytes[position] ^= 1);
     assert_eq!(code(to.records(ID, 100, 600).await), ErrorCode::ErrorCorrupt);
-    let found = to.noted().await;
+    let found = to.next_reports().await;
     assert!(found.len() == 1 && found[0].damaged && found[0].chunk == ID.get());
     assert_eq!(code(to.records(ID, 100, 600).await), ErrorCode::ErrorCorrupt);
-    let more = tokio::time::timeout(std::time::Duration::from_millis(20), to.noted()).await;
+    let more = tokio::time::timeout(std::time::Duration::from_millis(20), to.next_reports()).await;
     assert!(more.is_err(), "it is known");
     assert_eq!(to.records(ID, 0, 100).await.expect("good").len(), 1, "what is good is read");
     copy(&from, &to, 600).await.expect("copied");
@@ -239,7 +239,7 @@ proptest! {
             let bit = bit.index(bytes * 8);
             disk.tamper(&path(), |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
             assert_eq!(code(store.verify(ID).await), ErrorCode::ErrorCorrupt);
-            assert!(store.noted().await[0].damaged);
+            assert!(store.next_reports().await[0].damaged);
         });
     }
 }
