@@ -3,10 +3,11 @@
 //! Only sealed chunks can be copied. Recently written data waits until its chunk is full or its writer has gone.
 
 use super::plan::{self, Plan};
+use crate::chunks::job_error::JobError;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::leader::store_failed;
 use crate::leader::supervisor::BackgroundJob;
-use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::MOVES_PER_COMMAND;
 use dfs_proto::v1::chunk_state::Phase;
@@ -25,24 +26,6 @@ const REST: Duration = Duration::from_secs(10);
 const PAGE: usize = 1024;
 /// The pause between two commands that move runs: other commands go first.
 const PAUSE: Duration = Duration::from_millis(5);
-
-/// Why the scan of a file stopped early.
-enum Stop {
-    NotLeading,
-    Store(io::Error),
-}
-
-impl From<NotLeading> for Stop {
-    fn from(_: NotLeading) -> Self {
-        Self::NotLeading
-    }
-}
-
-impl From<io::Error> for Stop {
-    fn from(error: io::Error) -> Self {
-        Self::Store(error)
-    }
-}
 
 /// The outcome for the runs that were worth merging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +58,7 @@ impl Pass {
     }
 
     /// Carries out the plan.
-    async fn flush(&mut self, manager: &ChunkManager) -> Result<(), Stop> {
+    async fn flush(&mut self, manager: &ChunkManager) -> Result<(), JobError> {
         let plan = std::mem::take(&mut self.plan);
         let files: BTreeSet<InodeNo> = plan.runs.iter().map(|run| InodeNo(run.ino)).collect();
         if files.is_empty() {
@@ -126,8 +109,8 @@ impl BackgroundJob for Defragmenter {
                 last = ino;
                 match turn(&manager, ino, &mut pass).await {
                     Ok(()) => {}
-                    Err(Stop::NotLeading) => return,
-                    Err(Stop::Store(error)) => {
+                    Err(JobError::NotLeading) => return,
+                    Err(JobError::Store(error)) => {
                         store_failed("reading a file's slices", &error);
                         pass.files.remove(&ino);
                         manager.fragmented().rest(ino, manager.now(), REST);
@@ -138,8 +121,8 @@ impl BackgroundJob for Defragmenter {
             }
             match pass.flush(&manager).await {
                 Ok(()) => {}
-                Err(Stop::NotLeading) => return,
-                Err(Stop::Store(error)) => {
+                Err(JobError::NotLeading) => return,
+                Err(JobError::Store(error)) => {
                     store_failed("reading the chunks of fragmented files", &error);
                 }
             }
@@ -149,7 +132,7 @@ impl BackgroundJob for Defragmenter {
 }
 
 /// Defragments a file if it is due.
-async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
+async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), JobError> {
     let (now, usual) = (manager.now(), manager.leader.master.settings.compact_after);
     if manager.fragmented().rests(ino, now) {
         return Ok(());
@@ -178,7 +161,7 @@ async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(
 }
 
 /// Adds a file's worthwhile runs to the plan.
-async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), Stop> {
+async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), JobError> {
     let (limit, mut from) = (ByteLen(manager.leader.chunk_size), ByteOffset(0));
     loop {
         let page = state::slices(&*manager.kv(), ino, from, PAGE)?;
@@ -238,7 +221,7 @@ impl Movable<'_> {
 }
 
 /// Builds the chunk and points the files at it.
-async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result<End, Stop> {
+async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result<End, JobError> {
     let (kv, mut sources) = (manager.kv(), Vec::with_capacity(plan.sources.len()));
     for id in &plan.sources {
         // It was compacted since: its bytes are elsewhere.

@@ -3,40 +3,21 @@
 //! Pending changes are in the replicated state, so a new leader continues where the last one stopped.
 
 use super::plan::{Looked, Noted, ReplicationReview};
+use crate::chunks::job_error::JobError;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair;
+use crate::leader::store_failed;
 use crate::leader::supervisor::BackgroundJob;
-use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::REVIEW_FILES;
 use dfs_proto::v1::{self, Wish, system};
 use dfs_proto::{ChunkId, FsError, InodeNo};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the job checks for pending changes, and its longest backoff while none can make progress.
 const TICK: Duration = Duration::from_secs(1);
 const REST_MAX: Duration = Duration::from_secs(16);
-
-/// Why a pass stopped early.
-enum Stop {
-    NotLeading,
-    Store(io::Error),
-    Refused(FsError),
-}
-
-impl From<NotLeading> for Stop {
-    fn from(_: NotLeading) -> Self {
-        Self::NotLeading
-    }
-}
-
-impl From<io::Error> for Stop {
-    fn from(error: io::Error) -> Self {
-        Self::Store(error)
-    }
-}
 
 /// The job that applies pending replication changes to chunks.
 pub struct ReplicationUpdater(pub Arc<ChunkManager>);
@@ -52,12 +33,12 @@ impl BackgroundJob for ReplicationUpdater {
             match pass(&manager, &mut settled).await {
                 Ok(Pass { done: 0, left }) if left > 0 => rest = (rest * 2).min(REST_MAX),
                 Ok(_) => rest = TICK,
-                Err(Stop::NotLeading) => return,
-                Err(Stop::Store(error)) => {
+                Err(JobError::NotLeading) => return,
+                Err(JobError::Store(error)) => {
                     store_failed("reading pending replication changes", &error);
                     rest = (rest * 2).min(REST_MAX);
                 }
-                Err(Stop::Refused(error)) => {
+                Err(JobError::Refused(error)) => {
                     tracing::warn!(%error, "pending replication changes will be retried");
                     rest = (rest * 2).min(REST_MAX);
                 }
@@ -74,7 +55,7 @@ struct Pass {
     left: usize,
 }
 
-async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, Stop> {
+async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, JobError<FsError>> {
     let (mut pass, mut after) = (Pass::default(), InodeNo(0));
     loop {
         let page = state::reviews(&*manager.kv(), after, REVIEW_FILES)?;
@@ -98,7 +79,7 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, Stop> 
 }
 
 /// Reviews files and updates their chunks.
-async fn look(manager: &ChunkManager, files: &[Noted]) -> Result<Looked, Stop> {
+async fn look(manager: &ChunkManager, files: &[Noted]) -> Result<Looked, JobError<FsError>> {
     let (kv, mut review) = (manager.kv(), ReplicationReview::of(files));
     while let Some(todo) = review.next(&*kv).await? {
         for chunk in todo.seals {
@@ -112,7 +93,7 @@ async fn look(manager: &ChunkManager, files: &[Noted]) -> Result<Looked, Stop> {
 }
 
 /// Sets the replication factors of chunks and notifies repair. Chunks that the command leaves unchanged are found again.
-async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> Result<(), Stop> {
+async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> Result<(), JobError<FsError>> {
     let chunks: Vec<_> = wishes.iter().map(|wish| ChunkId(wish.chunk)).collect();
     propose(manager, system::Op::SetWishes(v1::SetWishes { wishes })).await?;
     for chunk in chunks {
@@ -121,6 +102,6 @@ async fn set(manager: &ChunkManager, wishes: Vec<Wish>) -> Result<(), Stop> {
     Ok(())
 }
 
-async fn propose(manager: &ChunkManager, op: system::Op) -> Result<(), Stop> {
-    manager.leader.master.system(op).await?.map(drop).map_err(Stop::Refused)
+async fn propose(manager: &ChunkManager, op: system::Op) -> Result<(), JobError<FsError>> {
+    manager.leader.master.system(op).await?.map(drop).map_err(JobError::Refused)
 }
