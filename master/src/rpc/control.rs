@@ -3,7 +3,7 @@
 //! As for sessions, one future per stream reads, works and writes. It *is* the response stream, and the connection polls it. The
 //! message size bounds the input, and the order queue bounds the output.
 
-use super::HELLO_WAIT;
+use super::{HELLO_WAIT, Refusal};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::admission::{self, Admission};
 use crate::chunks::nodes::{self, Attached};
@@ -12,7 +12,7 @@ use crate::chunks::reconcile::{Report, judge};
 use crate::chunks::repair;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::store_failed;
 use crate::state;
 use crate::subsystems::Subsystems;
 use dfs_env::Seldom;
@@ -76,24 +76,6 @@ enum Stage {
 }
 
 type Step = (Result<OrderFrame, Status>, Stage);
-
-/// Why a daemon is not served.
-enum Refusal {
-    NotLeading(NotLeading),
-    Failed(FsError),
-}
-
-impl From<NotLeading> for Refusal {
-    fn from(gone: NotLeading) -> Self {
-        Self::NotLeading(gone)
-    }
-}
-
-impl From<FsError> for Refusal {
-    fn from(error: FsError) -> Self {
-        Self::Failed(error)
-    }
-}
 
 fn refusal(master: &MasterContext, refusal: Refusal) -> OrderFrame {
     let (failure, leader) = match refusal {

@@ -7,14 +7,33 @@ mod session;
 mod session_stream;
 mod status;
 
+use crate::leader::NotLeading;
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
-use dfs_proto::v1;
+use dfs_proto::{FsError, v1};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a peer may take to introduce itself.
 const HELLO_WAIT: Duration = Duration::from_secs(10);
+
+/// Why a client or a chunk daemon is not served.
+enum Refusal {
+    NotLeading(NotLeading),
+    Failed(FsError),
+}
+
+impl From<NotLeading> for Refusal {
+    fn from(gone: NotLeading) -> Self {
+        Self::NotLeading(gone)
+    }
+}
+
+impl From<FsError> for Refusal {
+    fn from(error: FsError) -> Self {
+        Self::Failed(error)
+    }
+}
 
 /// The service for clients.
 pub fn session_service(

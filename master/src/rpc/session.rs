@@ -1,8 +1,8 @@
 //! The Session service: the client handshake, which opens or resumes a session. `session_stream.rs` serves the requests that
 //! follow.
 
-use super::HELLO_WAIT;
 use super::session_stream::Connection;
+use super::{HELLO_WAIT, Refusal};
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
@@ -70,24 +70,6 @@ enum Stage {
 }
 
 type Step = (Result<MasterFrame, Status>, Stage);
-
-/// Why a client is not served.
-enum Refusal {
-    NotLeading(NotLeading),
-    Failed(FsError),
-}
-
-impl From<NotLeading> for Refusal {
-    fn from(gone: NotLeading) -> Self {
-        Self::NotLeading(gone)
-    }
-}
-
-impl From<FsError> for Refusal {
-    fn from(error: FsError) -> Self {
-        Self::Failed(error)
-    }
-}
 
 /// The last frame of a stream whose master does not lead.
 pub fn gone(gone: NotLeading) -> MasterFrame {
