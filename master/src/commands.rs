@@ -1,7 +1,7 @@
 //! The command interface of consensus: all that `raft/` knows about file system commands.
 //!
 //! Raft treats a [`Command`] and its [`Outcome`] as opaque. It calls this module to pack commands into a log entry, to refuse
-//! commands while the disks are full, to estimate the cost of an entry, and to apply it.
+//! commands while the disks are full, to estimate the cost of an entry, to apply it, and to read the feature level.
 
 use crate::state::{
     self, Applied, Kv, WriteSet, cluster_row, fail, feature_level, is_answered, is_undecided,
@@ -14,6 +14,14 @@ use dfs_proto::v1::{self, Batch, ErrorCode, Timestamp};
 use dfs_proto::{FeatureLevel, FsError, SessionId, limits};
 use prost::Message;
 use std::io;
+
+/// The feature level of the applied state.
+///
+/// # Errors
+/// When the store cannot be read, or is of a level that this program does not support.
+pub fn applied_level(kv: &dyn Kv) -> io::Result<FeatureLevel> {
+    feature_level::current(kv)
+}
 
 /// Stamps commands with the leader's time, always later than the stamp before.
 struct Stamps {

@@ -8,7 +8,7 @@ use super::voter::high_water_marks::Marks;
 use super::voter::joining::Joining;
 use super::voter::rollback_check::RollbackCheck;
 use crate::commands::{self, Decoded};
-use crate::state::{self, WriteSet, keys};
+use crate::state::{WriteSet, keys};
 use crate::storage::checkpoint::{self, CheckpointData, CheckpointWriter, Checkpoints, Kept};
 use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::identity::KnownLevel;
@@ -118,7 +118,7 @@ impl ReplicaState {
     /// # Errors
     /// When the store cannot be read, or is of a level that this program does not support.
     pub fn with_level(self, level: Arc<KnownLevel>) -> io::Result<Self> {
-        level.raise(state::feature_level::current(&*self.store)?);
+        level.raise(commands::applied_level(&*self.store)?);
         Ok(Self { level, ..self })
     }
 
