@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn what_is_packed_one_by_one_is_a_batch_that_fits_into_an_entry() {
-        let labels = |bytes: usize| {
+        let set_xattr = |bytes: usize| {
             let change = v1::SetXattr { ino: 7, value: vec![1_u8; bytes].into(), ..v1::SetXattr::default() };
             let change = v1::Mutation { op: Some(v1::mutation::Op::SetXattr(change)) };
             v1::Command {
@@ -254,8 +254,8 @@ mod tests {
             (limits::BATCH_BYTES_MAX, 1),
         ] {
             let mut packed = Packed::new(FeatureLevel::NEWEST);
-            assert!((0..taken).all(|_| packed.add(&labels(bytes))) && !packed.add(&labels(bytes)));
-            let batch = Batch { version: BATCH_VERSION, commands: vec![labels(bytes); taken] };
+            assert!((0..taken).all(|_| packed.add(&set_xattr(bytes))) && !packed.add(&set_xattr(bytes)));
+            let batch = Batch { version: BATCH_VERSION, commands: vec![set_xattr(bytes); taken] };
             assert!(packed.into_bytes() == batch.encode_to_vec(), "{bytes}");
         }
     }

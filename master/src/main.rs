@@ -108,9 +108,9 @@ fn main() -> ExitCode {
         (log, _) => log,
     };
     // This module logs a line at "info" for nearly every sync of the Raft log. A filter that names the library is left as it is.
-    let quiet =
+    let library_filter =
         if log.contains("raft_log") { "" } else { "raft_log::raft_log::state_machine::payload_cache=off," };
-    let filter = match EnvFilter::try_new(format!("{quiet}{log}")) {
+    let filter = match EnvFilter::try_new(format!("{library_filter}{log}")) {
         Ok(filter) => filter,
         Err(error) => return fail(USAGE, &format!("--log {:?}: {error}", arguments.log)),
     };
@@ -183,12 +183,12 @@ async fn serve(env: Env, config: Config) -> ExitCode {
         () = signals.any() => return ExitCode::SUCCESS,
     };
     tracing::info!(address = master.address(), "serving");
-    tell(&[NotifyState::Ready]);
+    notify_systemd(&[NotifyState::Ready]);
     let failure = tokio::select! {
         () = signals.any() => None,
         reason = master.failed() => Some(reason),
     };
-    tell(&[NotifyState::Stopping]);
+    notify_systemd(&[NotifyState::Stopping]);
     tracing::info!("stopping");
     tokio::select! {
         () = master.shutdown() => {}
@@ -220,7 +220,7 @@ impl Signals {
 }
 
 /// Reports the service's state to systemd, if it listens.
-fn tell(state: &[NotifyState<'_>]) {
+fn notify_systemd(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
         tracing::warn!(%error, "cannot notify systemd");
     }

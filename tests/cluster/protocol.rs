@@ -198,8 +198,8 @@ async fn nobody_reads_or_appends_without_the_masters_token() {
     let (entry, file) = client.create_open(&cred, what, flags).await.expect("created");
     client.write(&file, 0, b"for root's eyes only", &Privileges::Keep).await.expect("written");
     client.flush(&file).await.expect("flushed");
-    let question = v1::GetSlices { ino: entry.attr.ino, offset: 0, length: 100, max_slices: 10 };
-    let answer = client.master().query(&cred, v1::query::Op::GetSlices(question)).await.expect("a layout");
+    let get_slices = v1::GetSlices { ino: entry.attr.ino, offset: 0, length: 100, max_slices: 10 };
+    let answer = client.master().query(&cred, v1::query::Op::GetSlices(get_slices)).await.expect("a layout");
     let v1::answer::Body::Layout(layout) = answer else { panic!("not a layout: {answer:?}") };
     let (slice, chunk) = (&layout.slices[0], &layout.chunks[0]);
 
@@ -353,7 +353,7 @@ async fn replays_old_epochs_and_absurd_values_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_order_without_a_fresh_proof_for_it_is_refused() {
+async fn an_admin_request_without_a_fresh_signature_is_refused() {
     let cluster = Cluster::start().await;
     let key = ClusterKey::new(KEY.as_bytes()).expect("long enough");
     let now_ms = Env::real().clock.system_ms();

@@ -317,10 +317,15 @@ impl Side {
                     let call = if *follow { libc::setxattr } else { libc::lsetxattr };
                     i64::from(call(path.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), *flags))
                 }
-                Op::GetXattr { path, name, room } => {
-                    let mut buffer = vec![0_u8; *room];
+                Op::GetXattr { path, name, buffer_len } => {
+                    let mut buffer = vec![0_u8; *buffer_len];
                     let (path, name) = (bytes(path), bytes(name));
-                    let n = libc::lgetxattr(path.as_ptr(), name.as_ptr(), buffer.as_mut_ptr().cast(), *room);
+                    let n = libc::lgetxattr(
+                        path.as_ptr(),
+                        name.as_ptr(),
+                        buffer.as_mut_ptr().cast(),
+                        *buffer_len,
+                    );
                     give(n, &buffer, data)
                 }
                 Op::ListXattr { path } => {

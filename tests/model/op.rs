@@ -55,7 +55,7 @@ pub enum Op {
     CopyRange { from: usize, from_offset: u64, to: usize, to_offset: u64, length: usize },
     Fsync { slot: usize, data: bool },
     SetXattr { path: Path, name: Path, length: usize, seed: u8, flags: i32, follow: bool },
-    GetXattr { path: Path, name: Path, room: usize },
+    GetXattr { path: Path, name: Path, buffer_len: usize },
     ListXattr { path: Path },
     RemoveXattr { path: Path, name: Path },
     SetAcl { path: Path, default: bool, entries: Vec<(u16, u16, u32)> },
@@ -335,7 +335,7 @@ pub fn draw(rng: &mut StdRng, flocks: bool) -> Op {
             let length = rng.random_range(0..300);
             Op::SetXattr { path: path(rng), name: xattr_name(rng), length, seed, flags, follow: rng.random() }
         }
-        106 => Op::GetXattr { path: path(rng), name: xattr_name(rng), room: rng.random_range(0..400) },
+        106 => Op::GetXattr { path: path(rng), name: xattr_name(rng), buffer_len: rng.random_range(0..400) },
         107 => Op::ListXattr { path: path(rng) },
         108 => Op::RemoveXattr { path: path(rng), name: xattr_name(rng) },
         109..=111 => Op::SetAcl { path: path(rng), default: rng.random(), entries: acl(rng) },

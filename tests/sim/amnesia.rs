@@ -52,7 +52,7 @@ pub fn wipes(seed: u64) -> Result<Report, Violation> {
         if grows { Change::Add(size + 1) } else { Change::Remove(run.random.random_range(1..=size)) };
     run.wipe_beside_former_leader(Some(change))?;
     run.wipe_beside_former_leader(None)?;
-    run.wipe_alone()?;
+    run.wipe_one()?;
     let members = run.group.settle()?.members.len() as u64;
     if members != size {
         run.group.count(if members > size { GREW } else { SHRANK });
@@ -132,7 +132,7 @@ impl Run<'_> {
     }
 
     /// Any one master loses its disk while nothing is written.
-    fn wipe_alone(&mut self) -> Result<(), Violation> {
+    fn wipe_one(&mut self) -> Result<(), Violation> {
         let Sides { minority, majority } = self.sides()?;
         let (id, event) = if self.random.random_bool(0.5) {
             (minority[0], LEADER_WIPED)

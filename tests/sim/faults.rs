@@ -24,21 +24,21 @@ pub enum Fault {
     Wipe { host: String, pause: Duration },
     /// A bit of a sealed chunk changes on a machine's disk.
     Rot { host: String },
-    /// Two machines do not hear each other for a while.
+    /// Two machines cannot reach each other for a while.
     Partition { a: String, b: String, pause: Duration },
     /// Messages between two machines get lost at random for a while.
     Loss { a: String, b: String, pause: Duration },
-    /// A master stops while one client hears none of the others: a new leader does not learn what that client holds.
+    /// A master stops while one client reaches none of the others: a new leader does not learn what that client holds.
     Failover { host: String, others: Vec<String>, client: String, pause: Duration },
-    /// Whatever a client says or is told stands still for a while and comes then, however old: a frozen machine, as the others
+    /// Whatever a client sends or receives is held for a while and then delivered, however old: a frozen machine, as the others
     /// see it.
     Stall { client: String, others: Vec<String>, pause: Duration },
     /// The same of a server: everything that was sent to it arrives late, and all at once.
     Freeze { host: String, others: Vec<String>, pause: Duration },
-    /// What clients and other daemons send to a chunk daemon arrives late, while another daemon does not hear the masters: chunks
+    /// What clients and other daemons send to a chunk daemon arrives late, while another daemon cannot reach the masters: chunks
     /// are fenced and cannot be sealed yet when appends of before come.
     LateAppends { host: String, peers: Vec<String>, deaf: String, masters: Vec<String>, pause: Duration },
-    /// One machine does not hear another, which hears it.
+    /// A one-way partition between two machines.
     OneWay { from: String, to: String, pause: Duration },
     /// Every call of a machine's disk takes long.
     Slow { host: String, pause: Duration },
@@ -187,7 +187,7 @@ impl Kind {
     }
 }
 
-/// The faults of one seed: one at a time, with quiet in between, so that a majority of the masters and enough chunk
+/// The faults of one seed: one at a time, with pauses in between, so that a majority of the masters and enough chunk
 /// daemons always come back within what a client waits.
 pub struct Plan {
     random: SmallRng,
@@ -199,7 +199,7 @@ pub struct Plan {
     /// The longest pause, in milliseconds.
     longest: u64,
     /// The least and the longest time between two faults, in milliseconds.
-    quiet: (u64, u64),
+    gap_ms: (u64, u64),
     clients_first: bool,
     kinds: Vec<Kind>,
     /// The one machine that may lose its disk, and the one whose disk rots: of three replicas one stays good.
@@ -227,7 +227,7 @@ impl Plan {
             next,
             turn: 0,
             longest: 3_000,
-            quiet: (300, 2_000),
+            gap_ms: (300, 2_000),
             clients_first: false,
             kinds,
             wiped,
@@ -246,17 +246,17 @@ impl Plan {
             Kind::Failover,
             Kind::Stall,
         ];
-        let quiet = (1_000, 5_000);
+        let gap_ms = (1_000, 5_000);
         Self {
             longest: 9_000,
-            quiet,
+            gap_ms,
             clients_first: true,
             kinds,
             ..Self::new(seed, masters, chunkds, clients)
         }
     }
 
-    /// Nothing but failovers behind a client's back.
+    /// Only failovers during which a client is cut off.
     pub fn failovers(seed: u64, masters: &[String], chunkds: &[String], clients: &[String]) -> Self {
         Self { kinds: vec![Kind::Failover], ..Self::among(seed, masters, chunkds, clients) }
     }
@@ -286,7 +286,8 @@ impl Plan {
             return None;
         }
         let pause = Duration::from_millis(self.random.random_range(200..self.longest));
-        self.next = now + pause + Duration::from_millis(self.random.random_range(self.quiet.0..self.quiet.1));
+        self.next =
+            now + pause + Duration::from_millis(self.random.random_range(self.gap_ms.0..self.gap_ms.1));
         // Kinds take turns from a random start, so that a short run has them all.
         if self.turn == 0 {
             self.turn = self.random.random_range(0..self.kinds.len());

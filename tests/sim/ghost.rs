@@ -1,5 +1,5 @@
 //! A leader that was replaced long ago and does not know it: it takes in whatever chunk daemon comes by, and has it delete
-//! everything that it reports. A daemon that has heard of a later term must not listen.
+//! everything that it reports. A daemon that has seen a later term must not listen.
 
 use crate::disk::SimDisk;
 use crate::env::{Clocks, env};
@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Its name.
 pub const HOST: &str = "old-leader";
-/// Until then it is silent: daemons that have heard of no term yet could not know better.
+/// Until then it is silent: daemons that have seen no term yet could not know better.
 const AWAKE: Duration = Duration::from_secs(3);
 /// How long it goes on before a daemon is free to look for somebody else.
 const REIGN: Duration = Duration::from_millis(500);

@@ -1,4 +1,4 @@
-//! A Raft group without the rest of the cluster, for scenarios that need exact control over who leads and who hears whom.
+//! A Raft group without the rest of the cluster, for scenarios that need exact control over leadership and connectivity.
 //!
 //! Every master that considers itself the leader writes rows and reads them back behind a read barrier. A read that lacks an
 //! acknowledged row is a violation, whichever master acknowledged it.
@@ -204,7 +204,7 @@ impl Group<'_> {
         self.masters[&id].storage.copy_from(with).map_err(|error| error.to_string())
     }
 
-    /// From now on the masters of `side` hear only each other, as do the rest.
+    /// From now on the masters of `side` reach only each other, as do the rest.
     pub fn split(&mut self, side: &[u64]) {
         for (a, b) in
             self.masters.keys().flat_map(|a| self.masters.range(a + 1..).map(move |(b, _)| (*a, *b)))
@@ -350,7 +350,7 @@ async fn change_members(node: &Node, load: &RefCell<Load>) {
         match change {
             Some(Change::Add(id)) => drop(node.add_master(&address(id)).await),
             Some(Change::Remove(id)) => drop(node.remove_master(id).await),
-            None => drop(node.tend_members().await),
+            None => drop(node.maintain_members().await),
         }
     }
 }

@@ -56,11 +56,11 @@ const DEFECT_SEEDS: u64 = 200;
 enum Scenario {
     /// Two clients with a directory each, and every fault there is.
     World,
-    /// The same, under appends that come late alone.
+    /// The same, with delayed appends as the only fault.
     Late,
     /// Several clients at work on the same few names and files.
     Shared,
-    /// The same, under failovers behind a client's back alone.
+    /// The same, with only failovers during which a client is cut off.
     Failovers,
     /// Power cuts of everything, one after the other.
     Power,
@@ -159,7 +159,7 @@ fn no_seed_breaks_an_invariant() {
         world::COMPARED,
         world::COMPACTED,
         world::DEFRAGMENTED,
-        world::TOLD_EARLY,
+        world::ASYNC_OPERATIONS,
         world::NOTED,
         world::SENT_AGAIN,
         world::READ_HERE,
@@ -180,7 +180,7 @@ fn what_was_synced_survives_power_cuts() {
 fn histories_of_shared_names_and_files_are_linearizable() {
     let report = seeds::all(Scenario::Shared, seeds::chosen(HISTORIES));
     println!("{report:?}");
-    seeds::assert_fired(&report, [world::TOLD_EARLY, world::NOTED, shared::LOCKED_ALONE]);
+    seeds::assert_fired(&report, [world::ASYNC_OPERATIONS, world::NOTED, shared::DELEGATED_LOCKS]);
 }
 
 #[test]

@@ -258,7 +258,7 @@ pub fn backup(seed: u64) -> Result<Report, Violation> {
     Ok(site.report(Some((HELD, held))))
 }
 
-/// The leader's Admin service, with the time and the proof of one command.
+/// The leader's Admin service, with the time and the signature of one command.
 async fn admin(
     env: &Env,
     purpose: &str,

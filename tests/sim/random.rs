@@ -11,7 +11,7 @@ thread_local! {
 }
 
 /// Runs one seed on a thread of its own, where nothing was drawn before.
-pub fn alone<T: Send>(seed: u64, run: impl FnOnce(u64) -> T + Send) -> T {
+pub fn isolated<T: Send>(seed: u64, run: impl FnOnce(u64) -> T + Send) -> T {
     std::thread::scope(|scope| {
         let running = scope.spawn(|| {
             SEEDED.with(|seeded| *seeded.borrow_mut() = Some(SmallRng::seed_from_u64(seed)));

@@ -62,7 +62,7 @@ pub fn assert_fired<'a>(report: &Report, expected: impl IntoIterator<Item = &'a 
 pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
     let next = AtomicU64::new(seeds.start);
     let (sum, failed) = (Mutex::new(Report::new()), Mutex::new(None));
-    let lane = || {
+    let worker = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end || failed.lock().unwrap_or_else(PoisonError::into_inner).is_some() {
@@ -85,8 +85,8 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
         }
     };
     // Tests of this binary run side by side as well.
-    let lanes = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
-    std::thread::scope(|scope| (0..lanes).for_each(|_| drop(scope.spawn(lane))));
+    let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+    std::thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(worker))));
     if let Some((seed, why)) = failed.into_inner().unwrap_or_else(PoisonError::into_inner) {
         panic!("{why}\nrepeat: DFS_SIM_SEED={seed} cargo test -p dfs-tests --test sim {}", scenario.test());
     }
@@ -177,7 +177,7 @@ pub fn run_here() {
     let defect = Defect::ALL.into_iter().find(|known| defect == Some(format!("{:?}", Some(known)).as_str()));
     let seed =
         seed.and_then(|seed| seed.parse().ok()).unwrap_or_else(|| panic!("{WHAT} names no seed: {what}"));
-    random::alone(seed, |seed| {
+    random::isolated(seed, |seed| {
         defect::set(defect);
         match scenario.run(seed) {
             Ok(report) => report.iter().for_each(|(what, count)| println!("\n{MARK}{what}\t{count}")),

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// What a client did about locks without asking.
-pub const LOCKED_ALONE: &str = "locks taken or given up alone";
+pub const DELEGATED_LOCKS: &str = "locks taken or given up alone";
 
 const NAMES: usize = 3;
 const FILES: usize = 2;
@@ -29,7 +29,7 @@ const FILES: usize = 2;
 const SLOTS: usize = 4;
 const SLOT: usize = 8;
 /// The extended attribute that is set.
-const LABEL: &[u8] = b"user.label";
+const XATTR: &[u8] = b"user.label";
 const THINK: Duration = Duration::from_millis(20);
 /// In every third seed clients change the names one after the other, each for so long, and others look at them rarely: so each gets to
 /// change them without asking.
@@ -110,10 +110,10 @@ pub enum FileOp {
     Truncate(usize),
     Chmod(u32),
     /// Sets an extended attribute, or removes it.
-    Label(Option<u64>),
+    SetXattr(Option<u64>),
     Read,
     Stat,
-    Labelled,
+    Xattr,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -121,14 +121,14 @@ pub enum FileResult {
     Done,
     Bytes(Vec<u64>),
     Shown(usize, u32),
-    Labelled(Option<u64>),
+    Xattr(Option<u64>),
     /// There was nothing to remove.
     Refused,
 }
 
 impl FileOp {
     const fn reads(&self) -> bool {
-        matches!(self, Self::Read | Self::Stat | Self::Labelled)
+        matches!(self, Self::Read | Self::Stat | Self::Xattr)
     }
 }
 
@@ -142,7 +142,7 @@ impl Object for File {
     }
 
     fn apply(state: &Self::State, op: &FileOp) -> (Self::State, FileResult) {
-        let (mut slots, mut mode, mut label) = state.clone();
+        let (mut slots, mut mode, mut xattr) = state.clone();
         let result = match *op {
             FileOp::Write(slot, value) => {
                 slots.resize(slots.len().max(slot + 1), 0);
@@ -157,16 +157,16 @@ impl Object for File {
                 mode = to;
                 FileResult::Done
             }
-            FileOp::Label(None) if label.is_none() => FileResult::Refused,
-            FileOp::Label(value) => {
-                label = value;
+            FileOp::SetXattr(None) if xattr.is_none() => FileResult::Refused,
+            FileOp::SetXattr(value) => {
+                xattr = value;
                 FileResult::Done
             }
             FileOp::Read => FileResult::Bytes(slots.clone()),
             FileOp::Stat => FileResult::Shown(slots.len(), mode),
-            FileOp::Labelled => FileResult::Labelled(label),
+            FileOp::Xattr => FileResult::Xattr(xattr),
         };
-        ((slots, mode, label), result)
+        ((slots, mode, xattr), result)
     }
 }
 
@@ -206,12 +206,15 @@ impl Object for Locks {
 
     fn apply(state: &Self::State, op: &LockOp) -> (Self::State, LockResult) {
         let mut now = state.clone();
-        let others =
-            |who: Locker| state.iter().filter(move |(other, _)| **other != who).map(|(_, alone)| *alone);
+        let others = |who: Locker| {
+            state.iter().filter(move |(other, _)| **other != who).map(|(_, exclusive)| *exclusive)
+        };
         let result = match *op {
-            LockOp::Take(who, alone) if others(who).any(|other| alone || other) => LockResult::Refused,
-            LockOp::Take(who, alone) => {
-                now.insert(who, alone);
+            LockOp::Take(who, exclusive) if others(who).any(|other| exclusive || other) => {
+                LockResult::Refused
+            }
+            LockOp::Take(who, exclusive) => {
+                now.insert(who, exclusive);
                 LockResult::Done
             }
             LockOp::Give(who) => {
@@ -254,7 +257,7 @@ struct Worker {
     random: SmallRng,
     histories: Arc<StdMutex<Histories>>,
     /// Writes are flushed before they count, and nobody looks at the file here meanwhile: bytes that are not flushed may be lost
-    /// with a session, and that is told later. By file: whether some may be left of a write that was given up.
+    /// with a session, and the client reports that later. By file: whether some may be left of a write that was given up.
     flush: Option<Arc<[Mutex<bool>; FILES + 1]>>,
     /// Reads go on while changes wait for a cluster that does not answer.
     only_reads: bool,
@@ -344,7 +347,7 @@ impl Worker {
         }
     }
 
-    /// As with files: what a program was told of may be lost with a session, and that is told later.
+    /// As with files: an acknowledged operation may be lost with a session, and the client reports that later.
     async fn dir_op(&self, op: &DirOp) -> FsResult<DirResult> {
         let Some(flush) = &self.flush else { return self.dir_op_now(op).await };
         let mut left = flush[FILES].lock().await;
@@ -400,10 +403,10 @@ impl Worker {
             0..4 => FileOp::Write(self.random.random_range(0..SLOTS), self.fresh()),
             4 => FileOp::Truncate(self.random.random_range(0..=SLOTS)),
             5 => FileOp::Chmod([0o600, 0o644, 0o640][self.random.random_range(0..3)]),
-            6 => FileOp::Label(self.random.random_bool(0.7).then(|| self.fresh())),
+            6 => FileOp::SetXattr(self.random.random_bool(0.7).then(|| self.fresh())),
             7..10 => FileOp::Read,
             10 => FileOp::Stat,
-            _ => FileOp::Labelled,
+            _ => FileOp::Xattr,
         };
         let called = now();
         let reads = op.reads();
@@ -474,7 +477,9 @@ impl Worker {
             ..Lock::default()
         };
         let wanted = match *op {
-            LockOp::Take(who, alone) => lock(who, if alone { lock::Type::Write } else { lock::Type::Read }),
+            LockOp::Take(who, exclusive) => {
+                lock(who, if exclusive { lock::Type::Write } else { lock::Type::Read })
+            }
             LockOp::Give(who) => lock(who, lock::Type::Unlock),
             LockOp::End(_) => unreachable!("the masters do that"),
             LockOp::Look(who) => {
@@ -521,16 +526,16 @@ impl Worker {
                 let set = SetAttr { ino: file.ino.get(), mode: Some(mode), ..SetAttr::default() };
                 client.setattr(cred, set).await.map(|_| FileResult::Done)
             }
-            FileOp::Label(Some(value)) => {
-                client.setxattr(cred, file.ino, LABEL, &value.to_le_bytes(), false, false).await?;
+            FileOp::SetXattr(Some(value)) => {
+                client.setxattr(cred, file.ino, XATTR, &value.to_le_bytes(), false, false).await?;
                 Ok(FileResult::Done)
             }
-            FileOp::Label(None) => or_absent(client.removexattr(cred, file.ino, LABEL).await)
+            FileOp::SetXattr(None) => or_absent(client.removexattr(cred, file.ino, XATTR).await)
                 .map(|gone| if gone.is_some() { FileResult::Done } else { FileResult::Refused }),
-            FileOp::Labelled => {
-                let value = or_absent(client.getxattr(cred, file.ino, LABEL).await)?;
+            FileOp::Xattr => {
+                let value = or_absent(client.getxattr(cred, file.ino, XATTR).await)?;
                 let number = |value: Bytes| u64::from_le_bytes(value[..].try_into().expect("a number"));
-                Ok(FileResult::Labelled(value.map(number)))
+                Ok(FileResult::Xattr(value.map(number)))
             }
             FileOp::Read => {
                 let bytes = client.read(file, 0, SLOTS * SLOT + 1).await?;
@@ -582,9 +587,9 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
         &plan,
         &format!("{:?}", (&histories.dir, &histories.files, &histories.locks)),
     );
-    report.insert(world::TOLD_EARLY.to_owned(), histories.told_early);
+    report.insert(world::ASYNC_OPERATIONS.to_owned(), histories.told_early);
     report.insert(world::NOTED.to_owned(), histories.noted);
-    report.insert(LOCKED_ALONE.to_owned(), histories.locked_alone);
+    report.insert(DELEGATED_LOCKS.to_owned(), histories.locked_alone);
     Ok(report)
 }
 
@@ -659,7 +664,7 @@ async fn work(mut worker: Worker) {
     }
 }
 
-/// What all clients share: whoever comes first makes it.
+/// What all clients share: the first client creates it.
 async fn shared(client: &Client, cred: &Cred, dir: InodeNo, name: &[u8], kind: Kind) -> FsResult<InodeNo> {
     let make = Create {
         parent: dir.get(),

@@ -320,7 +320,7 @@ impl Striker<'_> {
     }
 
     /// Whether a disk alone has bytes that somebody needs: after several faults in a row a chunk may have been begun on a single daemon.
-    /// Whoever loses that disk before there is a copy has lost them, whatever we do.
+    /// If that disk fails before there is a copy, the loss is unavoidable.
     fn has_last_copy(&self, host: &str) -> Result<bool, Violation> {
         let disks: Vec<_> = self.cluster.disks().collect();
         let replicas = chunks::on_disks(&disks);

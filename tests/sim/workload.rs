@@ -170,7 +170,7 @@ impl Workload {
         let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
         let (entry, file) = during("create", self.client.create_open(&self.cred, create, flags).await)?;
         if (1..=WRITE_MAX).contains(&bytes.len()) && bytes.len().is_multiple_of(4) {
-            // As whoever knows how long it will be.
+            // Like a program that knows the final size.
             let length = bytes.len() as u64;
             let allocated = self.client.fallocate(&self.cred, &file, 0, length, false, false, false);
             during("fallocate", allocated.await)?;

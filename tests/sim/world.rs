@@ -29,7 +29,7 @@ const MASTER_PORT: u16 = 7100;
 const CHUNKD_PORT: u16 = 7200;
 /// Small chunks, so that many are sealed in a short run; larger than a record, so that crashes find some in the middle.
 const CHUNK_SIZE: u64 = 3 << 19;
-/// Faults stop here; what follows must be quiet and whole.
+/// Faults stop here; afterwards the cluster must settle and recover fully.
 pub const FAULTS_END: Duration = Duration::from_secs(25);
 /// How often a daemon came by at a leader that was replaced, and how often two masters' states were compared.
 pub const OLD_LEADER: &str = "an old leader was met";
@@ -38,8 +38,8 @@ pub const COMPACTED: &str = "a chunk was compacted";
 pub const DEFRAGMENTED: &str = "a file was defragmented";
 /// How many commits the masters noted while their bytes were on their way.
 pub const NOTED: &str = "noted beside its bytes";
-/// How many changes programs were told of before the masters had made them.
-pub const TOLD_EARLY: &str = "told before it was made";
+/// How many metadata operations the clients acknowledged before the masters applied them.
+pub const ASYNC_OPERATIONS: &str = "told before it was made";
 /// How many of them were sent again, as bytes that come before them were not committed with them.
 pub const SENT_AGAIN: &str = "sent again after its bytes";
 /// How often a client read a chunk from the disk of its machine.
@@ -49,7 +49,7 @@ const THINK: Duration = Duration::from_millis(15);
 const COMPACT_AFTER_MS: u64 = 1_000;
 const SESSION_TTL: Duration = Duration::from_secs(20);
 /// How many times in a row, a tenth of a second apart, masters must be alike to be at rest; and how often it is looked.
-const QUIET: u32 = 20;
+const STABLE_ROUNDS: u32 = 20;
 const CATCH_UP: u32 = 600;
 /// Seconds until everything must be whole again.
 const HEALED: u32 = 150;
@@ -112,7 +112,7 @@ pub fn run(seed: u64, faults: Faults) -> Result<Report, Violation> {
     report.insert(COMPARED.to_owned(), watch.compared());
     report.insert(COMPACTED.to_owned(), watch.compacted());
     report.insert(DEFRAGMENTED.to_owned(), progress.defragmented);
-    report.insert(TOLD_EARLY.to_owned(), progress.told_early);
+    report.insert(ASYNC_OPERATIONS.to_owned(), progress.told_early);
     report.insert(NOTED.to_owned(), progress.noted);
     report.insert(SENT_AGAIN.to_owned(), progress.sent_again);
     report.insert(READ_HERE.to_owned(), progress.reads_here);
@@ -246,7 +246,7 @@ pub async fn rest(masters: &[Arc<SimStorage>]) -> Result<(), Violation> {
     for _ in 0..CATCH_UP {
         tokio::time::sleep(Duration::from_millis(100)).await;
         alike = if i7::alike(masters)? { alike + 1 } else { 0 };
-        if alike == QUIET {
+        if alike == STABLE_ROUNDS {
             return i7::check(masters);
         }
     }

@@ -28,8 +28,8 @@ use tonic::{Code, Status, Streaming};
 /// How long a master may take to name the leader, or to execute a command.
 const ANSWER: Duration = Duration::from_secs(10);
 /// How often a command is signed and sent, and the pause between two attempts.
-const PROOFS: usize = 5;
-const AGAIN: Duration = Duration::from_millis(100);
+const SIGN_ATTEMPTS: usize = 5;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 fn failed(text: impl std::fmt::Display) -> StartError {
     StartError::Failed(text.to_string().replace('\n', " "))
@@ -274,9 +274,10 @@ async fn order<T>(
             Ok(Ok(answer)) => return Ok((address, answer)),
             // The leader changed, or another caller sent the same command in the same millisecond: sign it again.
             Ok(Err(status))
-                if matches!(status.code(), Code::Unauthenticated | Code::Aborted) && tries < PROOFS =>
+                if matches!(status.code(), Code::Unauthenticated | Code::Aborted)
+                    && tries < SIGN_ATTEMPTS =>
             {
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
             Ok(Err(status)) => return Err(failed(format!("{address}: {}", status.message()))),
             Err(_) => return Err(failed(format!("{address}: no answer within {ANSWER:?}"))),

@@ -5,7 +5,7 @@
 //!        ──> IDENTITY first, then the rest, moved into before-recovery/ ──> RECOVERY restored (`restore`) ──> served
 //! ```
 //!
-//! Every log entry is applied, even one that may not have been committed: its proposer was never told that it failed. Entries
+//! Every log entry is applied, even one that may not have been committed: its proposer never saw it fail. Entries
 //! that only the lost masters had are lost. Recovery therefore works like a restore and has the same effects: it skips every
 //! number that those entries may have assigned, ends all sessions, and shows chunk daemons and other masters a later group. A
 //! crash at any point leaves a directory that no master uses and that a repeated recovery resumes.
@@ -91,7 +91,7 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
         opened.store,
         opened.snapshots,
         opened.joining,
-        opened.room,
+        opened.disk_reserve,
         u64::MAX,
     );
     let shared = Arc::new(shared.map_err(|error| failed(&error))?);

@@ -174,9 +174,9 @@ impl Restore {
     fn check_clock(&self, backup_seconds: i64, backup_term: u64) -> io::Result<()> {
         let now_seconds = i64::try_from(self.now_ms / 1000).unwrap_or(i64::MAX);
         if now_seconds < backup_seconds || self.now_ms <= backup_term {
-            let behind =
+            let message =
                 "the clock of this machine is behind the time of the backup: correct the clock first";
-            return Err(files::invalid(behind));
+            return Err(files::invalid(message));
         }
         Ok(())
     }
@@ -186,8 +186,8 @@ impl Restore {
         let index = of.last().map_or(0, |last| last.index);
         let last = LogId::new(CommittedLeaderId::new(self.now_ms, self.id), index + 1);
         let nodes = BTreeMap::from([(self.id, BasicNode::new(&self.address))]);
-        let alone = Membership::new(vec![BTreeSet::from([self.id])], nodes);
-        let row = applied_row(Some(&last), &StoredMembership::new(Some(last), alone));
+        let single_member = Membership::new(vec![BTreeSet::from([self.id])], nodes);
+        let row = applied_row(Some(&last), &StoredMembership::new(Some(last), single_member));
         AppliedRow { snapshot: snapshot_id(Some(&last)), cluster: self.cluster.clone(), ..row }
     }
 }

@@ -4,7 +4,7 @@
 
 use super::state::Backups;
 use crate::leader::supervisor::BackgroundJob;
-use crate::leader::{NotLeading, not_here, store_failed};
+use crate::leader::{NotLeading, redirect_to_leader, store_failed};
 use crate::state::retention::{self, UNBOUNDED};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::BACKUP_KEEP_MAX_S;
@@ -29,7 +29,7 @@ pub async fn begin(backups: &Backups, keep_s: u64) -> Result<Option<BackupHold>,
     let until =
         Timestamp::from_system(backups.leader.master.env.clock.system() + Duration::from_secs(keep_s));
     let begin = system::Op::BeginHold(v1::BeginHold { until: Some(until) });
-    match backups.leader.master.system(begin).await.map_err(|_| not_here())? {
+    match backups.leader.master.system(begin).await.map_err(|_| redirect_to_leader())? {
         Ok(system_answer::Body::Hold(hold)) => Ok(Some(hold)),
         Ok(other) => Err(Status::internal(format!("beginning a hold: unexpected answer {other:?}"))),
         Err(error) => Err(Status::failed_precondition(error.message)),
@@ -43,7 +43,7 @@ pub async fn release(backups: &Backups, id: u64, reason: &str) -> Result<bool, S
         .master
         .system(system::Op::ReleaseHold(v1::ReleaseHold { id }))
         .await
-        .map_err(|_| not_here())?
+        .map_err(|_| redirect_to_leader())?
     {
         Ok(_) => {
             tracing::info!(backup = id, reason, "released the chunks that a backup held");
@@ -63,14 +63,14 @@ impl BackgroundJob for HoldExpiry {
         let Self(backups) = self;
         loop {
             tokio::time::sleep(TICK).await;
-            if tend(&backups).await.is_err() {
+            if expire_holds(&backups).await.is_err() {
                 return;
             }
         }
     }
 }
 
-async fn tend(backups: &Backups) -> Result<(), NotLeading> {
+async fn expire_holds(backups: &Backups) -> Result<(), NotLeading> {
     let holds = retention::holds(&*backups.leader.kv()).unwrap_or_else(|error| {
         store_failed("reading the holds of backups", &error);
         Vec::new()

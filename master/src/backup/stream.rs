@@ -32,8 +32,8 @@ pub fn start(
     call_ms: u64,
     keep_s: u64,
 ) -> Result<ReceiverStream<Result<BackupPart, Status>>, Status> {
-    let alone = Arc::clone(&backups.permit).try_acquire_owned();
-    let alone = alone.map_err(|_| Status::resource_exhausted("another backup is being taken"))?;
+    let exclusive = Arc::clone(&backups.permit).try_acquire_owned();
+    let exclusive = exclusive.map_err(|_| Status::resource_exhausted("another backup is being taken"))?;
     let (parts, outgoing) = mpsc::channel(1);
     // In a separate task, so that a caller that disconnects does not leak a hold.
     tokio::spawn(async move {
@@ -41,7 +41,7 @@ pub fn start(
             Ok(hold) => run(&backups, call_ms, hold, &parts).await,
             Err(status) => drop(parts.try_send(Err(status))),
         }
-        drop(alone);
+        drop(exclusive);
     });
     Ok(ReceiverStream::new(outgoing))
 }

@@ -1,7 +1,7 @@
 //! Chunk allocation: chooses the daemons for a client's new chunks and enforces the write quorum.
 
 use super::manager::ChunkManager;
-use super::placement::{Candidate, NoPlace, least_room};
+use super::placement::{Candidate, NoPlace, min_free_space};
 use super::write_quorum;
 use crate::state;
 use dfs_env::defect::{self, Defect};
@@ -18,7 +18,7 @@ pub(crate) async fn place(manager: &ChunkManager, alloc: &mut v1::AllocChunks) -
     // Not logged: a master of level 1 does not know the field.
     let own = std::mem::take(&mut alloc.min_replicas);
     let capacity = ByteLen(if alloc.chunk_size == 0 { manager.leader.chunk_size } else { alloc.chunk_size });
-    let mut candidates = arrived(manager, replicas as usize, capacity).await;
+    let mut candidates = await_candidates(manager, replicas as usize, capacity).await;
     let quorum = write_quorum::required(manager, own, replicas);
     let replicas = replicas as usize;
     alloc.placements.clear();
@@ -64,8 +64,8 @@ fn no_quorum(
 /// requires that no absent daemon may have space, and that garbage collection is not about to free any. For files removed before
 /// an election, that is known only once all sessions have reclaimed their opens.
 fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
-    let are_full = manager.nodes.are_full(least_room(capacity), quorum);
-    if are_full && manager.sessions.is_reclaimed() && !manager.coming.is_near(manager.now()) {
+    let are_full = manager.nodes.are_full(min_free_space(capacity), quorum);
+    if are_full && manager.sessions.is_reclaimed() && !manager.coming.is_imminent(manager.now()) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
         // A client that waits in vain reports lack of space only if the daemons reported it.
@@ -79,11 +79,11 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
 
 /// The candidate daemons. Right after an election they are still reconnecting, so this waits for them: otherwise a new chunk
 /// would start with too few replicas.
-async fn arrived(manager: &ChunkManager, replicas: usize, capacity: ByteLen) -> Vec<Candidate> {
+async fn await_candidates(manager: &ChunkManager, replicas: usize, capacity: ByteLen) -> Vec<Candidate> {
     let mut links = manager.nodes.links();
     loop {
         links.borrow_and_update();
-        let candidates = manager.nodes.candidates_for(least_room(capacity));
+        let candidates = manager.nodes.candidates_for(min_free_space(capacity));
         let up = candidates.iter().filter(|candidate| candidate.is_open()).count();
         let waited = manager.now().saturating_sub(manager.leader.elected);
         let left = Duration::from_millis(NODE_SUSPECT_MS).saturating_sub(waited);

@@ -56,7 +56,7 @@ pub struct ChunkManager {
     /// Ends the chunk scanner's pause between two scans.
     pub walk: Notify,
     /// The result of the last complete scan.
-    pub census: Mutex<scanner::plan::ScanSummary>,
+    pub scan_summary: Mutex<scanner::plan::ScanSummary>,
     /// Sealed chunks that never held a byte, as of the last scan.
     pub empty: Mutex<BTreeSet<ChunkId>>,
 }
@@ -79,7 +79,7 @@ impl ChunkManager {
             coming: PendingSpace::new(elected),
             fragmented: Mutex::default(),
             walk: Notify::new(),
-            census: Mutex::default(),
+            scan_summary: Mutex::default(),
             empty: Mutex::default(),
         }
     }

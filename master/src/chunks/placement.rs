@@ -26,15 +26,15 @@ pub struct Holder {
 pub enum Health {
     Up,
     /// It is alive, but a client recently failed to append to it.
-    Doubted,
+    Degraded,
     /// It is alive, but clients repeatedly failed to append to it.
-    Distrusted,
+    Unreliable,
     Suspect,
     Dead,
 }
 
 /// The disk space of the longest record, including the headers before it.
-const RECORD_ROOM: u64 = RECORD_MAX as u64 + 4096;
+const RECORD_DISK_BYTES: u64 = RECORD_MAX as u64 + 4096;
 
 /// Below this many replicas, placement also uses distrusted daemons.
 const COPIES_MIN: usize = 2;
@@ -44,8 +44,8 @@ impl Health {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Up | Self::Doubted => "up",
-            Self::Distrusted | Self::Suspect => "suspect",
+            Self::Up | Self::Degraded => "up",
+            Self::Unreliable | Self::Suspect => "suspect",
             Self::Dead => "dead",
         }
     }
@@ -80,7 +80,7 @@ impl Candidate {
     /// Whether it takes new replicas.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.health <= Health::Doubted && !self.draining
+        self.health <= Health::Degraded && !self.draining
     }
 }
 
@@ -97,8 +97,8 @@ pub fn fill(free: ByteLen, total: ByteLen) -> u64 {
 /// The free space that a daemon needs to get a chunk. Few chunks are ever filled, so space for one record is enough. The weights
 /// make nearly full daemons a rare choice.
 #[must_use]
-pub fn least_room(capacity: ByteLen) -> ByteLen {
-    capacity.min(ByteLen(RECORD_ROOM))
+pub fn min_free_space(capacity: ByteLen) -> ByteLen {
+    capacity.min(ByteLen(RECORD_DISK_BYTES))
 }
 
 /// Why placement failed.
@@ -139,12 +139,12 @@ impl Placement for Spread {
         capacity: ByteLen,
         random: &mut dyn FnMut() -> u64,
     ) -> Result<Vec<NodeId>, NoPlace> {
-        let live = candidates.iter().filter(|c| c.health <= Health::Distrusted && !c.draining);
+        let live = candidates.iter().filter(|c| c.health <= Health::Unreliable && !c.draining);
         let mut up: Vec<&Candidate> = live.collect();
         if up.is_empty() {
             return Err(NoPlace::NoNodes);
         }
-        up.retain(|c| c.free >= least_room(capacity));
+        up.retain(|c| c.free >= min_free_space(capacity));
         if up.is_empty() {
             return Err(NoPlace::Full);
         }
@@ -155,7 +155,7 @@ impl Placement for Spread {
             let rack = |at: &usize| taken.iter().all(|domain| domain.rack != up[*at].domain.rack);
             let trusted = |at: &usize| up[*at].health == Health::Up;
             let open = |at: &usize| up[*at].is_open();
-            let alone = beside.len() + chosen.len() < COPIES_MIN;
+            let too_few_copies = beside.len() + chosen.len() < COPIES_MIN;
             let choices: [&dyn Fn(&usize) -> bool; 7] = [
                 &|at| trusted(at) && host(at) && rack(at),
                 &|at| trusted(at) && host(at),
@@ -163,7 +163,7 @@ impl Placement for Spread {
                 &|at| open(at) && host(at) && rack(at),
                 &|at| open(at) && host(at),
                 &open,
-                &|_| alone,
+                &|_| too_few_copies,
             ];
             let pools = choices.into_iter().map(|fits| (0..up.len()).filter(fits).collect::<Vec<_>>());
             let Some(pool) = pools.into_iter().find(|pool| !pool.is_empty()) else { break };
@@ -279,7 +279,7 @@ mod tests {
     fn a_doubted_daemon_is_used_only_when_there_are_too_few_others() {
         let mut nodes = vec![
             candidate(1, "a", GIB, Health::Up),
-            candidate(2, "b", GIB, Health::Doubted),
+            candidate(2, "b", GIB, Health::Degraded),
             candidate(3, "c", GIB, Health::Up),
         ];
         for seed in 0..50 {
@@ -297,7 +297,7 @@ mod tests {
     fn a_distrusted_daemon_is_better_than_a_single_copy_but_not_than_two() {
         let mut nodes = vec![
             candidate(1, "a", GIB, Health::Up),
-            candidate(2, "b", GIB, Health::Distrusted),
+            candidate(2, "b", GIB, Health::Unreliable),
             candidate(3, "c", GIB, Health::Up),
         ];
         assert_eq!(place(&nodes, 3, 1).map(|places| places.len()), Ok(2));
@@ -337,7 +337,7 @@ mod tests {
                 candidate(at as u64, &format!("host{host}"), free, health)
             }).collect();
             let usable: Vec<&Candidate> = nodes.iter()
-                .filter(|c| c.health == Health::Up && c.free >= least_room(CHUNK)).collect();
+                .filter(|c| c.health == Health::Up && c.free >= min_free_space(CHUNK)).collect();
             match place(&nodes, replicas, seed) {
                 Err(_) => prop_assert!(usable.is_empty()),
                 Ok(places) => {

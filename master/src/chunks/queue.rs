@@ -1,6 +1,6 @@
 //! The chunk work queue: pending seals and replica checks, each queued at most once.
 //!
-//! It has two lanes, so that seals, which clients wait for, never queue behind daemons that are slow to delete.
+//! It has two queues, so that seals, which clients wait for, never queue behind daemons that are slow to delete.
 
 use dfs_env::Seldom;
 use dfs_proto::{ChunkId, NodeId};
@@ -15,7 +15,7 @@ pub(super) enum After {
     Another(Job),
 }
 
-/// The most queued jobs in a lane. The chunk scanner finds a seal that did not fit. A replica job that did not fit is found by
+/// The most queued jobs in one queue. The chunk scanner finds a seal that did not fit. A replica job that did not fit is found by
 /// the daemon's next chunk report.
 const JOBS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
@@ -25,23 +25,23 @@ pub enum Job {
     /// Seal it.
     Seal(ChunkId),
     /// Check a daemon's replica of a sealed chunk: it is not closed yet, is not listed, or is listed but missing.
-    Mend { node: NodeId, chunk: ChunkId },
+    Reconcile { node: NodeId, chunk: ChunkId },
     /// Delete a daemon's replica, if it is still not listed by then.
     Delete { node: NodeId, chunk: ChunkId },
 }
 
-/// A queue for one kind of job. The lanes run concurrently.
+/// A queue for one kind of job. The queues run concurrently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lane {
+pub enum QueueKind {
     Seals,
     Replicas,
 }
 
 impl Job {
-    const fn lane(self) -> Lane {
+    const fn queue_kind(self) -> QueueKind {
         match self {
-            Self::Seal(_) => Lane::Seals,
-            Self::Mend { .. } | Self::Delete { .. } => Lane::Replicas,
+            Self::Seal(_) => QueueKind::Seals,
+            Self::Reconcile { .. } | Self::Delete { .. } => QueueKind::Replicas,
         }
     }
 }
@@ -50,20 +50,20 @@ impl Job {
 #[derive(Default)]
 pub struct Jobs {
     inner: Mutex<JobQueues>,
-    /// For each lane.
+    /// For each queue.
     wake: [Notify; 2],
 }
 
 #[derive(Default)]
 struct JobQueues {
-    /// For each lane.
+    /// For each queue.
     queues: [VecDeque<Job>; 2],
-    /// The queued and running jobs of each lane.
+    /// The queued and running jobs of each queue.
     known: [BTreeSet<Job>; 2],
     /// Fenced chunks for which no replica was long enough, including those being retried.
     parked: BTreeSet<ChunkId>,
     /// Daemons with replica jobs that did not fit into the queue.
-    unheard: BTreeSet<NodeId>,
+    overflowed: BTreeSet<NodeId>,
     closed: bool,
 }
 
@@ -79,62 +79,62 @@ impl Jobs {
 
     /// Adds a job unless it is there already.
     pub fn add(&self, job: Job, urgent: bool) {
-        let lane = job.lane() as usize;
+        let queue_kind = job.queue_kind() as usize;
         let mut inner = self.inner();
-        if inner.known[lane].contains(&job) {
+        if inner.known[queue_kind].contains(&job) {
             return;
         }
-        if inner.known[lane].len() >= JOBS_MAX {
+        if inner.known[queue_kind].len() >= JOBS_MAX {
             static FULL: Seldom = Seldom::new();
             if let Some(unsaid) = FULL.now() {
                 tracing::warn!(?job, unsaid, "the job queue is full; deferring the job");
             }
-            if let Job::Mend { node, .. } | Job::Delete { node, .. } = job {
-                inner.unheard.insert(node);
+            if let Job::Reconcile { node, .. } | Job::Delete { node, .. } = job {
+                inner.overflowed.insert(node);
             }
             return;
         }
-        inner.known[lane].insert(job);
+        inner.known[queue_kind].insert(job);
         if urgent {
-            inner.queues[lane].push_front(job);
+            inner.queues[queue_kind].push_front(job);
         } else {
-            inner.queues[lane].push_back(job);
+            inner.queues[queue_kind].push_back(job);
         }
         drop(inner);
-        self.wake[lane].notify_one();
+        self.wake[queue_kind].notify_one();
     }
 
-    /// The next job of a lane; None when the term is over.
-    pub async fn next(&self, lane: Lane) -> Option<Job> {
+    /// The next job of a queue; None when the term is over.
+    pub async fn next(&self, queue_kind: QueueKind) -> Option<Job> {
         loop {
             {
                 let mut inner = self.inner();
                 if inner.closed {
                     return None;
                 }
-                if let Some(job) = inner.queues[lane as usize].pop_front() {
+                if let Some(job) = inner.queues[queue_kind as usize].pop_front() {
                     return Some(job);
                 }
             }
-            // One consumer a lane: a permit stored in between is taken at once.
-            self.wake[lane as usize].notified().await;
+            // One consumer per queue: a permit stored in between is taken at once.
+            self.wake[queue_kind as usize].notified().await;
         }
     }
 
     /// A job was done.
     pub fn done(&self, job: Job) {
-        self.inner().known[job.lane() as usize].remove(&job);
+        self.inner().known[job.queue_kind() as usize].remove(&job);
     }
 
-    /// Whether the replica lane is so full that callers should defer jobs that can wait.
-    pub fn is_behind(&self) -> bool {
-        self.inner().known[Lane::Replicas as usize].len() >= JOBS_MAX / 2
+    /// Whether the replica queue is so full that callers should defer jobs that can wait.
+    pub fn is_backlogged(&self) -> bool {
+        self.inner().known[QueueKind::Replicas as usize].len() >= JOBS_MAX / 2
     }
 
     /// Whether a daemon must resend its chunk report: some of its jobs did not fit into the queue, which has space now. True only
     /// once.
     pub fn wants_report(&self, node: NodeId) -> bool {
-        !self.is_behind() && self.inner().unheard.remove(&node)
+        !self.is_backlogged() && self.inner().overflowed.remove(&node)
     }
 
     /// Parks a chunk until a daemon has a long enough replica.
@@ -143,7 +143,7 @@ impl Jobs {
     }
 
     /// Removes a chunk from the parked set.
-    pub fn leave(&self, chunk: ChunkId) {
+    pub fn remove_parked(&self, chunk: ChunkId) {
         self.inner().parked.remove(&chunk);
     }
 
@@ -163,7 +163,7 @@ impl Jobs {
     /// How many chunks are parked, and how many wait to be sealed.
     pub fn sealing(&self) -> (usize, usize) {
         let inner = self.inner();
-        (inner.parked.len(), inner.known[Lane::Seals as usize].len())
+        (inner.parked.len(), inner.known[QueueKind::Seals as usize].len())
     }
 
     /// The term is over.
@@ -182,24 +182,24 @@ mod tests {
         let (jobs, node) = (Jobs::default(), NodeId(1));
         let deletes = (1..).map(|chunk| Job::Delete { node, chunk: ChunkId(chunk) });
         for (job, count) in deletes.zip(0..=JOBS_MAX) {
-            assert_eq!(jobs.is_behind(), count >= JOBS_MAX / 2);
+            assert_eq!(jobs.is_backlogged(), count >= JOBS_MAX / 2);
             jobs.add(job, false);
         }
         jobs.seal(ChunkId(1), true);
         assert_eq!(jobs.sealing(), (0, 1));
-        assert_eq!(jobs.next(Lane::Seals).await, Some(Job::Seal(ChunkId(1))));
+        assert_eq!(jobs.next(QueueKind::Seals).await, Some(Job::Seal(ChunkId(1))));
     }
 
     #[tokio::test]
-    async fn a_daemon_whose_replicas_did_not_all_fit_is_to_report_again_once_there_is_room() {
+    async fn a_daemon_whose_jobs_overflowed_reports_again_once_the_queue_drains() {
         let (jobs, node) = (Jobs::default(), NodeId(1));
         for (chunk, _) in (1..).zip(0..JOBS_MAX) {
-            jobs.add(Job::Mend { node, chunk: ChunkId(chunk) }, false);
+            jobs.add(Job::Reconcile { node, chunk: ChunkId(chunk) }, false);
         }
-        jobs.add(Job::Mend { node: NodeId(2), chunk: ChunkId(1) }, false);
-        assert!(!jobs.wants_report(NodeId(2)), "there is no room yet");
-        while jobs.is_behind() {
-            let job = jobs.next(Lane::Replicas).await.expect("a job");
+        jobs.add(Job::Reconcile { node: NodeId(2), chunk: ChunkId(1) }, false);
+        assert!(!jobs.wants_report(NodeId(2)), "the queue is still full");
+        while jobs.is_backlogged() {
+            let job = jobs.next(QueueKind::Replicas).await.expect("a job");
             jobs.done(job);
         }
         assert!(!jobs.wants_report(node), "all of its replicas are known");
@@ -214,9 +214,9 @@ mod tests {
         jobs.unpark();
         jobs.unpark();
         assert_eq!(jobs.sealing(), (1, 1));
-        assert_eq!(jobs.next(Lane::Seals).await, Some(Job::Seal(chunk)));
+        assert_eq!(jobs.next(QueueKind::Seals).await, Some(Job::Seal(chunk)));
         assert!(jobs.is_parked(chunk), "nobody has it yet");
-        jobs.leave(chunk);
+        jobs.remove_parked(chunk);
         jobs.done(Job::Seal(chunk));
         assert_eq!(jobs.sealing(), (0, 0));
     }

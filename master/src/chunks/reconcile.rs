@@ -6,7 +6,7 @@ use super::nodes::{self, OrderError};
 use super::queue::{After, Job};
 use super::repair;
 use super::repair::plan::Replicas;
-use super::replicas::{self, ORDER_WAIT, cut_one, is_there, note_flaw, read};
+use super::replicas::{self, ORDER_WAIT, cut_one, is_there, read, record_fault};
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::v1::chunk_state::Phase;
@@ -20,12 +20,16 @@ const CLAIM_WAIT: Duration = Duration::from_secs(2);
 
 /// Closes a replica of a sealed chunk, and lists it again if it was dropped and is needed. A replica that cannot be closed is
 /// missing or corrupt.
-pub(super) async fn mend(manager: &ChunkManager, node: NodeId, id: ChunkId) -> Result<After, NotLeading> {
+pub(super) async fn reconcile_replica(
+    manager: &ChunkManager,
+    node: NodeId,
+    id: ChunkId,
+) -> Result<After, NotLeading> {
     // A detached daemon sends a chunk report when it returns.
     if !manager.nodes.is_attached(node) {
         return Ok(After::Done);
     }
-    let again = After::Another(Job::Mend { node, chunk: id });
+    let again = After::Another(Job::Reconcile { node, chunk: id });
     let Some(claim) = manager.repairs.claimed(id, Instant::now() + CLAIM_WAIT).await else {
         return Ok(again);
     };
@@ -55,12 +59,12 @@ pub(super) async fn mend(manager: &ChunkManager, node: NodeId, id: ChunkId) -> R
         Ok(_) if listed => manager.repairs.is_there(id, node),
         Ok(_) => {
             let add = v1::AddReplica { chunk: id.get(), node: node.get() };
-            manager.repairs.mended(id, node);
+            manager.repairs.clear_fault(id, node);
             if let Err(error) = manager.leader.master.system(system::Op::AddReplica(add)).await? {
                 tracing::info!(chunk = %id, node = nodes::hex(node), %error, "a replica was found but not counted");
             }
         }
-        Err(OrderError::Refused(error)) if listed => note_flaw(manager, id, node, &error),
+        Err(OrderError::Refused(error)) if listed => record_fault(manager, id, node, &error),
         Err(OrderError::Refused(error)) => {
             tracing::info!(chunk = %id, node = nodes::hex(node), %error, "cannot close an uncounted replica");
             return Ok(After::Another(Job::Delete { node, chunk: id }));
@@ -90,7 +94,7 @@ async fn discard(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) {
 /// last commits.
 async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::ChunkState) -> After {
     let id = ChunkId(chunk.chunk);
-    let again = After::Another(Job::Mend { node, chunk: id });
+    let again = After::Another(Job::Reconcile { node, chunk: id });
     // Fence at the current epoch, so that the writer can continue.
     let op = order::Op::Fence(v1::FenceOrder { chunk: chunk.chunk, epoch: chunk.epoch });
     match manager.nodes.order(manager.leader.number, node, &op, Instant::now() + ORDER_WAIT).await {
@@ -104,8 +108,8 @@ async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::Chunk
 }
 
 fn is_whole(manager: &ChunkManager, chunk: &v1::ChunkState) -> bool {
-    let (holders, flaws) = (manager.nodes.holders(chunk), manager.repairs.flaws(ChunkId(chunk.chunk)));
-    Replicas::new(chunk, &holders, &flaws).is_whole()
+    let (holders, faults) = (manager.nodes.holders(chunk), manager.repairs.faults(ChunkId(chunk.chunk)));
+    Replicas::new(chunk, &holders, &faults).is_whole()
 }
 
 /// Orders a daemon to delete an unlisted replica. The decision uses the applied state, under the chunk's claim. The replicas of a
@@ -117,8 +121,8 @@ pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) ->
         return After::Done;
     }
     // A restored state may list daemons whose replicas moved to this one long ago.
-    if !others_have_it(manager, node, id).await {
-        return After::Another(Job::Mend { node, chunk: id });
+    if !others_confirm_replicas(manager, node, id).await {
+        return After::Another(Job::Reconcile { node, chunk: id });
     }
     let op = order::Op::Delete(v1::DeleteOrder { chunk: id.get() });
     match manager.nodes.order(manager.leader.number, node, &op, Instant::now() + ORDER_WAIT).await {
@@ -132,11 +136,11 @@ pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) ->
 }
 
 /// Whether the listed daemons confirm now that they have their replicas. True without asking if the chunk is not needed.
-async fn others_have_it(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
+async fn others_confirm_replicas(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
     let needed = read(manager, id).filter(|chunk| replicas::is_needed(manager, chunk));
     let Some(chunk) = needed else { return true };
-    let (holders, flaws) = (manager.nodes.holders(&chunk), manager.repairs.flaws(id));
-    let relied = Replicas::new(&chunk, &holders, &flaws).relied_without(node);
+    let (holders, faults) = (manager.nodes.holders(&chunk), manager.repairs.faults(id));
+    let relied = Replicas::new(&chunk, &holders, &faults).relied_without(node);
     let asked = relied.iter().map(|other| is_there(manager, id, *other));
     !relied.is_empty() && !futures::future::join_all(asked).await.contains(&false)
 }
@@ -150,9 +154,9 @@ fn is_garbage(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
         .and_then(|cluster| Ok((cluster, state::is_reserved(&*kv, id)?, state::chunk_state(&*kv, id)?)));
     match read {
         Ok((_, false, Some(chunk))) => {
-            let (holders, flaws) = (manager.nodes.holders(&chunk), manager.repairs.flaws(id));
+            let (holders, faults) = (manager.nodes.holders(&chunk), manager.repairs.faults(id));
             let safe = !replicas::is_needed(manager, &chunk)
-                || Replicas::new(&chunk, &holders, &flaws).is_safe_without(node);
+                || Replicas::new(&chunk, &holders, &faults).is_safe_without(node);
             chunk.phase() == Phase::Sealed && !chunk.nodes.contains(&node.get()) && safe
         }
         // Ids are never reused: an allocated id without a chunk was dropped.
@@ -178,7 +182,7 @@ pub enum Report {
 }
 
 /// Compares one reported replica with the applied state.
-pub fn judge(
+pub fn evaluate(
     node: NodeId,
     found: &v1::ChunkFound,
     chunk: Option<&v1::ChunkState>,
@@ -197,7 +201,7 @@ pub fn judge(
     let short = found.length < chunk.committed;
     match chunk.phase() {
         Phase::Open | Phase::Fenced if listed && found.damaged => Report::Damaged,
-        Phase::Open if listed && short => Report::Job(Job::Mend { node, chunk: id }),
+        Phase::Open if listed && short => Report::Job(Job::Reconcile { node, chunk: id }),
         Phase::Open => Report::Fine,
         Phase::Fenced if found.sealed && !listed => Report::Stray,
         Phase::Fenced => Report::Job(Job::Seal(id)),
@@ -206,7 +210,7 @@ pub fn judge(
             // A longer replica was copied for a seal that ended shorter. The daemon says so when it is asked.
             (true, false) if found.sealed && found.length == chunk.committed => Report::Fine,
             (false, true) => Report::Job(Job::Delete { node, chunk: id }),
-            (_, false) => Report::Job(Job::Mend { node, chunk: id }),
+            (_, false) => Report::Job(Job::Reconcile { node, chunk: id }),
         },
     }
 }

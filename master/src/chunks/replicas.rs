@@ -29,7 +29,7 @@ pub(super) async fn cut_one(
 }
 
 /// Records a fault from the error of a daemon that should have a complete replica.
-pub(super) fn note_flaw(manager: &ChunkManager, id: ChunkId, node: NodeId, error: &FsError) {
+pub(super) fn record_fault(manager: &ChunkManager, id: ChunkId, node: NodeId, error: &FsError) {
     // An I/O error is expected while the disk hangs, and says nothing about the data.
     if error.code == v1::ErrorCode::ErrorIo && manager.repairs.is_away(id, node) {
         return;
@@ -39,7 +39,7 @@ pub(super) fn note_flaw(manager: &ChunkManager, id: ChunkId, node: NodeId, error
         chunk.phase() == Phase::Sealed && is_needed(manager, chunk) && chunk.nodes.contains(&node.get())
     };
     if read(manager, id).is_some_and(|chunk| listed(&chunk))
-        && manager.repairs.flawed(id, node, error.code == v1::ErrorCode::ErrorNoChunk)
+        && manager.repairs.mark_faulty(id, node, error.code == v1::ErrorCode::ErrorNoChunk)
     {
         tracing::error!(chunk = %id, node = nodes::hex(node), %error, "a replica is damaged or missing");
     }
@@ -49,11 +49,11 @@ pub(super) fn note_flaw(manager: &ChunkManager, id: ChunkId, node: NodeId, error
 pub async fn is_there(manager: &ChunkManager, id: ChunkId, node: NodeId) -> bool {
     let Some(chunk) = read(manager, id).filter(|chunk| chunk.phase() == Phase::Sealed) else { return false };
     let asked = cut_one(manager, id, Epoch(chunk.epoch), ByteLen(chunk.committed), node).await;
-    judge_answer(manager, id, node, asked.map(drop))
+    confirms_replica(manager, id, node, asked.map(drop))
 }
 
 /// Whether a daemon's response confirms a complete replica. Records any fault.
-pub fn judge_answer(
+pub fn confirms_replica(
     manager: &ChunkManager,
     id: ChunkId,
     node: NodeId,
@@ -62,7 +62,7 @@ pub fn judge_answer(
     match answer {
         Ok(()) => true,
         Err(OrderError::Refused(error)) => {
-            note_flaw(manager, id, node, &error);
+            record_fault(manager, id, node, &error);
             false
         }
         Err(error @ (OrderError::Away | OrderError::TimedOut | OrderError::Slow(_))) => {

@@ -36,7 +36,7 @@ pub enum RewriteError {
     /// A daemon failed or timed out.
     Failed,
     /// A daemon needed bytes that no replica holds.
-    Lacking,
+    DataLost,
 }
 
 /// A new chunk that is durable on all its daemons, while the state has only reserved its id. The caller must give it up or settle
@@ -88,7 +88,7 @@ pub async fn make<'t>(
         replicas: what.replicas,
     };
     let made = RewrittenChunk { manager, id, new };
-    match gather(manager, id, what, &nodes).await {
+    match build_replicas(manager, id, what, &nodes).await {
         Ok(()) => Ok(Ok(made)),
         Err(unmade) => made.give_up().await.map(|()| Err(unmade)),
     }
@@ -111,7 +111,7 @@ impl RewrittenChunk<'_> {
     /// rechecks the replicas.
     pub fn settle(self) {
         for node in self.nodes() {
-            self.manager.jobs.add(Job::Mend { node, chunk: self.id }, false);
+            self.manager.jobs.add(Job::Reconcile { node, chunk: self.id }, false);
         }
         repair::consider(self.manager, self.id);
     }
@@ -124,9 +124,9 @@ impl RewrittenChunk<'_> {
 fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
     let first = what.sources.first().filter(|_| what.length > 0)?;
     let good = |chunk: &ChunkState| {
-        let (holders, flaws) = (manager.nodes.holders(chunk), manager.repairs.flaws(ChunkId(chunk.chunk)));
+        let (holders, faults) = (manager.nodes.holders(chunk), manager.repairs.faults(ChunkId(chunk.chunk)));
         // Replicas on draining daemons count as good until they are replaced.
-        let is_good = |holder: &&Holder| holder.health != Health::Dead && !flaws.contains_key(&holder.node);
+        let is_good = |holder: &&Holder| holder.health != Health::Dead && !faults.contains_key(&holder.node);
         // Replicas on absent daemons may come back, also those that the seal left out of the chunk's row. So the new chunk needs the
         // write quorum, however few replicas the source lists.
         let quorum = write_quorum::required(manager, 0, what.replicas);
@@ -145,7 +145,7 @@ fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
 }
 
 /// Orders each daemon to build its own replica. Succeeds if all replicas are durable and identical.
-async fn gather(
+async fn build_replicas(
     manager: &ChunkManager,
     id: ChunkId,
     what: &Rewrite<'_>,
@@ -153,14 +153,14 @@ async fn gather(
 ) -> Result<(), RewriteError> {
     let limit = manager.leader.master.settings.compaction_bandwidth;
     let source = |chunk: &ChunkState| {
-        let flaws = manager.repairs.flaws(ChunkId(chunk.chunk));
+        let faults = manager.repairs.faults(ChunkId(chunk.chunk));
         let mut nodes: Vec<NodeId> = chunk.nodes.iter().copied().map(NodeId).collect();
-        nodes.retain(|node| flaws.get(node).is_none_or(|flaw| !flaw.missing));
-        nodes.sort_by_key(|node| (flaws.contains_key(node), manager.nodes.health(*node)));
+        nodes.retain(|node| faults.get(node).is_none_or(|fault| !fault.missing));
+        nodes.sort_by_key(|node| (faults.contains_key(node), manager.nodes.health(*node)));
         let addresses = nodes.into_iter().filter_map(|node| manager.nodes.address(node)).collect();
         v1::GatherSource { chunk: chunk.chunk, addresses }
     };
-    let wait = repair::bytes_wait(what.length, limit)
+    let wait = repair::transfer_timeout(what.length, limit)
         + Duration::from_millis(GATHER_PIECE_MS * what.pieces.len() as u64);
     let op = order::Op::Gather(v1::GatherOrder {
         chunk: id.get(),
@@ -188,7 +188,7 @@ async fn gather(
                 tracing::warn!(chunk = %id, node = hex(*node), %error, "a rewrite did not create its chunk");
                 let lacking = matches!(&error, OrderError::Refused(error)
                     if matches!(error.code, ErrorCode::ErrorCorrupt | ErrorCode::ErrorNoChunk));
-                end = Err(if lacking { RewriteError::Lacking } else { RewriteError::Failed });
+                end = Err(if lacking { RewriteError::DataLost } else { RewriteError::Failed });
             }
         }
     }

@@ -1,8 +1,8 @@
 //! The queue worker: runs the seals, replica checks and deletions of the chunk queue, a bounded number at a time.
 
 use super::manager::ChunkManager;
-use super::queue::{After, Job, Lane};
-use super::reconcile::{delete, mend};
+use super::queue::{After, Job, QueueKind};
+use super::reconcile::{delete, reconcile_replica};
 use super::seal::{seal, show};
 use crate::leader::NotLeading;
 use crate::leader::supervisor::BackgroundJob;
@@ -16,18 +16,18 @@ const JOBS_AT_ONCE: usize = 32;
 /// The retry interval for chunks that had no long enough replica.
 const PARKED_RETRY: Duration = Duration::from_secs(10);
 
-/// The job that works through one lane of the chunk queue.
-pub struct QueueWorker(pub Arc<ChunkManager>, pub Lane);
+/// The job that works through one kind of job in the chunk queue.
+pub struct QueueWorker(pub Arc<ChunkManager>, pub QueueKind);
 
 impl BackgroundJob for QueueWorker {
     async fn run(self) {
-        let Self(manager, lane) = self;
+        let Self(manager, queue_kind) = self;
         let mut running = FuturesUnordered::new();
         let mut retry = tokio::time::interval(PARKED_RETRY);
         retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                job = manager.jobs.next(lane), if running.len() < JOBS_AT_ONCE => {
+                job = manager.jobs.next(queue_kind), if running.len() < JOBS_AT_ONCE => {
                     let Some(job) = job else { return };
                     running.push(carry_out(Arc::clone(&manager), job));
                 }
@@ -36,7 +36,7 @@ impl BackgroundJob for QueueWorker {
                         return;
                     }
                 }
-                _ = retry.tick(), if lane == Lane::Seals => manager.jobs.unpark(),
+                _ = retry.tick(), if queue_kind == QueueKind::Seals => manager.jobs.unpark(),
             }
         }
     }
@@ -47,10 +47,10 @@ async fn carry_out(manager: Arc<ChunkManager>, job: Job) -> Result<(), NotLeadin
         Job::Seal(chunk) if seal(&manager, chunk).await? => After::Park(chunk),
         Job::Seal(chunk) => {
             // Before the job is done: another one may park it again.
-            manager.jobs.leave(chunk);
+            manager.jobs.remove_parked(chunk);
             After::Done
         }
-        Job::Mend { node, chunk } => mend(&manager, node, chunk).await?,
+        Job::Reconcile { node, chunk } => reconcile_replica(&manager, node, chunk).await?,
         Job::Delete { node, chunk } => delete(&manager, node, chunk).await,
     };
     manager.jobs.done(job);
@@ -58,7 +58,7 @@ async fn carry_out(manager: Arc<ChunkManager>, job: Job) -> Result<(), NotLeadin
         // Check after the job is marked done: a task that hides inodes from here on queues a new job.
         After::Done => match job {
             Job::Seal(chunk) if !show(&manager, chunk) => manager.jobs.park(chunk),
-            Job::Seal(_) | Job::Mend { .. } | Job::Delete { .. } => {}
+            Job::Seal(_) | Job::Reconcile { .. } | Job::Delete { .. } => {}
         },
         After::Park(chunk) => manager.jobs.park(chunk),
         After::Another(job) => manager.jobs.add(job, false),

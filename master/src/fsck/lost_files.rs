@@ -11,8 +11,8 @@ use std::io;
 pub type Lost = BTreeMap<ChunkId, bool>;
 
 /// Report lines for the files with data in these chunks.
-pub fn tell(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
-    let (mut files, mut untold) = (BTreeMap::new(), 0);
+pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
+    let (mut files, mut incomplete) = (BTreeMap::new(), 0);
     for (chunk, may_return) in lost {
         // Data that was synced just before its client was lost is committed or dropped when the chunk is sealed.
         let waiting = state::prepared_in(kv, *chunk)?;
@@ -27,7 +27,7 @@ pub fn tell(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
         } else {
             BTreeSet::new()
         };
-        untold += u64::from(found.is_empty() || found.len() >= PROBLEMS_MAX);
+        incomplete += u64::from(found.is_empty() || found.len() >= PROBLEMS_MAX);
         for ino in found {
             let worst = files.entry(ino).or_insert((*chunk, *may_return));
             if !may_return {
@@ -47,8 +47,8 @@ pub fn tell(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
         };
         lines.push(format!("file{name} (inode {ino}) {what}"));
     }
-    if untold > 0 {
-        lines.push(format!("the file list is incomplete for {untold} more lost or unavailable chunks"));
+    if incomplete > 0 {
+        lines.push(format!("the file list is incomplete for {incomplete} more lost or unavailable chunks"));
     }
     Ok(lines)
 }

@@ -12,7 +12,7 @@ mod repair;
 
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Health;
-use crate::chunks::repair::plan::Flaw;
+use crate::chunks::repair::plan::ReplicaFault;
 use crate::chunks::{self, replicas};
 use crate::leader::state::LeaderState;
 use crate::leader::store_failed;
@@ -42,12 +42,17 @@ const PROBLEMS_AT_ONCE: usize = 64;
 
 type Replies = mpsc::Sender<Result<FsckReply, Status>>;
 
-/// Runs the check and streams its findings, until it is done or the requester disconnects. `_alone` allows one check at a time,
+/// Runs the check and streams its findings, until it is done or the requester disconnects. `_exclusive` allows one check at a time,
 /// because a check holds about the whole state in memory.
-pub async fn run(namespace: Arc<Namespace>, wish: Options, replies: Replies, _alone: OwnedSemaphorePermit) {
+pub async fn run(
+    namespace: Arc<Namespace>,
+    options: Options,
+    replies: Replies,
+    _exclusive: OwnedSemaphorePermit,
+) {
     let mut ended = namespace.leader.ended();
     let result = tokio::select! {
-        result = check(&namespace, wish, &replies) => result,
+        result = check(&namespace, options, &replies) => result,
         _ = ended.wait_for(|ended| *ended) => Err(Stop::NotLeading),
         () = replies.closed() => return,
     };
@@ -83,17 +88,17 @@ impl From<FsError> for Stop {
     }
 }
 
-async fn check(namespace: &Arc<Namespace>, wish: Options, replies: &Replies) -> Result<(), Stop> {
-    let Options { deep, repair } = wish;
+async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) -> Result<(), Stop> {
+    let Options { deep, repair } = options;
     namespace.leader.master.confirm().await.map_err(|_| Stop::NotLeading)?;
     let mut reply = FsckReply::default();
     if repair {
-        repair::mend_state(namespace, replies, &mut reply).await?;
+        repair::repair_state(namespace, replies, &mut reply).await?;
     }
     let findings = check_state(&namespace.leader, &mut reply).await?;
     reply.problems = shortened(findings.problems);
     send(replies, &mut reply).await?;
-    let (mut flawed, mut lost) = (Vec::new(), Lost::new());
+    let (mut faulty, mut lost) = (Vec::new(), Lost::new());
     let mut after = ChunkId(0);
     loop {
         let page = state::chunks(&*namespace.kv(), after, PAGE)
@@ -102,20 +107,20 @@ async fn check(namespace: &Arc<Namespace>, wish: Options, replies: &Replies) -> 
         after = ChunkId(last.chunk);
         let found = check_chunks(&namespace.chunks, &page, deep, replies, &mut reply, &mut lost).await?;
         if repair {
-            flawed.extend(found);
+            faulty.extend(found);
         } else {
-            let problems: Vec<_> = found.into_iter().map(|flawed| flawed.problem).collect();
-            tell(replies, &mut reply, &problems).await?;
+            let problems: Vec<_> = found.into_iter().map(|faulty| faulty.problem).collect();
+            report(replies, &mut reply, &problems).await?;
         }
     }
-    let left = repair::await_replicas(&namespace.chunks, replies, flawed, &mut reply, &mut lost).await?;
-    tell(replies, &mut reply, &left).await?;
+    let left = repair::await_replicas(&namespace.chunks, replies, faulty, &mut reply, &mut lost).await?;
+    report(replies, &mut reply, &left).await?;
     if !lost.is_empty() {
         let kv = namespace.kv();
-        let files = namespace.leader.master.env.blocking(move || lost_files::tell(&*kv, &lost)).await;
+        let files = namespace.leader.master.env.blocking(move || lost_files::report(&*kv, &lost)).await;
         let files =
             files.map_err(|error| store_failed("finding files with lost or unavailable data", &error))?;
-        tell(replies, &mut reply, &files).await?;
+        report(replies, &mut reply, &files).await?;
     }
     reply.done = true;
     send(replies, &mut reply).await
@@ -130,7 +135,7 @@ async fn check_chunks(
     replies: &Replies,
     reply: &mut FsckReply,
     lost: &mut Lost,
-) -> Result<Vec<repair::Flawed>, Stop> {
+) -> Result<Vec<repair::FaultyReplica>, Stop> {
     let mut replicas = Vec::new();
     for chunk in chunks {
         let id = ChunkId(chunk.chunk);
@@ -152,14 +157,14 @@ async fn check_chunks(
             (chunk, length, node, check_replica(manager, chunk, length, node, deep).await)
         })
         .buffer_unordered(AT_ONCE);
-    let mut flawed = Vec::new();
+    let mut faulty = Vec::new();
     while let Some((chunk, length, node, found)) = asked.next().await {
         reply.replicas += 1;
         let may_return = match &found {
             Replica::Away => Some(true),
-            Replica::Flawed(flaw, _) if flaw.away || flaw.missing => Some(flaw.away),
+            Replica::Faulty(fault, _) if fault.away || fault.missing => Some(fault.away),
             // Other replicas may have the bytes that are corrupt in this one.
-            Replica::Whole | Replica::Flawed(..) => None,
+            Replica::Whole | Replica::Faulty(..) => None,
         };
         if let Some(may_return) = may_return {
             if let Some(before) = lost.get_mut(&chunk) {
@@ -171,9 +176,9 @@ async fn check_chunks(
         match found {
             Replica::Whole => reply.replicas_checked += 1,
             Replica::Away => reply.away += 1,
-            Replica::Flawed(_, problem) => {
+            Replica::Faulty(_, problem) => {
                 reply.replicas_checked += 1;
-                flawed.push(repair::Flawed { chunk, length, node, problem });
+                faulty.push(repair::FaultyReplica { chunk, length, node, problem });
             }
         }
         if reply.replicas.is_multiple_of(PROGRESS) {
@@ -181,12 +186,12 @@ async fn check_chunks(
         }
     }
     // Lost chunks have no source for re-replication.
-    flawed.retain(|flawed| !lost.contains_key(&flawed.chunk));
-    Ok(flawed)
+    faulty.retain(|faulty| !lost.contains_key(&faulty.chunk));
+    Ok(faulty)
 }
 
 /// Reports problems, a limited number in each reply.
-async fn tell(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -> Result<(), Stop> {
+async fn report(replies: &Replies, reply: &mut FsckReply, problems: &[String]) -> Result<(), Stop> {
     for some in problems.chunks(PROBLEMS_AT_ONCE) {
         reply.problems.extend_from_slice(some);
         send(replies, reply).await?;
@@ -248,7 +253,7 @@ enum Replica {
     Whole,
     /// The replica's daemon is unavailable, so only its last report is known.
     Away,
-    Flawed(Flaw, String),
+    Faulty(ReplicaFault, String),
 }
 
 async fn check_replica(
@@ -266,23 +271,23 @@ async fn check_replica(
         let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
         let wait = Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(length.get() / SLOWEST_COPY);
         let verified = manager.nodes.order(manager.leader.number, node, &verify, Instant::now() + wait).await;
-        whole = replicas::judge_answer(manager, id, node, verified.map(drop));
+        whole = replicas::confirms_replica(manager, id, node, verified.map(drop));
     }
-    if whole && !manager.repairs.flaws(id).contains_key(&node) {
+    if whole && !manager.repairs.faults(id).contains_key(&node) {
         return Replica::Whole;
     }
     chunks::repair::consider(manager, id);
     // The replica may have been dropped or moved, or its daemon may have disconnected, during the check.
     let listed = replicas::read(manager, id).is_some_and(|chunk| chunk.nodes.contains(&node.get()));
-    match manager.repairs.flaws(id).get(&node) {
-        Some(flaw) if listed => {
-            let what = match flaw {
-                Flaw { missing: true, .. } => "missing",
-                Flaw { away: true, .. } => "on a stalled disk",
-                Flaw { .. } => "damaged",
+    match manager.repairs.faults(id).get(&node) {
+        Some(fault) if listed => {
+            let what = match fault {
+                ReplicaFault { missing: true, .. } => "missing",
+                ReplicaFault { away: true, .. } => "on a stalled disk",
+                ReplicaFault { .. } => "damaged",
             };
             let problem = format!("chunk {id}: its replica on chunk daemon {:016x} is {what}", node.get());
-            Replica::Flawed(*flaw, problem)
+            Replica::Faulty(*fault, problem)
         }
         Some(_) | None if listed => Replica::Away,
         Some(_) | None => Replica::Whole,

@@ -3,7 +3,7 @@
 use super::lost_files::Lost;
 use super::{PROBLEMS_AT_ONCE, Replies, Stop, check_state, send};
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::repair::{self, bytes_wait};
+use crate::chunks::repair::{self, transfer_timeout};
 use crate::chunks::replicas;
 use crate::namespace::recall_guard::Claim;
 use crate::namespace::state::Namespace;
@@ -22,10 +22,10 @@ const ROUNDS: usize = 6;
 /// How long to wait for clients that cache the inodes to repair. Unresponsive clients are cut off sooner.
 const CLAIM_WAIT: Duration = Duration::from_millis(OPERATION_MS);
 /// The interval for polling whether replicas have been re-replicated.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Checks and repairs the state until no repairable fault remains.
-pub async fn mend_state(
+pub async fn repair_state(
     namespace: &Arc<Namespace>,
     replies: &Replies,
     reply: &mut FsckReply,
@@ -35,8 +35,8 @@ pub async fn mend_state(
         let (mut seen, mut any) = (findings.mended, false);
         for faults in findings.faults.chunks(MEND_FAULTS_MAX) {
             // The requester may disconnect at any time. A separate task keeps the claim until the proposal completes.
-            let mending = tokio::spawn(mend(Arc::clone(namespace), seen, faults.to_vec()));
-            let mended = mending.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
+            let repairing = tokio::spawn(repair_faults(Arc::clone(namespace), seen, faults.to_vec()));
+            let mended = repairing.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
             let Some(lines) = mended else { continue };
             seen += 1;
             for line in &lines {
@@ -58,7 +58,7 @@ fn unfinished(error: &tokio::task::JoinError) -> FsError {
 }
 
 /// Repairs some faults while no client caches the affected inodes. None: the faults were skipped.
-async fn mend(
+async fn repair_faults(
     namespace: Arc<Namespace>,
     mended: u64,
     found: Vec<v1::Fault>,
@@ -66,7 +66,7 @@ async fn mend(
     let namespace = &namespace;
     let (mut touched, mut faults) = (Vec::new(), Vec::with_capacity(found.len()));
     for fault in found {
-        let inos = state::mended_inodes(&*namespace.kv(), std::slice::from_ref(&fault));
+        let inos = state::repaired_inodes(&*namespace.kv(), std::slice::from_ref(&fault));
         let inos = inos.map_err(|error| leader::store_failed("reading the rows to repair", &error))?;
         // A claim on these inodes would wait for chunk daemons that may be lost, and delay the other repairs.
         if !inos.iter().any(|ino| namespace.tables().leases.awaits_sealing(*ino)) {
@@ -77,7 +77,7 @@ async fn mend(
     if faults.is_empty() {
         return Ok(None);
     }
-    let claim = tokio::time::timeout(CLAIM_WAIT, Claim::of_the_cluster(namespace, &touched)).await;
+    let claim = tokio::time::timeout(CLAIM_WAIT, Claim::by_leader(namespace, &touched)).await;
     let Ok(claim) = claim else { return Ok(None) };
     let claim = claim.map_err(|_| Stop::NotLeading)?;
     let op = v1::Mend { mended, faults: faults.clone() };
@@ -101,7 +101,7 @@ async fn mend(
 }
 
 /// A replica that is missing or damaged.
-pub struct Flawed {
+pub struct FaultyReplica {
     pub chunk: ChunkId,
     pub length: ByteLen,
     pub node: NodeId,
@@ -109,19 +109,19 @@ pub struct Flawed {
     pub problem: String,
 }
 
-impl Flawed {
+impl FaultyReplica {
     /// Whether the problem remains: the replica has been neither re-replicated nor dropped.
     fn is_left(&self, manager: &ChunkManager) -> bool {
         let listed =
             replicas::read(manager, self.chunk).is_some_and(|state| state.nodes.contains(&self.node.get()));
-        listed && manager.repairs.flaws(self.chunk).contains_key(&self.node)
+        listed && manager.repairs.faults(self.chunk).contains_key(&self.node)
     }
 
     /// Whether a connected daemon has a replica of the chunk with no known fault.
     fn has_others(&self, manager: &ChunkManager) -> bool {
-        let flaws = manager.repairs.flaws(self.chunk);
+        let faults = manager.repairs.faults(self.chunk);
         let is_good =
-            |node: &u64| !flaws.contains_key(&NodeId(*node)) && manager.nodes.is_attached(NodeId(*node));
+            |node: &u64| !faults.contains_key(&NodeId(*node)) && manager.nodes.is_attached(NodeId(*node));
         replicas::read(manager, self.chunk).is_some_and(|state| state.nodes.iter().any(is_good))
     }
 }
@@ -131,30 +131,30 @@ impl Flawed {
 pub async fn await_replicas(
     manager: &ChunkManager,
     replies: &Replies,
-    mut flawed: Vec<Flawed>,
+    mut faulty: Vec<FaultyReplica>,
     reply: &mut FsckReply,
     lost: &mut Lost,
 ) -> Result<Vec<String>, Stop> {
-    let longest = flawed.iter().map(|flawed| flawed.length.get()).max().unwrap_or(0);
-    let patience = bytes_wait(longest, manager.leader.master.settings.repair_bandwidth);
+    let longest = faulty.iter().map(|faulty| faulty.length.get()).max().unwrap_or(0);
+    let patience = transfer_timeout(longest, manager.leader.master.settings.repair_bandwidth);
     let mut end = Instant::now() + patience;
-    while !flawed.is_empty() {
-        let (left, gone): (Vec<_>, Vec<_>) = flawed.into_iter().partition(|flawed| flawed.is_left(manager));
-        flawed = left;
+    while !faulty.is_empty() {
+        let (left, gone): (Vec<_>, Vec<_>) = faulty.into_iter().partition(|faulty| faulty.is_left(manager));
+        faulty = left;
         // Many may have been re-replicated while the check was still querying others.
         for some in gone.chunks(PROBLEMS_AT_ONCE) {
             reply.mended =
-                some.iter().map(|flawed| format!("{}, and was re-replicated", flawed.problem)).collect();
+                some.iter().map(|faulty| format!("{}, and was re-replicated", faulty.problem)).collect();
             send(replies, reply).await?;
             end = Instant::now() + patience;
         }
-        if flawed.is_empty() || Instant::now() >= end {
+        if faulty.is_empty() || Instant::now() >= end {
             break;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let (damaged, hopeless): (Vec<_>, Vec<_>) =
-        flawed.into_iter().partition(|flawed| flawed.has_others(manager));
-    lost.extend(hopeless.into_iter().map(|flawed| (flawed.chunk, true)));
-    Ok(damaged.into_iter().map(|flawed| flawed.problem).collect())
+    let (damaged, unrecoverable): (Vec<_>, Vec<_>) =
+        faulty.into_iter().partition(|faulty| faulty.has_others(manager));
+    lost.extend(unrecoverable.into_iter().map(|faulty| (faulty.chunk, true)));
+    Ok(damaged.into_iter().map(|faulty| faulty.problem).collect())
 }

@@ -117,7 +117,7 @@ impl MasterContext {
             tracing::debug!(%error, "a proposal failed");
             self.leader()
         };
-        let lined_up = self.node.line_up(command).await.map_err(lost)?;
+        let lined_up = self.node.enqueue(command).await.map_err(lost)?;
         drop(turn);
         self.node.applied(lined_up).await.map_err(lost)
     }

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the job checks whether an added master has caught up.
-const TEND: Duration = Duration::from_millis(250);
+const TICK: Duration = Duration::from_millis(250);
 /// The other masters are polled for their free space once in this many rounds.
-const ROOM_TURNS: u32 = 4;
+const SPACE_PROBE_ROUNDS: u32 = 4;
 
 /// Clears the cached free space of the other masters when the term ends.
 struct Forget(Arc<LeaderState>);
 
 impl Drop for Forget {
     fn drop(&mut self) {
-        self.0.master.node.forget_room();
+        self.0.master.node.invalidate_space_probe();
     }
 }
 
@@ -28,21 +28,21 @@ impl BackgroundJob for MembershipKeeper {
     async fn run(self) {
         let Self(leader) = self;
         let _forget = Forget(Arc::clone(&leader));
-        let (mut told, mut turn) = (String::new(), 0_u32);
+        let (mut last_logged, mut turn) = (String::new(), 0_u32);
         loop {
-            tokio::time::sleep(TEND).await;
+            tokio::time::sleep(TICK).await;
             turn += 1;
-            let short = !leader.master.node.has_room();
-            if short || turn.is_multiple_of(ROOM_TURNS) {
-                leader.master.node.tend_room().await;
+            let short = !leader.master.node.has_disk_space();
+            if short || turn.is_multiple_of(SPACE_PROBE_ROUNDS) {
+                leader.master.node.manage_disk_space().await;
             }
-            match leader.master.node.tend_members().await {
-                Ok(()) => told.clear(),
+            match leader.master.node.maintain_members().await {
+                Ok(()) => last_logged.clear(),
                 Err(ChangeError::Elsewhere(_)) => return,
-                Err(ChangeError::Refused(reason)) if reason == told => {}
+                Err(ChangeError::Refused(reason)) if reason == last_logged => {}
                 Err(ChangeError::Refused(reason)) => {
                     tracing::warn!(%reason, "the group of masters cannot be changed yet");
-                    told = reason;
+                    last_logged = reason;
                 }
             }
         }

@@ -40,6 +40,6 @@ pub(super) fn store_failed(what: &str, error: &std::io::Error) -> FsError {
 }
 
 /// The status that makes an operator's tool find the leader and retry.
-pub fn not_here() -> Status {
+pub fn redirect_to_leader() -> Status {
     Status::unavailable("this master is no longer the leader")
 }

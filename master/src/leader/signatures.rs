@@ -22,7 +22,7 @@ pub struct UsedSignatures {
 pub enum Bad {
     /// Its timestamp is further from the leader's time than the allowed clock skew.
     OtherTime,
-    /// It was used, or cannot be told from one that was.
+    /// It was used, or cannot be distinguished from one that was.
     Used,
 }
 
@@ -60,38 +60,38 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_good_once_and_only_about_now() {
-        let mut proofs = UsedSignatures::default();
-        assert_eq!(proofs.take(NOW, NOW, proof(1)), Ok(()));
-        assert_eq!(proofs.take(NOW, NOW, proof(1)), Err(Bad::Used));
-        assert_eq!(proofs.take(NOW + 5, NOW, proof(2)), Ok(()), "another order in the same moment");
+    fn a_signature_is_valid_once_and_only_near_its_time() {
+        let mut signatures = UsedSignatures::default();
+        assert_eq!(signatures.take(NOW, NOW, proof(1)), Ok(()));
+        assert_eq!(signatures.take(NOW, NOW, proof(1)), Err(Bad::Used));
+        assert_eq!(signatures.take(NOW + 5, NOW, proof(2)), Ok(()), "another order in the same moment");
         for at in [NOW - PROOF_MS - 1, NOW + PROOF_MS + 1, 0, u64::MAX] {
-            assert_eq!(proofs.take(NOW, at, proof(3)), Err(Bad::OtherTime));
+            assert_eq!(signatures.take(NOW, at, proof(3)), Err(Bad::OtherTime));
         }
-        assert_eq!(proofs.take(NOW, NOW - PROOF_MS, proof(4)), Ok(()));
-        assert_eq!(proofs.take(NOW, NOW + PROOF_MS, proof(5)), Ok(()));
+        assert_eq!(signatures.take(NOW, NOW - PROOF_MS, proof(4)), Ok(()));
+        assert_eq!(signatures.take(NOW, NOW + PROOF_MS, proof(5)), Ok(()));
     }
 
     #[test]
     fn what_is_forgotten_is_not_good_again_even_if_the_clock_is_set_back() {
-        let mut proofs = UsedSignatures::default();
-        assert_eq!(proofs.take(NOW, NOW, proof(1)), Ok(()));
+        let mut signatures = UsedSignatures::default();
+        assert_eq!(signatures.take(NOW, NOW, proof(1)), Ok(()));
         let later = NOW + PROOF_MS + 1;
-        assert_eq!(proofs.take(later, later, proof(2)), Ok(()));
-        assert_eq!(proofs.used.len(), 1, "the first is too old to be shown again");
-        assert_eq!(proofs.take(NOW, NOW, proof(1)), Err(Bad::Used));
-        assert_eq!(proofs.take(NOW, NOW + 1, proof(3)), Ok(()));
+        assert_eq!(signatures.take(later, later, proof(2)), Ok(()));
+        assert_eq!(signatures.used.len(), 1, "the first is too old to be shown again");
+        assert_eq!(signatures.take(NOW, NOW, proof(1)), Err(Bad::Used));
+        assert_eq!(signatures.take(NOW, NOW + 1, proof(3)), Ok(()));
     }
 
     #[test]
     fn they_are_bounded_in_number_and_the_oldest_go_first() {
-        let mut proofs = UsedSignatures::default();
+        let mut signatures = UsedSignatures::default();
         for number in 0..PROOFS_MAX + 10 {
-            assert_eq!(proofs.take(NOW, NOW + number as u64, proof(number)), Ok(()));
-            assert!(proofs.used.len() <= PROOFS_MAX);
+            assert_eq!(signatures.take(NOW, NOW + number as u64, proof(number)), Ok(()));
+            assert!(signatures.used.len() <= PROOFS_MAX);
         }
         for number in 0..PROOFS_MAX + 10 {
-            assert_eq!(proofs.take(NOW, NOW + number as u64, proof(number)), Err(Bad::Used), "{number}");
+            assert_eq!(signatures.take(NOW, NOW + number as u64, proof(number)), Err(Bad::Used), "{number}");
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 /// The leader state that all subsystems share.
 ///
-/// The term owns it, and each subsystem holds a reference. Only the fields behind locks change. `proofs` and the survey in `upgrades`
+/// The term owns it, and each subsystem holds a reference. Only the fields behind locks change. `signatures` and the survey in `upgrades`
 /// are leaf locks: no other lock is taken while one of them is held.
 pub struct LeaderState {
     pub master: Arc<MasterContext>,
@@ -24,7 +24,7 @@ pub struct LeaderState {
     pub elected: Duration,
     /// The random value that request signatures of this term cover.
     pub challenge: u64,
-    pub proofs: Mutex<UsedSignatures>,
+    pub signatures: Mutex<UsedSignatures>,
     /// The cluster's defaults, fixed at its first start.
     pub replicas: u32,
     pub chunk_size: u64,
@@ -43,7 +43,7 @@ impl LeaderState {
             number,
             elected,
             challenge: master.env.random(),
-            proofs: Mutex::default(),
+            signatures: Mutex::default(),
             replicas: cluster.replicas,
             chunk_size: cluster.chunk_size,
             history: history::of_hash_key(&cluster.hash_key),

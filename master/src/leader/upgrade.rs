@@ -4,7 +4,7 @@
 use super::context::MasterContext;
 use super::state::LeaderState;
 use super::supervisor::BackgroundJob;
-use super::{clock_skew, not_here};
+use super::{clock_skew, redirect_to_leader};
 use crate::raft::Member;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::admin_client::AdminClient;
@@ -176,7 +176,7 @@ pub async fn raise(
 ) -> Result<UpgradeReply, Status> {
     let master = &leader.master;
     let _changing = leader.upgrades.changing.lock().await;
-    master.confirm().await.map_err(|_| not_here())?;
+    master.confirm().await.map_err(|_| redirect_to_leader())?;
     let (previous, target) = (master.level().map_err(internal)?, FeatureLevel::NEWEST);
     if previous < target {
         let blockers = blockers_by(leader, &survey(master).await, daemons);
@@ -187,7 +187,7 @@ pub async fn raise(
             )));
         }
         let op = system::Op::RaiseLevel(v1::RaiseLevel { level: target.get() });
-        let raised = master.system(op).await.map_err(|_| not_here())?;
+        let raised = master.system(op).await.map_err(|_| redirect_to_leader())?;
         raised.map_err(|error| Status::failed_precondition(error.message))?;
         tracing::info!(%previous, level = %target, "the feature level was raised");
     }

@@ -30,7 +30,7 @@ pub struct SessionLink {
     pub generation: u64,
     pub(crate) replaced: watch::Receiver<u64>,
     /// Orders the session's asynchronous metadata operations: each holds it until it is queued for the log.
-    pub lane: Arc<tokio::sync::Mutex<()>>,
+    pub async_order: Arc<tokio::sync::Mutex<()>>,
     pub quorum_retries: write_quorum::Retries,
 }
 
@@ -46,7 +46,7 @@ impl SessionLink {
             session,
             generation,
             replaced,
-            lane: Arc::default(),
+            async_order: Arc::default(),
             quorum_retries: Default::default(),
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  named ──last name gone──▶ orphan, open ──last close──▶ queued ──▶ reaping ──▶ gone
-//!                │ nobody has it open                       ▲ │ opened        │ an Open now is told ERROR_STALE
+//!                │ nobody has it open                       ▲ │ opened        │ an Open now gets ERROR_STALE
 //!                └──────────────────────────────────────────┘ └─▶ orphan, open (by a file handle)
 //! ```
 //!

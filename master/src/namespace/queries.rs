@@ -31,9 +31,9 @@ const ASKS: usize = 4;
 const LOOKS: usize = 4;
 /// Queries answered before the task yields.
 const READS_IN_A_ROW: usize = 64;
-/// A directory page with this many entries that lack a lease hint waits for the hints, but no longer than `NOTE_WAIT`.
-const UNNOTED: usize = 8;
-const NOTE_WAIT: Duration = Duration::from_secs(1);
+/// A directory page with this many entries that lack a lease hint waits for the hints, but no longer than `HINT_WAIT`.
+const UNHINTED: usize = 8;
+const HINT_WAIT: Duration = Duration::from_secs(1);
 
 /// A query or a hold that is answered from memory.
 pub struct Read {
@@ -60,13 +60,13 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
         if at % READS_IN_A_ROW == READS_IN_A_ROW - 1 {
             tokio::task::yield_now().await;
         }
-        match look(&link, &read, opening.as_ref(), Patience::ForNotes) {
+        match look(&link, &read, opening.as_ref(), WaitPolicy::ForHints) {
             Ok(shown) => replies.push(leased(read.seq, shown)),
             Err(Unready::Hidden(ino)) => {
-                waiting.push(look_behind(Arc::clone(&link), read, opening, ino).boxed());
+                waiting.push(read_after_flush(Arc::clone(&link), read, opening, ino).boxed());
             }
-            Err(Unready::Unnoted(noted)) => {
-                waiting.push(look_when_noted(Arc::clone(&link), read, noted).boxed());
+            Err(Unready::Unhinted(noted)) => {
+                waiting.push(read_when_hinted(Arc::clone(&link), read, noted).boxed());
             }
         }
     }
@@ -78,19 +78,19 @@ enum Unready {
     /// It could be stale for this inode, because another session buffers changes of it.
     Hidden(InodeNo),
     /// Leases on the listed entries need hints in the log first. The receiver signals new hints.
-    Unnoted(watch::Receiver<u64>),
+    Unhinted(watch::Receiver<u64>),
 }
 
 /// What a response may wait for, beyond what correctness requires.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Patience {
+enum WaitPolicy {
     /// The hints for leases on the listed entries.
-    ForNotes,
+    ForHints,
     Nothing,
 }
 
 /// Answers a query once another session's buffered changes are committed.
-async fn look_behind(
+async fn read_after_flush(
     link: Arc<SessionLink>,
     read: Read,
     opening: Option<Opening>,
@@ -99,19 +99,19 @@ async fn look_behind(
     let asked = link.namespace.now();
     loop {
         // A query for attributes uses a getattr callback, which leaves the holder its lease.
-        if only_looks_at(&read, hidden)
-            && let Some(answer) = look_at_anothers(&link, &read, hidden).await
+        if reads_only_attributes(&read, hidden)
+            && let Some(answer) = read_through_callback(&link, &read, hidden).await
         {
             return Ok(Done::Reply(reply(read.seq, answer)));
         }
         let _seen = recall_guard::see(&link, hidden).await?;
-        let left = NOTE_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
-        let patience = if left.is_zero() { Patience::Nothing } else { Patience::ForNotes };
-        match look(&link, &read, opening.as_ref(), patience) {
+        let left = HINT_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
+        let wait_policy = if left.is_zero() { WaitPolicy::Nothing } else { WaitPolicy::ForHints };
+        match look(&link, &read, opening.as_ref(), wait_policy) {
             Ok(shown) => return Ok(Done::Reply(leased(read.seq, shown))),
             // The name now refers to another inode, or another session was quicker.
             Err(Unready::Hidden(ino)) => hidden = ino,
-            Err(Unready::Unnoted(mut noted)) => {
+            Err(Unready::Unhinted(mut noted)) => {
                 let _in_time = tokio::time::timeout(left, noted.changed()).await;
             }
         }
@@ -121,7 +121,7 @@ async fn look_behind(
 }
 
 /// Whether a query is about an inode's attributes or xattrs, and not about its directory entries.
-fn only_looks_at(read: &Read, ino: InodeNo) -> bool {
+fn reads_only_attributes(read: &Read, ino: InodeNo) -> bool {
     match &read.op {
         ReadOp::Query(Query {
             op: Some(query::Op::GetAttr(_) | query::Op::GetXattr(_) | query::Op::ListXattr(_)),
@@ -132,61 +132,61 @@ fn only_looks_at(read: &Read, ino: InodeNo) -> bool {
 }
 
 /// Answers with a directory page once its entries can be leased. Otherwise the client would look up each entry again.
-async fn look_when_noted(
+async fn read_when_hinted(
     link: Arc<SessionLink>,
     read: Read,
     mut noted: watch::Receiver<u64>,
 ) -> Result<Done, NotLeading> {
     let asked = link.namespace.now();
     loop {
-        let left = NOTE_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
+        let left = HINT_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let in_time =
             !left.is_zero() && matches!(tokio::time::timeout(left, noted.changed()).await, Ok(Ok(())));
-        let patience = if in_time { Patience::ForNotes } else { Patience::Nothing };
-        match look(&link, &read, None, patience) {
+        let wait_policy = if in_time { WaitPolicy::ForHints } else { WaitPolicy::Nothing };
+        match look(&link, &read, None, wait_policy) {
             Ok(shown) => return Ok(Done::Reply(leased(read.seq, shown))),
-            Err(Unready::Unnoted(again)) => noted = again,
-            Err(Unready::Hidden(ino)) => return look_behind(link, read, None, ino).await,
+            Err(Unready::Unhinted(again)) => noted = again,
+            Err(Unready::Hidden(ino)) => return read_after_flush(link, read, None, ino).await,
         }
     }
 }
 
 /// Answers through a getattr callback: the attributes including the holder's buffered changes, or the xattrs once the holder's
 /// asynchronous operations are applied. None: the holder does not respond, or may buffer something that affects the result.
-async fn look_at_anothers(link: &SessionLink, read: &Read, ino: InodeNo) -> Option<Answer> {
+async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) -> Option<Answer> {
     let ReadOp::Query(query) = &read.op else { return None };
     for _ in 0..ASKS {
         // Other sessions may have seen the committed version, so the holder's response must include it.
         let committed = state::attr(&*link.namespace.kv(), ino).ok()??.version;
         let asked = link.namespace.tables().ask(link.session, ino, committed)?;
         let v1::Told { attr, settled, .. } = tokio::time::timeout(ASK_WAIT, asked).await.ok()?.ok()?;
-        let told = attr?;
-        let is_label = matches!(query.op, Some(query::Op::GetXattr(_) | query::Op::ListXattr(_)));
-        if told.version < committed || (is_label && !settled) {
+        let reported = attr?;
+        let is_xattr = matches!(query.op, Some(query::Op::GetXattr(_) | query::Op::ListXattr(_)));
+        if reported.version < committed || (is_xattr && !settled) {
             continue;
         }
-        let (mut answer, hidden) = ask_for_names(link, &read.cred, query);
+        let (mut answer, hidden) = query_with_directory(link, &read.cred, query);
         if hidden.is_some() {
             return None;
         }
-        if is_label {
+        if is_xattr {
             let op = query.op.as_ref()?;
             return (!state::changes_with_bytes(op, &read.cred, &answer)).then_some(answer);
         }
         let Some(Body::Entry(v1::Entry { attr: Some(attr), .. })) = &mut answer.body else { return None };
         // A name that now refers to another inode is looked up in the usual way.
         if attr.ino != ino.get()
-            || (attr.ino, attr.generation, attr.kind) != (told.ino, told.generation, told.kind)
+            || (attr.ino, attr.generation, attr.kind) != (reported.ino, reported.generation, reported.kind)
         {
             return None;
         }
         // A holder cannot confer privileges that the master has not checked.
         let rights = |attr: &Attr| (attr.uid, attr.gid, attr.mode);
-        if told.mode & PRIVILEGED != 0 && rights(&told) != rights(attr) {
+        if reported.mode & PRIVILEGED != 0 && rights(&reported) != rights(attr) {
             return None;
         }
         // Anything committed after the holder's response is ordered after this query.
-        *attr = told;
+        *attr = reported;
         return Some(answer);
     }
     None
@@ -197,13 +197,13 @@ fn look(
     link: &Arc<SessionLink>,
     read: &Read,
     opening: Option<&Opening>,
-    patience: Patience,
+    wait_policy: WaitPolicy,
 ) -> Result<Shown, Unready> {
     let seen = link.namespace.tables().leases.clock();
     match &read.op {
         ReadOp::Query(query) => {
-            let (answer, seen) = ask_in_time(link, &read.cred, query, seen)?;
-            let leases = lease_what_is_shown(link, query, &answer, seen, patience)?;
+            let (answer, seen) = query_if_current(link, &read.cred, query, seen)?;
+            let leases = lease_returned_inodes(link, query, &answer, seen, wait_policy)?;
             Ok(Shown { answer, seen, leases })
         }
         ReadOp::Hold(hold::Op::Open(open)) => match opening {
@@ -217,7 +217,7 @@ fn look(
 /// Answers a query unless another session buffers changes that affect it, and returns the clock of the read. A holder may commit
 /// and return its lease between the read of the state and the check of the leases; the inode then shows as changed since the
 /// clock.
-fn ask_in_time(
+fn query_if_current(
     link: &SessionLink,
     cred: &Cred,
     query: &Query,
@@ -225,7 +225,7 @@ fn ask_in_time(
 ) -> Result<(Answer, Clock), Unready> {
     let mut looks = 1;
     loop {
-        let (answer, hidden) = ask_for_names(link, cred, query);
+        let (answer, hidden) = query_with_directory(link, cred, query);
         if let Some(dir) = hidden {
             return Err(Unready::Hidden(dir));
         }
@@ -247,7 +247,7 @@ fn ask_in_time(
 
 /// Answers a query. Also returns a directory whose entries affect the result and that another session may change asynchronously.
 /// The leases are checked before the state is read: a session that has returned its lease has had all its operations applied.
-fn ask_for_names(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Option<InodeNo>) {
+fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Option<InodeNo>) {
     let dirs = || match &query.op {
         Some(op) => state::names_shown(&*link.namespace.kv(), op),
         None => Ok(Vec::new()),
@@ -300,14 +300,14 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
     }
 }
 
-/// Grants leases on the inodes in a response, except where other sessions hold write leases. With `Patience::ForNotes`, a
+/// Grants leases on the inodes in a response, except where other sessions hold write leases. With `WaitPolicy::ForHints`, a
 /// directory page is deferred if many of its entries only lack a lease hint.
-fn lease_what_is_shown(
+fn lease_returned_inodes(
     link: &SessionLink,
     query: &Query,
     answer: &Answer,
     seen: Clock,
-    patience: Patience,
+    wait_policy: WaitPolicy,
 ) -> Result<Vec<InodeNo>, Unready> {
     use query::Op;
     let (mut tables, session) = (link.namespace.tables(), link.session);
@@ -351,19 +351,19 @@ fn lease_what_is_shown(
     let wanted = if taken.is_some() { Kind::Write } else { Kind::Read };
     // A replaced stream cannot deliver a lease.
     let serving = tables.serves(session, link.generation);
-    if serving && patience == Patience::ForNotes {
+    if serving && wait_policy == WaitPolicy::ForHints {
         let unnoted = granted.iter().filter(|ino| !tables.leases.is_noted(session, **ino, wanted)).count();
-        if unnoted >= UNNOTED {
-            let noted = tables.hints.tell_when_noted();
+        if unnoted >= UNHINTED {
+            let noted = tables.hints.watch_hints();
             tables.dispatch();
-            return Err(Unready::Unnoted(noted));
+            return Err(Unready::Unhinted(noted));
         }
     }
     // Another session that reads the directory first recalls its lease, and with it the leases on its entries.
     let with_it = taken.filter(|dir| serving && tables.leases.grant(session, *dir, Kind::Write, seen));
-    let alone = taken.is_some_and(|dir| tables.leases.held(session, dir) == Some(Kind::Write));
+    let owns_directory = taken.is_some_and(|dir| tables.leases.held(session, dir) == Some(Kind::Write));
     let mut grant = |ino: &InodeNo| {
-        (alone && tables.leases.grant(session, *ino, Kind::Write, seen))
+        (owns_directory && tables.leases.grant(session, *ino, Kind::Write, seen))
             || tables.leases.grant(session, *ino, Kind::Read, seen)
     };
     granted.retain(|ino| serving && grant(ino));
@@ -470,7 +470,7 @@ impl Opening {
         }
         let mut beside = Vec::new();
         if open.beside && open.read {
-            let (layouts, granted) = self.look_beside(cred, seen);
+            let (layouts, granted) = self.prefetch_layouts(cred, seen);
             beside = layouts;
             leases.extend(granted);
         }
@@ -481,7 +481,7 @@ impl Opening {
 
     /// Small-file readahead: returns the layouts of neighbouring files that the session holds leases on, and the leases granted
     /// here. Leases granted earlier are sent with their own responses.
-    fn look_beside(&self, cred: &Cred, seen: Clock) -> (Vec<v1::Layout>, Vec<InodeNo>) {
+    fn prefetch_layouts(&self, cred: &Cred, seen: Clock) -> (Vec<v1::Layout>, Vec<InodeNo>) {
         let (link, session) = (&self.link, self.link.session);
         let mut granted = Vec::new();
         let may_have = |ino| {
@@ -493,7 +493,7 @@ impl Opening {
             granted.extend(grants.then_some(ino));
             grants || tables.leases.held(session, ino).is_some()
         };
-        let layouts = state::layouts_beside(&*link.namespace.kv(), cred, self.ino, may_have);
+        let layouts = state::prefetched_layouts(&*link.namespace.kv(), cred, self.ino, may_have);
         link.namespace.tables().dispatch();
         let layouts = layouts.unwrap_or_else(|error| {
             store_failed("reading slices", &error);

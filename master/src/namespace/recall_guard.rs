@@ -15,7 +15,7 @@ pub struct Claim {
 
 impl Claim {
     /// A claim by the leader itself: waits until no session caches these inodes.
-    pub async fn of_the_cluster(namespace: &Arc<Namespace>, inos: &[InodeNo]) -> Result<Self, NotLeading> {
+    pub async fn by_leader(namespace: &Arc<Namespace>, inos: &[InodeNo]) -> Result<Self, NotLeading> {
         Self::of(namespace, SessionId(0), What::Change, inos.to_vec()).await
     }
 

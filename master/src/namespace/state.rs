@@ -41,7 +41,7 @@ impl SessionState {
         elected: Duration,
     ) -> Self {
         let reclaimed = watch::Sender::new(sessions.is_empty());
-        Self { tables: Mutex::new(SessionTables::new(sessions, notes_of(hints), elected)), reclaimed }
+        Self { tables: Mutex::new(SessionTables::new(sessions, hints_of(hints), elected)), reclaimed }
     }
 
     fn tables(&self) -> MutexGuard<'_, SessionTables> {
@@ -204,7 +204,7 @@ impl Namespace {
 }
 
 /// Groups the lease hints by session.
-fn notes_of(leased: Vec<(SessionId, v1::LeaseKind, u32)>) -> BTreeMap<SessionId, LeaseHints> {
+fn hints_of(leased: Vec<(SessionId, v1::LeaseKind, u32)>) -> BTreeMap<SessionId, LeaseHints> {
     let mut notes: BTreeMap<SessionId, LeaseHints> = BTreeMap::new();
     for (session, kind, bucket) in leased {
         let notes = notes.entry(session).or_default();

@@ -105,7 +105,7 @@ impl SessionTables {
     }
 
     /// Records a sign of life, and counts its requests.
-    pub fn heard(&mut self, id: SessionId, requests: usize, now: Duration) {
+    pub fn record_activity(&mut self, id: SessionId, requests: usize, now: Duration) {
         if let Some(session) = self.sessions.get_mut(&id).filter(|session| !session.fenced) {
             session.seen = session.seen.max(now);
             session.requests += requests as u64;
@@ -202,8 +202,8 @@ impl SessionTables {
 
     /// Whether a file's locks may be delegated to a session. Any other session that wants a lock claims the file first.
     #[must_use]
-    pub fn decides_alone(&self, ino: InodeNo, session: SessionId) -> bool {
-        self.leases.held(session, ino) == Some(Kind::Write) && self.locks.table.is_alone(ino, session)
+    pub fn may_delegate_locks(&self, ino: InodeNo, session: SessionId) -> bool {
+        self.leases.held(session, ino) == Some(Kind::Write) && self.locks.table.is_uncontended(ino, session)
     }
 
     /// Records a Create with `open` that lost its stream before its response. It may still be applied, and its client may resend
@@ -272,20 +272,20 @@ impl SessionTables {
         let noting = &self.hints.noting;
         self.hints.notes.extend(notes.into_iter().filter(|note| !noting.contains(note)));
         if !self.hints.notes.is_empty() {
-            self.hints.notes_wanted.notify_one();
+            self.hints.hints_wanted.notify_one();
         }
     }
 
     /// Scans this many leases and returns the hints for the log to remove; [`SessionTables::noted`] follows. None: the scan is
     /// complete.
-    pub fn take_unused_notes(&mut self, leases: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
+    pub fn take_unused_hints(&mut self, leases: usize) -> Option<Vec<(SessionId, Kind, u32)>> {
         self.hints.forgetting = self.leases.take_unused(leases)?;
         Some(self.hints.forgetting.clone())
     }
 
     /// Restores the hints of the `kept` buckets, which the log will not remove. Otherwise the leader would lose track of them and
     /// could never remove them. Returns the other hints.
-    pub fn keep_notes(&mut self, kept: &HintBuckets, now: Duration) -> Vec<(SessionId, Kind, u32)> {
+    pub fn keep_hints(&mut self, kept: &HintBuckets, now: Duration) -> Vec<(SessionId, Kind, u32)> {
         let all = std::mem::take(&mut self.hints.forgetting);
         let (kept, left): (Vec<_>, Vec<_>) = all.into_iter().partition(|(.., bucket)| kept.has(*bucket));
         for (session, kind, bucket) in kept {
@@ -332,7 +332,7 @@ impl SessionTables {
     }
 
     /// Asks sessions to return leases when the table is nearly full.
-    pub fn make_room(&mut self) {
+    pub fn recall_surplus_leases(&mut self) {
         for (id, surplus) in self.leases.surplus() {
             if let Some(session) = self.sessions.get_mut(&id) {
                 session.surplus = surplus;
@@ -363,7 +363,7 @@ mod tests {
     use crate::state::lease_hints::bucket_of;
 
     #[test]
-    fn who_gets_a_lease_because_another_session_comes_back_hears_of_it() {
+    fn a_session_is_notified_of_a_lease_granted_when_another_reconnects() {
         let now = Duration::from_secs(100);
         let [comes_back, waits, holds] = [1, 2, 3].map(SessionId);
         let sessions = [comes_back, waits, holds].map(|id| (id, SessionRow::default()));
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_back_before_his_session_is_closed_keeps_it() {
+    fn a_client_that_reconnects_before_its_session_closes_keeps_it() {
         let [elected, before, now] = [100, 110, 130].map(Duration::from_secs);
         let [gone, back] = [1, 2].map(SessionId);
         let sessions = [gone, back].map(|id| (id, SessionRow::default()));

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How often free space is rechecked while a checkpoint waits for it.
-const ROOM_AGAIN: Duration = Duration::from_secs(10);
+const SPACE_RECHECK: Duration = Duration::from_secs(10);
 
 /// Writes a checkpoint at startup if the log would begin after the newest one, since followers could not catch up then. That
 /// happens if the log lost entries that the state store kept, or if the newest checkpoint came from a leader and is damaged.
@@ -44,7 +44,7 @@ pub(super) async fn snapshot_what_the_log_lacks(
 
 /// Triggers a checkpoint whenever one is due and the disk has space for it.
 pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
-    let (mut due, mut room) = (shared.snapshots_due(), shared.room.changes());
+    let (mut due, mut disk_reserve) = (shared.snapshots_due(), shared.disk_reserve.changes());
     let mut metrics = raft.metrics();
     loop {
         let newest = metrics.borrow().snapshot;
@@ -52,10 +52,10 @@ pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
             let Ok(()) = due.changed().await else { return };
             continue;
         }
-        room.borrow_and_update();
-        while !shared.has_room_for_a_snapshot() {
+        disk_reserve.borrow_and_update();
+        while !shared.has_space_for_checkpoint() {
             tracing::warn!("skipping the checkpoint because the disk is full: free space on it");
-            if timeout(ROOM_AGAIN, room.changed()).await.is_ok_and(|changed| changed.is_err()) {
+            if timeout(SPACE_RECHECK, disk_reserve.changed()).await.is_ok_and(|changed| changed.is_err()) {
                 return;
             }
         }
@@ -93,9 +93,9 @@ pub(super) const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// What follows a piece of a checkpoint.
 pub(crate) enum Next {
-    GoOn,
+    Continue,
     /// The next piece, after a pause in which entries are applied.
-    GiveWay,
+    Pause,
     Finish,
     /// A leader's checkpoint has replaced the state.
     GiveUp,
@@ -136,8 +136,8 @@ impl CheckpointBuilder {
             let next;
             (writer, next) = env.blocking(piece).await?;
             match next {
-                Next::GoOn => tokio::task::yield_now().await,
-                Next::GiveWay => {
+                Next::Continue => tokio::task::yield_now().await,
+                Next::Pause => {
                     let took = env.clock.boot() - asked;
                     tokio::time::sleep((took * PAUSE_FACTOR).min(LONGEST_PAUSE)).await;
                 }

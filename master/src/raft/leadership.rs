@@ -22,13 +22,13 @@ const MAJORITY_LOST: Duration = Duration::from_secs(3);
 pub(crate) struct PublishedLeadership {
     pub leads: watch::Sender<Leadership>,
     /// This master is transferring leadership, and no longer reports itself as the leader.
-    leaving: AtomicBool,
+    transferring: AtomicBool,
 }
 
 impl PublishedLeadership {
     fn publish(&self, leadership: Leadership) {
         self.leads.send_if_modified(|known| {
-            if leadership.leading && self.leaving.load(Ordering::Acquire) {
+            if leadership.leading && self.transferring.load(Ordering::Acquire) {
                 return false;
             }
             let changed = *known != leadership;
@@ -39,14 +39,14 @@ impl PublishedLeadership {
 
     /// Stops reporting this master as the leader.
     pub(crate) fn leave(&self) {
-        self.leaving.store(true, Ordering::Release);
+        self.transferring.store(true, Ordering::Release);
         let term = self.leads.borrow().term;
         self.publish(Leadership { leading: false, term, leader: None });
     }
 
     /// Allows this master to be reported as the leader again.
     pub(crate) fn stay(&self) {
-        self.leaving.store(false, Ordering::Release);
+        self.transferring.store(false, Ordering::Release);
     }
 }
 
@@ -57,7 +57,7 @@ pub(super) struct LeadershipWatcher {
     pub network: Network,
     pub lead: Arc<PublishedLeadership>,
     pub fails: watch::Sender<Option<String>>,
-    pub alone: Arc<AtomicBool>,
+    pub sole_voter: Arc<AtomicBool>,
 }
 
 impl LeadershipWatcher {
@@ -66,17 +66,17 @@ impl LeadershipWatcher {
         loop {
             let seen = metrics.borrow_and_update().clone();
             let membership = seen.membership_config.membership();
-            // A learner may become a voter before this task notices, so a master with a learner is not alone.
+            // A learner may become a voter before this task notices, so a master with a learner is not the sole voter.
             let mut nodes = membership.nodes().map(|(id, _)| *id);
-            self.alone.store(nodes.next() == Some(self.id) && nodes.next().is_none(), Ordering::Release);
+            self.sole_voter.store(nodes.next() == Some(self.id) && nodes.next().is_none(), Ordering::Release);
             let leader = seen
                 .current_leader
                 .and_then(|id| membership.get_node(&id).map(|node| self.network.address(id, &node.addr)));
             let term = seen.vote.leader_id().term;
             let is_leader = seen.state == ServerState::Leader && seen.current_leader == Some(self.id);
-            let leaving = self.lead.leaving.load(Ordering::Acquire);
-            let leads = is_leader && !leaving;
-            let leader = leader.filter(|_| !(is_leader && leaving));
+            let transferring = self.lead.transferring.load(Ordering::Acquire);
+            let leads = is_leader && !transferring;
+            let leader = leader.filter(|_| !(is_leader && transferring));
             let known = self.lead.leads.borrow().clone();
             if leads && known.leading && known.term == term {
                 // The membership has changed, or the periodic majority check is due.
@@ -136,7 +136,7 @@ impl LeadershipWatcher {
 
     fn majority_lost(&self) -> bool {
         let silent = self.raft.metrics().borrow().millis_since_quorum_ack;
-        !self.alone.load(Ordering::Acquire)
+        !self.sole_voter.load(Ordering::Acquire)
             && silent.is_some_and(|ms| Duration::from_millis(ms) > MAJORITY_LOST)
     }
 }

@@ -49,7 +49,7 @@ pub(super) const STOP_TIME: Duration = Duration::from_secs(5);
 const CLOSE_TIME: Duration = Duration::from_secs(20);
 
 /// A command that is queued for the log and not applied yet.
-pub struct LinedUp(oneshot::Receiver<Result<Outcome, NotLeader>>);
+pub struct QueuedProposal(oneshot::Receiver<Result<Outcome, NotLeader>>);
 
 /// The consensus part of a running master.
 pub struct Node {
@@ -69,9 +69,9 @@ pub struct Node {
     /// Serialises membership changes and leadership transfers.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// This master is transferring leadership because its disk is full, or backing off after a failed attempt.
-    pub(crate) giving_way: AtomicBool,
+    pub(crate) yielding_leadership: AtomicBool,
     /// This master is the only voter: no other can lead, and it has applied everything that it acknowledged.
-    alone: Arc<AtomicBool>,
+    sole_voter: Arc<AtomicBool>,
     failure: watch::Receiver<Option<String>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     lock: Mutex<Option<File>>,
@@ -86,7 +86,7 @@ impl Node {
     pub async fn start(env: Env, config: RaftConfig) -> Result<Arc<Self>, StartError> {
         let settings = Arc::new(raft_settings(&env, &config)?);
         let opened = open(&env, &config).await?;
-        let Opened { log, store, snapshots, joining, group, room, lock } = opened;
+        let Opened { log, store, snapshots, joining, group, disk_reserve, lock } = opened;
         let failed = |error: &dyn std::fmt::Display| StartError::Failed(error.to_string().replace('\n', " "));
         let (_, last) = log.ends().map_err(|error| failed(&error))?;
         let empty = joining.active() && last.is_none() && lock.is_some();
@@ -108,7 +108,7 @@ impl Node {
             store,
             snapshots,
             joining,
-            room,
+            disk_reserve,
             config.snapshot_every_entries.max(1),
         );
         let shared = shared.and_then(|shared| shared.with_level(level));
@@ -140,7 +140,7 @@ impl Node {
         let lead = Arc::new(PublishedLeadership::default());
         let leadership = lead.leads.subscribe();
         let (fails, failure) = watch::channel(None);
-        let alone = Arc::new(AtomicBool::new(false));
+        let sole_voter = Arc::new(AtomicBool::new(false));
         let kv: Arc<dyn Kv> = Arc::clone(&shared.store) as Arc<dyn Kv>;
         let batcher = Proposer {
             env: env.clone(),
@@ -149,7 +149,7 @@ impl Node {
             leadership: leadership.clone(),
             proposals: proposed,
             shared: Arc::clone(&shared),
-            alone: Arc::clone(&alone),
+            sole_voter: Arc::clone(&sole_voter),
         };
         let watcher = LeadershipWatcher {
             id: config.id,
@@ -157,7 +157,7 @@ impl Node {
             network: network.clone(),
             lead: Arc::clone(&lead),
             fails: fails.clone(),
-            alone: Arc::clone(&alone),
+            sole_voter: Arc::clone(&sole_voter),
         };
         let (id, election) = (config.id, config.election.1);
         let admission = Admission {
@@ -178,7 +178,7 @@ impl Node {
             spawn_vital(fails, read_barrier::run(raft.clone(), leadership.clone(), reading)),
             tokio::spawn(purge(raft.clone(), shared.purges())),
             tokio::spawn(take_snapshots(raft.clone(), Arc::clone(&shared))),
-            tokio::spawn(watch_room(Arc::clone(&shared))),
+            tokio::spawn(watch_disk_space(Arc::clone(&shared))),
         ];
         if !config.join {
             let (raft, network, shared) = (raft.clone(), network.clone(), Arc::clone(&shared));
@@ -199,8 +199,8 @@ impl Node {
             leadership,
             lead,
             changing: tokio::sync::Mutex::new(()),
-            giving_way: AtomicBool::new(false),
-            alone,
+            yielding_leadership: AtomicBool::new(false),
+            sole_voter,
             failure,
             tasks: Mutex::new(tasks),
             lock: Mutex::new(lock),
@@ -219,14 +219,14 @@ impl Node {
     /// # Errors
     /// When this master does not lead, or when leadership was lost with the outcome unknown.
     pub async fn propose(&self, command: Command) -> Result<Outcome, NotLeader> {
-        self.applied(self.line_up(Box::new(command)).await?).await
+        self.applied(self.enqueue(Box::new(command)).await?).await
     }
 
     /// The first half of [`Node::propose`]: queues the command for the log, after all commands queued earlier.
     ///
     /// # Errors
     /// When this master does not lead.
-    pub async fn line_up(&self, command: Box<Command>) -> Result<LinedUp, NotLeader> {
+    pub async fn enqueue(&self, command: Box<Command>) -> Result<QueuedProposal, NotLeader> {
         if !self.leadership.borrow().leading {
             return Err(self.not_leader(false));
         }
@@ -234,14 +234,14 @@ impl Node {
         if self.proposals.send(Proposal { command, answer }).await.is_err() {
             return Err(self.not_leader(false));
         }
-        Ok(LinedUp(answered))
+        Ok(QueuedProposal(answered))
     }
 
     /// The second half: waits until the change is applied.
     ///
     /// # Errors
     /// When leadership was lost with the outcome unknown.
-    pub async fn applied(&self, change: LinedUp) -> Result<Outcome, NotLeader> {
+    pub async fn applied(&self, change: QueuedProposal) -> Result<Outcome, NotLeader> {
         change.0.await.unwrap_or_else(|_| Err(self.not_leader(true)))
     }
 
@@ -254,7 +254,7 @@ impl Node {
             return Err(self.not_leader(false));
         }
         self.catch_up().await?;
-        if self.alone.load(Ordering::Acquire) {
+        if self.sole_voter.load(Ordering::Acquire) {
             return Ok(());
         }
         let (reader, confirmed) = oneshot::channel();
@@ -437,15 +437,15 @@ fn spawn_vital(
 }
 
 /// Polls the disk's free space, and bars this master from elections while there is none.
-async fn watch_room(shared: Arc<ReplicaState>) {
+async fn watch_disk_space(shared: Arc<ReplicaState>) {
     loop {
         let looking = Arc::clone(&shared);
-        match shared.env.blocking(move || Ok(looking.room.look())).await {
-            Ok(SpaceLevel::None) => drop(shared.elections.bar(Bar::NoRoom)),
-            Ok(SpaceLevel::Short | SpaceLevel::Plenty) => drop(shared.elections.lift(Bar::NoRoom)),
+        match shared.env.blocking(move || Ok(looking.disk_reserve.look())).await {
+            Ok(SpaceLevel::None) => drop(shared.elections.bar(Bar::DiskFull)),
+            Ok(SpaceLevel::Short | SpaceLevel::Plenty) => drop(shared.elections.lift(Bar::DiskFull)),
             Err(error) => tracing::warn!(%error, "cannot check the free space on the disk"),
         }
-        sleep(disk_reserve::LOOK).await;
+        sleep(disk_reserve::POLL_INTERVAL).await;
     }
 }
 

@@ -47,7 +47,7 @@ pub struct Proposer {
     pub proposals: mpsc::Receiver<Proposal>,
     pub shared: Arc<ReplicaState>,
     /// This master is the only one.
-    pub alone: Arc<AtomicBool>,
+    pub sole_voter: Arc<AtomicBool>,
 }
 
 /// Which commands are refused for lack of disk space.
@@ -99,7 +99,7 @@ impl Proposer {
                         waiting.push_back(proposal);
                     }
                 } else if under_way.is_empty() {
-                    self.refuse_for_want_of_room(refuses, &mut waiting);
+                    self.refuse_for_disk_space(refuses, &mut waiting);
                 } else {
                     // A waiting command may be a retry of one in flight, so it cannot be refused yet.
                     break;
@@ -133,17 +133,17 @@ impl Proposer {
     /// Which commands the disks have no space for.
     fn refuses(&self) -> Refuses {
         let crowded = self.shared.crowded.load(Ordering::Acquire);
-        match self.shared.room.look() {
+        match self.shared.disk_reserve.look() {
             SpaceLevel::None => Refuses::Everything,
             // In a group of several, another master may have free space and take over soon.
-            SpaceLevel::Short if crowded || self.alone.load(Ordering::Acquire) => Refuses::Changes,
+            SpaceLevel::Short if crowded || self.sole_voter.load(Ordering::Acquire) => Refuses::Changes,
             SpaceLevel::Short | SpaceLevel::Plenty if crowded => Refuses::Changes,
             SpaceLevel::Short | SpaceLevel::Plenty => Refuses::Nothing,
         }
     }
 
     /// Refuses the commands that the disks have no space for. No entry may be in flight.
-    fn refuse_for_want_of_room(&self, refuses: Refuses, waiting: &mut VecDeque<Proposal>) {
+    fn refuse_for_disk_space(&self, refuses: Refuses, waiting: &mut VecDeque<Proposal>) {
         let everything = refuses == Refuses::Everything;
         let metrics = self.raft.metrics();
         let settled = {

@@ -58,7 +58,7 @@ mod tests {
         let (asks, readers) = mpsc::channel::<Reader>(READERS_MAX);
         let ask = || {
             let (reader, confirmed) = oneshot::channel();
-            asks.try_send(reader).expect("there is room");
+            asks.try_send(reader).expect("the queue has capacity");
             confirmed
         };
         // A round ends when the test says so.
@@ -77,7 +77,7 @@ mod tests {
         for mut confirmed in first {
             assert_eq!(confirmed.try_recv(), Ok(Ok(())));
         }
-        assert!(late.try_recv().is_err(), "the first round says nothing of him");
+        assert!(late.try_recv().is_err(), "the first round does not cover this reader");
         next.expect("a round").send(Ok(())).expect("it is waited for");
         assert_eq!(late.await, Ok(Ok(())));
     }

@@ -38,7 +38,7 @@ pub struct ReplicaState {
     pub rollback: Arc<RollbackCheck>,
     /// What the other masters have acknowledged to this one.
     pub marks: Arc<Marks>,
-    pub room: Arc<DiskReserve>,
+    pub disk_reserve: Arc<DiskReserve>,
     /// Set by the leader: so many masters lack disk space that mutations are refused.
     pub crowded: AtomicBool,
     /// The last log index at the time a caller last got "outcome unknown". That caller's entry may still be applied.
@@ -77,7 +77,7 @@ impl ReplicaState {
         store: Arc<StateStore>,
         snapshots: Checkpoints,
         joining: Joining,
-        room: Arc<DiskReserve>,
+        disk_reserve: Arc<DiskReserve>,
         snapshot_every: u64,
     ) -> io::Result<Self> {
         let applied = Mutex::new(store.applied()?);
@@ -96,7 +96,7 @@ impl ReplicaState {
             joining: Arc::new(joining),
             rollback: Arc::default(),
             marks: Arc::default(),
-            room,
+            disk_reserve,
             crowded: AtomicBool::new(false),
             owed: AtomicU64::new(0),
             elections: Arc::default(),
@@ -177,9 +177,9 @@ impl ReplicaState {
     }
 
     /// Whether the disk has space for another checkpoint of the last one's size.
-    pub fn has_room_for_a_snapshot(&self) -> bool {
+    pub fn has_space_for_checkpoint(&self) -> bool {
         let length = self.last_snapshot.lock().unwrap_or_else(PoisonError::into_inner).1;
-        self.room.has(length + length / 4 + (1 << 20))
+        self.disk_reserve.has(length + length / 4 + (1 << 20))
     }
 
     /// Begins a checkpoint of the state as it is now.
@@ -207,8 +207,8 @@ impl ReplicaState {
         }
         writer.block(&rows)?;
         // The log grows until the checkpoint is in place.
-        let gives_way = self.exports.should_give_way(number) && self.has_room_for_a_snapshot();
-        Ok(if gives_way { Next::GiveWay } else { Next::GoOn })
+        let pauses = self.exports.should_pause(number) && self.has_space_for_checkpoint();
+        Ok(if pauses { Next::Pause } else { Next::Continue })
     }
 
     /// The state as it is now, to be read piece by piece while entries go on being applied.

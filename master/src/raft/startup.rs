@@ -62,7 +62,7 @@ pub struct Opened {
     pub joining: Joining,
     /// Which restore or recovery began the group; 0: none.
     pub group: u64,
-    pub room: Arc<DiskReserve>,
+    pub disk_reserve: Arc<DiskReserve>,
     /// Keeps other processes out; None in the simulator.
     pub lock: Option<fs::File>,
 }
@@ -91,28 +91,28 @@ pub fn open_disk(
     let identity::Claimed { lock, group } = identity::claim(dir, cluster, node, others)?;
     let failed = failed(dir);
     // Opening writes, too.
-    let room = Arc::new(DiskReserve::open(env, dir, reserve_bytes));
-    room.wait();
+    let disk_reserve = Arc::new(DiskReserve::open(env, dir, reserve_bytes));
+    disk_reserve.wait();
     let mut joining = Joining::of_dir(dir).map_err(&failed)?;
-    let mut log = open_log(dir, &room).map_err(&failed)?;
+    let mut log = open_log(dir, &disk_reserve).map_err(&failed)?;
     let snapshots = Checkpoints::open(dir.join("snapshots")).map_err(&failed)?;
     let (store, usable) = SledKv::open(dir, cache_bytes).map_err(&failed)?;
     // Read before the memtable is added, which would refuse all writes after such an error.
     let usable = usable.and_then(|()| applied_in(&store).map(drop).map_err(|error| error.to_string()));
-    let store = Arc::new(StateStore::Disk(Memtable::new(store, Arc::clone(&room)).map_err(&failed)?));
+    let store = Arc::new(StateStore::Disk(Memtable::new(store, Arc::clone(&disk_reserve)).map_err(&failed)?));
     let damaged = snapshots.put_unreadable_aside().map_err(&failed)?;
-    let hole = bring_in_line(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
+    let hole = reconcile_store(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
     if let Some(hole) = hole.map_err(&failed)? {
         // A master that never voted would look empty, and all masters together might form a new cluster.
         let vote = log.vote().map_err(&failed)?.filter(|vote| others && *vote != Vote::default());
         let Some(vote) = vote else { return Err(failed(refusal(&hole))) };
         tracing::error!("{hole}: it is moved to {OLD_LOG}, and this master gets everything from the others");
-        log = begin_anew(dir, &log, &snapshots, &vote, &room).map_err(&failed)?;
+        log = reset_log(dir, &log, &snapshots, &vote, &disk_reserve).map_err(&failed)?;
         joining = Joining::of_dir(dir).map_err(&failed)?;
         store.replace(None).map_err(&failed)?;
     }
     let log = LogStore::Disk(log);
-    Ok(Opened { log, store, snapshots, joining, group, room, lock: Some(lock) })
+    Ok(Opened { log, store, snapshots, joining, group, disk_reserve, lock: Some(lock) })
 }
 
 /// Opens simulated storage.
@@ -130,7 +130,7 @@ pub fn open_sim(
     let log = LogStore::Sim(SimLog::open(Arc::clone(storage)));
     let snapshots = Checkpoints::Sim(Arc::clone(storage));
     let store = Arc::new(StateStore::Sim(Arc::clone(storage)));
-    let hole = bring_in_line(&log, &snapshots, &store, Ok(()), false);
+    let hole = reconcile_store(&log, &snapshots, &store, Ok(()), false);
     hole.and_then(|hole| hole.map_or(Ok(()), |hole| Err(refusal(&hole))))
         .map_err(|error| StartError::Failed(error.to_string()))?;
     let joining = Joining::of_sim(storage);
@@ -140,7 +140,7 @@ pub fn open_sim(
         snapshots,
         joining,
         group: 0,
-        room: Arc::new(DiskReserve::unlimited()),
+        disk_reserve: Arc::new(DiskReserve::unlimited()),
         lock: None,
     })
 }
@@ -149,24 +149,24 @@ fn refusal(hole: &str) -> io::Error {
     invalid(format!("{hole}: {REMEDY}"))
 }
 
-fn open_log(dir: &Path, room: &Arc<DiskReserve>) -> io::Result<DiskLog> {
+fn open_log(dir: &Path, disk_reserve: &Arc<DiskReserve>) -> io::Result<DiskLog> {
     let (log, next) = (dir.join(LOG), dir.join(NEXT_LOG));
     if next.exists() && !log.exists() {
-        // The master stopped in the middle of `begin_anew`.
+        // The master stopped in the middle of `reset_log`.
         fs::rename(next, &log)?;
         sync_dir(dir)?;
     }
-    DiskLog::open(&log, room)
+    DiskLog::open(&log, disk_reserve)
 }
 
 /// Moves the log and the checkpoints aside, and keeps only the vote. The master neither votes nor leads until it has caught up.
 /// After a crash at any point, the next start repeats or resumes this.
-fn begin_anew(
+fn reset_log(
     dir: &Path,
     log: &DiskLog,
     snapshots: &Checkpoints,
     vote: &Vote,
-    room: &Arc<DiskReserve>,
+    disk_reserve: &Arc<DiskReserve>,
 ) -> io::Result<DiskLog> {
     join_marker::create(dir)?;
     for (_, data) in snapshots.list()? {
@@ -179,7 +179,7 @@ fn begin_anew(
             _ => {}
         }
     }
-    let fresh = DiskLog::open(&next, room)?;
+    let fresh = DiskLog::open(&next, disk_reserve)?;
     // Save the vote as uncommitted: a former leader must not resume leading with an empty log.
     let vote = Vote::new(vote.leader_id().term, vote.leader_id().node_id);
     let saved = futures::executor::block_on(fresh.save_vote(vote));
@@ -189,12 +189,12 @@ fn begin_anew(
     fs::rename(&place, old)?;
     fs::rename(next, &place)?;
     sync_dir(dir)?;
-    DiskLog::open(&place, room)
+    DiskLog::open(&place, disk_reserve)
 }
 
 /// Reconciles the state store with the log and the checkpoints. Returns a reason if nothing readable reaches the start of the
 /// log. `damaged`: a checkpoint was already moved aside.
-fn bring_in_line(
+fn reconcile_store(
     log: &LogStore,
     snapshots: &Checkpoints,
     store: &StateStore,

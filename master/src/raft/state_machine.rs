@@ -14,7 +14,7 @@ use std::sync::Arc;
 const AT_ONCE_BYTES: usize = 16 << 10;
 
 /// Decodes an entry's commands, unless it is large, and estimates whether it may take more than a few milliseconds to apply.
-fn look_at(entry: &Entry) -> (Option<Decoded>, bool) {
+fn estimate_cost(entry: &Entry) -> (Option<Decoded>, bool) {
     let EntryPayload::Normal(Payload(bytes)) = &entry.payload else { return (None, false) };
     if bytes.len() > AT_ONCE_BYTES {
         return (None, true);
@@ -44,8 +44,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         for entry in entries {
             let log_id = entry.log_id;
             // Queries should not have to wait for an expensive entry.
-            let (batch, is_long) = look_at(&entry);
-            let applied = if is_long || self.0.store.is_crowded() {
+            let (batch, is_long) = estimate_cost(&entry);
+            let applied = if is_long || self.0.store.needs_backpressure() {
                 let shared = Arc::clone(&self.0);
                 self.0.env.blocking(move || shared.apply_entry(entry, batch)).await
             } else {
@@ -54,7 +54,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             match applied {
                 Ok(answer) => answers.push(answer),
                 Err(error) => {
-                    self.0.store.distrust();
+                    self.0.store.mark_for_rebuild();
                     return Err(StorageIOError::apply(log_id, AnyError::new(&error)).into());
                 }
             }
@@ -81,7 +81,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let shared = Arc::clone(&self.0);
         let installed = self.0.env.blocking(move || shared.install(&data)).await;
         installed.map_err(|error| {
-            self.0.store.distrust();
+            self.0.store.mark_for_rebuild();
             StorageIOError::write_snapshot(Some(meta.signature()), AnyError::new(&error)).into()
         })
     }
@@ -117,7 +117,8 @@ mod tests {
         let opened = open_sim(&SimStorage::new(), "c", 1, false).unwrap();
         let (cluster, store, snapshots) = ("c".to_owned(), opened.store, opened.snapshots);
         Arc::new(
-            ReplicaState::new(env, cluster, store, snapshots, opened.joining, opened.room, u64::MAX).unwrap(),
+            ReplicaState::new(env, cluster, store, snapshots, opened.joining, opened.disk_reserve, u64::MAX)
+                .unwrap(),
         )
     }
 
@@ -174,12 +175,12 @@ mod tests {
 
         // Nothing can be applied until this thread is released.
         let (holds, is_held) = mpsc::channel();
-        let (go_on, told) = mpsc::channel::<()>();
+        let (go_on, resumed) = mpsc::channel::<()>();
         let holder = Arc::clone(&shared);
         let holder = thread::spawn(move || {
             let _held = holder.applied.lock().unwrap();
             holds.send(()).unwrap();
-            told.recv_timeout(Duration::from_secs(10)).is_ok()
+            resumed.recv_timeout(Duration::from_secs(10)).is_ok()
         });
         is_held.recv().unwrap();
         let applying = tokio::spawn(async move { StateMachine(shared).apply([entry]).await });

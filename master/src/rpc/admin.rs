@@ -7,7 +7,7 @@ use crate::leader::context::MasterContext;
 use crate::leader::signatures::Bad;
 use crate::leader::state::LeaderState;
 use crate::leader::supervisor::Supervisor;
-use crate::leader::{NotLeading, not_here, upgrade};
+use crate::leader::{NotLeading, redirect_to_leader, upgrade};
 use crate::raft::ChangeError;
 use crate::subsystems::Subsystems;
 use crate::{config, fsck};
@@ -33,14 +33,15 @@ async fn change_master(
     let node = &service.master.node;
     let changed = match request.change() {
         MasterChange::Add => {
-            let term = service.obeying(&format!("add master {address}"), 0, now_ms, proof.clone()).await?;
+            let term =
+                service.authorize_admin(&format!("add master {address}"), 0, now_ms, proof.clone()).await?;
             check_address(address)?;
             let _changing = term.leader.upgrades.changing.lock().await;
             upgrade::check_new_master(&service.master, address).await?;
             node.add_master(address).await.map(|(id, done)| ChangeMasterReply { id, done, known: true })
         }
         MasterChange::Remove => {
-            service.obeying("remove master", id, now_ms, proof.clone()).await?;
+            service.authorize_admin("remove master", id, now_ms, proof.clone()).await?;
             node.remove_master(id).await.map(|known| ChangeMasterReply { id, done: true, known })
         }
         MasterChange::None => {
@@ -51,7 +52,7 @@ async fn change_master(
     };
     changed.map_err(|error| match error {
         ChangeError::Refused(reason) => Status::failed_precondition(reason),
-        ChangeError::Elsewhere(_) => not_here(),
+        ChangeError::Elsewhere(_) => redirect_to_leader(),
     })
 }
 
@@ -60,7 +61,7 @@ fn check_address(address: &str) -> Result<(), Status> {
 }
 
 /// How long compaction skips its idle time after an operator's request.
-const HURRY: Duration = Duration::from_secs(60);
+const EXPEDITE_TIME: Duration = Duration::from_secs(60);
 
 /// Answers `Admin`.
 pub struct AdminService {
@@ -94,9 +95,9 @@ impl v1::admin_server::Admin for AdminService {
 
     async fn evict(&self, request: Request<v1::EvictRequest>) -> Result<Response<v1::EvictReply>, Status> {
         let v1::EvictRequest { session, now_ms, proof } = request.into_inner();
-        let term = self.obeying("evict", session, now_ms, proof).await?;
+        let term = self.authorize_admin("evict", session, now_ms, proof).await?;
         let id = SessionId(session);
-        self.master.confirm().await.map_err(|_| not_here())?;
+        self.master.confirm().await.map_err(|_| redirect_to_leader())?;
         if !term.namespace.tables().fence(id) {
             return Err(Status::not_found(format!("there is no session {id}")));
         }
@@ -108,11 +109,16 @@ impl v1::admin_server::Admin for AdminService {
     async fn fsck(&self, request: Request<v1::FsckRequest>) -> Result<Response<Self::FsckStream>, Status> {
         let v1::FsckRequest { deep, now_ms, proof, repair } = request.into_inner();
         let what = if repair { "fsck repair" } else { "fsck" };
-        let term = self.obeying(what, 0, now_ms, proof).await?;
-        let alone = Arc::clone(&term.fsck).try_acquire_owned();
-        let alone = alone.map_err(|_| Status::resource_exhausted("another check is under way"))?;
+        let term = self.authorize_admin(what, 0, now_ms, proof).await?;
+        let exclusive = Arc::clone(&term.fsck).try_acquire_owned();
+        let exclusive = exclusive.map_err(|_| Status::resource_exhausted("another check is under way"))?;
         let (replies, outgoing) = mpsc::channel(1);
-        tokio::spawn(fsck::run(Arc::clone(&term.namespace), fsck::Options { deep, repair }, replies, alone));
+        tokio::spawn(fsck::run(
+            Arc::clone(&term.namespace),
+            fsck::Options { deep, repair },
+            replies,
+            exclusive,
+        ));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 
@@ -123,7 +129,7 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let v1::BackupRequest { now_ms, proof } = request.into_inner();
-        let term = self.obeying("backup", 0, now_ms, proof).await?;
+        let term = self.authorize_admin("backup", 0, now_ms, proof).await?;
         // A cluster at level 1 cannot hold chunks. Its backups still work, and the last part shows no hold.
         let level = self.master.level().map_err(|error| Status::internal(error.to_string()))?;
         stream::start(
@@ -141,7 +147,7 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::BackupAndKeepRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
         let v1::BackupAndKeepRequest { keep_s, now_ms, proof } = request.into_inner();
-        let term = self.obeying("backup and keep", keep_s, now_ms, proof).await?;
+        let term = self.authorize_admin("backup and keep", keep_s, now_ms, proof).await?;
         stream::start(Arc::clone(&term.backups), now_ms, keep_s).map(Response::new)
     }
 
@@ -150,7 +156,7 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::ReleaseBackupRequest>,
     ) -> Result<Response<v1::ReleaseBackupReply>, Status> {
         let v1::ReleaseBackupRequest { id, now_ms, proof } = request.into_inner();
-        let term = self.obeying("release backup", id, now_ms, proof).await?;
+        let term = self.authorize_admin("release backup", id, now_ms, proof).await?;
         let existed = retention::release(&term.backups, id, "an operator's command").await?;
         Ok(Response::new(v1::ReleaseBackupReply { existed }))
     }
@@ -160,9 +166,9 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::ForgetNewerRequest>,
     ) -> Result<Response<v1::ForgetNewerReply>, Status> {
         let v1::ForgetNewerRequest { now_ms, proof } = request.into_inner();
-        let term = self.obeying("forget newer", 0, now_ms, proof).await?;
+        let term = self.authorize_admin("forget newer", 0, now_ms, proof).await?;
         let op = system::Op::ForgetNewer(v1::ForgetNewer {});
-        if let Err(error) = self.master.system(op).await.map_err(|_| not_here())? {
+        if let Err(error) = self.master.system(op).await.map_err(|_| redirect_to_leader())? {
             return Err(Status::failed_precondition(error.message));
         }
         // The daemons reconnect at once and send full chunk reports.
@@ -174,14 +180,14 @@ impl v1::admin_server::Admin for AdminService {
     async fn gc(&self, request: Request<v1::GcRequest>) -> Result<Response<v1::GcReply>, Status> {
         let v1::GcRequest { dry_run, now_ms, proof } = request.into_inner();
         let term = if dry_run {
-            self.supervisor.term().await.map_err(|_| not_here())?
+            self.supervisor.term().await.map_err(|_| redirect_to_leader())?
         } else {
-            self.obeying("gc", 0, now_ms, proof).await?
+            self.authorize_admin("gc", 0, now_ms, proof).await?
         };
-        self.master.confirm().await.map_err(|_| not_here())?;
+        self.master.confirm().await.map_err(|_| redirect_to_leader())?;
         let reply = gc::survey(&term.chunks).await.map_err(|error| Status::internal(error.to_string()))?;
         if !dry_run {
-            term.chunks.compactions.hurry(term.leader.now() + HURRY);
+            term.chunks.compactions.expedite(term.leader.now() + EXPEDITE_TIME);
             term.chunks.walk.notify_one();
             tracing::info!("compacting sparse chunks now");
         }
@@ -204,7 +210,7 @@ impl v1::admin_server::Admin for AdminService {
                 ));
             }
         };
-        let term = self.obeying(what, request.node, request.now_ms, request.proof).await?;
+        let term = self.authorize_admin(what, request.node, request.now_ms, request.proof).await?;
         let op = if change == Change::Remove {
             if !term.chunks.nodes.is_gone(node) {
                 let text = format!("chunk daemon {:016x} is not dead: stop it first", node.get());
@@ -214,7 +220,7 @@ impl v1::admin_server::Admin for AdminService {
         } else {
             system::Op::DrainNode(v1::DrainNode { node: node.get(), drain: change == Change::Drain })
         };
-        if let Err(error) = self.master.system(op).await.map_err(|_| not_here())? {
+        if let Err(error) = self.master.system(op).await.map_err(|_| redirect_to_leader())? {
             return Err(Status::failed_precondition(error.message));
         }
         match change {
@@ -235,7 +241,7 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradeReply>, Status> {
         let v1::UpgradeRequest { now_ms, proof } = request.into_inner();
-        let term = self.obeying("upgrade cluster", 0, now_ms, proof).await?;
+        let term = self.authorize_admin("upgrade cluster", 0, now_ms, proof).await?;
         upgrade::raise(&term.leader, || term.chunks.daemons()).await.map(Response::new)
     }
 
@@ -249,14 +255,14 @@ impl v1::admin_server::Admin for AdminService {
 
 impl AdminService {
     /// Verifies that an admin request has a fresh, unused signature made with the cluster key. Returns the current term.
-    async fn obeying(
+    async fn authorize_admin(
         &self,
         what: &str,
         number: u64,
         at_ms: u64,
         proof: Bytes,
     ) -> Result<Arc<Subsystems>, Status> {
-        let term = self.supervisor.term().await.map_err(|_| not_here())?;
+        let term = self.supervisor.term().await.map_err(|_| redirect_to_leader())?;
         self.judge(&term.leader, what, number, at_ms, proof).inspect_err(|status| {
             static REFUSED: Seldom = Seldom::new();
             if let Some(unsaid) = REFUSED.now() {
@@ -278,7 +284,8 @@ impl AdminService {
             return Err(Status::unauthenticated("the request signature is invalid: check the cluster key"));
         }
         let now_ms = self.master.env.clock.system_ms();
-        let taken = leader.proofs.lock().unwrap_or_else(PoisonError::into_inner).take(now_ms, at_ms, proof);
+        let taken =
+            leader.signatures.lock().unwrap_or_else(PoisonError::into_inner).take(now_ms, at_ms, proof);
         taken.map_err(|bad| match bad {
             Bad::OtherTime => {
                 Status::unauthenticated("the request signature is outside its time window: check the clocks")

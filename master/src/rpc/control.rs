@@ -8,11 +8,11 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::admission::{self, Admission};
 use crate::chunks::nodes::{self, Attached};
 use crate::chunks::queue::Job;
-use crate::chunks::reconcile::{Report, judge};
+use crate::chunks::reconcile::{Report, evaluate};
 use crate::chunks::repair;
 use crate::leader::context::MasterContext;
-use crate::leader::supervisor::Supervisor;
 use crate::leader::store_failed;
+use crate::leader::supervisor::Supervisor;
 use crate::state;
 use crate::subsystems::Subsystems;
 use dfs_env::Seldom;
@@ -185,11 +185,11 @@ struct Probation {
 impl Probation {
     /// Refuses the daemon, or registers it and ends the stream: it reconnects as a registered one.
     async fn finish(mut self) -> Option<Step> {
-        let judged = tokio::time::timeout(PROBATION_WAIT, self.judge()).await.ok()?;
+        let judged = tokio::time::timeout(PROBATION_WAIT, self.evaluate()).await.ok()?;
         judged.err().map(|why| refuse(&self.manager.leader.master, self.hello.node, why))
     }
 
-    async fn judge(&mut self) -> Result<(), Refusal> {
+    async fn evaluate(&mut self) -> Result<(), Refusal> {
         let (manager, hello) = (&self.manager, &self.hello);
         while let Ok(Some(frame)) = self.inbound.message().await {
             let Some(report) = frame.report else { continue };
@@ -348,10 +348,10 @@ impl NodeLink {
                     continue;
                 }
             };
-            match judge(self.node, replica, chunk.as_ref(), &cluster) {
+            match evaluate(self.node, replica, chunk.as_ref(), &cluster) {
                 // A write may have been lost while the disk hung. An order checks that the whole replica is durable.
                 Report::Fine if self.manager.repairs.is_away(id, self.node) => {
-                    self.manager.jobs.add(Job::Mend { node: self.node, chunk: id }, false);
+                    self.manager.jobs.add(Job::Reconcile { node: self.node, chunk: id }, false);
                 }
                 Report::Fine => self.manager.repairs.is_there(id, self.node),
                 Report::Job(job) => self.manager.jobs.add(job, false),
@@ -362,8 +362,8 @@ impl NodeLink {
                 Report::Unknown => unknown += 1,
                 Report::Damaged => {
                     if replica.away {
-                        self.manager.repairs.hangs(id, self.node);
-                    } else if self.manager.repairs.flawed(id, self.node, false) {
+                        self.manager.repairs.mark_hung(id, self.node);
+                    } else if self.manager.repairs.mark_faulty(id, self.node, false) {
                         tracing::error!(chunk = %id, node = nodes::hex(self.node), "a replica is damaged");
                     }
                     if chunk.is_some_and(|chunk| chunk.phase() != Phase::Sealed) {
@@ -399,10 +399,10 @@ impl NodeLink {
             };
             for chunk in listed.iter().filter(|chunk| chunk.get() <= upto && !there.contains(&chunk.get())) {
                 // Replicas already known to be missing must not crowd the others out of the queue.
-                if self.manager.repairs.flaws(*chunk).get(&self.node).is_some_and(|flaw| flaw.missing) {
+                if self.manager.repairs.faults(*chunk).get(&self.node).is_some_and(|fault| fault.missing) {
                     continue;
                 }
-                self.manager.jobs.add(Job::Mend { node: self.node, chunk: *chunk }, false);
+                self.manager.jobs.add(Job::Reconcile { node: self.node, chunk: *chunk }, false);
             }
             after = match listed.last() {
                 Some(last) if listed.len() == MISSING_PAGE && last.get() < upto => *last,

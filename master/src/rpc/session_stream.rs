@@ -49,7 +49,7 @@ pub struct Connection {
     ended: watch::Receiver<bool>,
     replaced: watch::Receiver<u64>,
     /// The client said goodbye.
-    leaving: bool,
+    closing: bool,
 }
 
 impl Connection {
@@ -74,7 +74,7 @@ impl Connection {
             lowest_unanswered: 0,
             ended,
             replaced,
-            leaving: false,
+            closing: false,
         };
         connection.accept(first).is_ok().then_some(connection)
     }
@@ -92,7 +92,7 @@ impl Connection {
             if let Some(frame) = self.take_frame() {
                 return Some(Ok(frame));
             }
-            if self.leaving && self.running.is_empty() {
+            if self.closing && self.running.is_empty() {
                 return self.leave().await;
             }
             tokio::select! {
@@ -108,7 +108,7 @@ impl Connection {
                 }
                 // Recalls and callbacks go out with the next frame.
                 () = self.wake.notified() => {}
-                frame = self.inbound.message(), if !self.leaving => {
+                frame = self.inbound.message(), if !self.closing => {
                     match frame {
                         Ok(Some(frame)) => {
                             if let Err(status) = self.accept(frame) {
@@ -128,7 +128,7 @@ impl Connection {
     /// Starts a frame's requests.
     fn accept(&mut self, frame: ClientFrame) -> Result<(), Status> {
         let namespace = &self.link.namespace;
-        namespace.tables().heard(self.link.session, frame.requests.len(), namespace.now());
+        namespace.tables().record_activity(self.link.session, frame.requests.len(), namespace.now());
         if frame.hello.is_some() || frame.requests.len() > FRAME_REQUESTS_MAX {
             return Err(Status::invalid_argument("a second hello, or too many requests in one frame"));
         }
@@ -137,7 +137,7 @@ impl Connection {
         }
         self.lowest_unanswered = self.lowest_unanswered.max(frame.lowest_unanswered);
         if frame.goodbye.is_some() {
-            self.leaving = true;
+            self.closing = true;
             namespace.tables().locks.cancel_waits(self.link.session);
         }
         if !frame.locks.is_empty() || !frame.returned.is_empty() {
@@ -168,7 +168,7 @@ impl Connection {
             tables.dispatch();
         }
         for told in frame.told {
-            namespace.tables().callbacks.told(self.link.session, told);
+            namespace.tables().callbacks.deliver(self.link.session, told);
         }
         if let Some(offset) = clock_skew::offset_ms(frame.now_ms, &*namespace.leader.master.env.clock)
             && let Some(session) = namespace.tables().sessions.get_mut(&self.link.session)
@@ -185,14 +185,14 @@ impl Connection {
             let (seq, cred) = (request.seq, link::cred(request.cred, self.rights));
             match request.op {
                 Some(request::Op::Mutation(mutation)) => {
-                    let wish = if request.wants_names { Names::Wanted } else { Names::Known };
-                    let asked = mutations::Asked {
+                    let names_wanted = if request.wants_names { Names::Wanted } else { Names::Known };
+                    let asked = mutations::RequestFields {
                         seq,
                         lowest_unanswered: self.lowest_unanswered,
                         cred,
                         earlier: request.earlier,
                         behind: request.behind,
-                        wish,
+                        names_wanted,
                     };
                     // A frame's mutations enter the log together. Otherwise some would need a log entry and a sync of their own.
                     self.running.push(unconstrained(mutations::mutate(link, asked, mutation)).boxed());

@@ -19,7 +19,7 @@ use tonic::Status;
 /// The limit for counting orphans.
 const ORPHANS_MAX: usize = 100_000;
 /// The limit for counting files with a pending replication change.
-const REVIEWS_MAX: usize = 100_000;
+const PENDING_CHANGES_MAX: usize = 100_000;
 
 pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let master = &term.leader.master;
@@ -31,12 +31,12 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let orphans = state::orphans(&*kv, InodeNo(0), ORPHANS_MAX)
         .map_err(|error| failed("reading the orphans", error))?
         .len();
-    let reviews = state::reviews(&*kv, InodeNo(0), REVIEWS_MAX)
+    let reviews = state::pending_replication_changes(&*kv, InodeNo(0), PENDING_CHANGES_MAX)
         .map_err(|error| failed("reading the pending replication changes", error))?
         .len();
     let (raft, cache) = (master.node.status(), master.node.cache_hits());
-    let census = *term.chunks.census.lock().unwrap_or_else(PoisonError::into_inner);
-    let flawed = term.chunks.repairs.flaws_by_node();
+    let scan_summary = *term.chunks.scan_summary.lock().unwrap_or_else(PoisonError::into_inner);
+    let flawed = term.chunks.repairs.faults_by_node();
     let mut nodes = term.chunks.nodes.status();
     for (node, ..) in &mut nodes {
         node.flawed = flawed.get(&NodeId(node.node)).copied().unwrap_or(0);
@@ -67,7 +67,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         snapshot: raft.snapshot,
         warnings: [
             membership::warnings(&masters, |id| master.node.is_silent(id)),
-            warnings(term, &nodes, &census, parked, min_replicas),
+            warnings(term, &nodes, &scan_summary, parked, min_replicas),
         ]
         .concat(),
         masters,
@@ -76,9 +76,9 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         files: cluster.files,
         chunks: cluster.chunks,
         live_bytes: cluster.live_bytes,
-        under_replicated: census.under_replicated,
-        waiting_seal: census.fenced,
-        surplus: census.surplus,
+        under_replicated: scan_summary.under_replicated,
+        waiting_seal: scan_summary.fenced,
+        surplus: scan_summary.surplus,
         reviews: reviews as u64,
         replicas: term.leader.replicas,
         chunk_size: term.leader.chunk_size,
@@ -87,10 +87,10 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         orphans: orphans as u64,
         repair: Some(repair(&term.chunks.repairs.progress(term.leader.now()))),
         compaction: Some(compaction(&term.chunks.compactions.progress())),
-        backup_held_bytes: if backups.is_empty() { 0 } else { census.held_bytes },
+        backup_held_bytes: if backups.is_empty() { 0 } else { scan_summary.held_bytes },
         backups,
         min_replicas: u32::try_from(min_replicas).unwrap_or(u32::MAX),
-        lost_chunks: census.lost,
+        lost_chunks: scan_summary.lost,
         challenge: term.leader.challenge,
         state_cache: Some(StateCacheStatus { watched: cache.watched, hits: cache.hits }),
         ..StatusReply::default()
@@ -122,7 +122,7 @@ fn repair(progress: &Progress) -> RepairStatus {
         copied_bytes: progress.copied_bytes,
         failed: progress.failed,
         bytes_per_second: progress.bytes_per_second,
-        flawed: progress.flaws,
+        flawed: progress.faults,
     }
 }
 
@@ -141,7 +141,7 @@ fn compaction(progress: &compact::Progress) -> CompactionStatus {
 fn warnings(
     term: &Subsystems,
     nodes: &[(NodeStatus, u64, Vec<String>)],
-    census: &ScanSummary,
+    scan_summary: &ScanSummary,
     parked: usize,
     min_replicas: usize,
 ) -> Vec<String> {
@@ -199,13 +199,13 @@ fn warnings(
             ));
         }
     }
-    if census.unavailable > 0 {
-        warnings.push(format!("{} chunks have no replica on a live daemon", census.unavailable));
+    if scan_summary.unavailable > 0 {
+        warnings.push(format!("{} chunks have no replica on a live daemon", scan_summary.unavailable));
     }
-    if census.lost > 0 {
+    if scan_summary.lost > 0 {
         warnings.push(format!(
             "{} chunks cannot be repaired: no live chunk daemon has a replica; `dfs fsck` names the files",
-            census.lost
+            scan_summary.lost
         ));
     }
     if parked > 0 {

@@ -17,7 +17,7 @@ pub struct ApplyContext<'k> {
     pub now: Timestamp,
     pub hash_key: [u8; 16],
     /// Chunks follow the replication factors of their files: see `ops/data/replication_factor.rs`.
-    pub keeps_wishes: bool,
+    pub tracks_replication: bool,
     /// A long operation does part of its work and leaves the rest to later commands.
     pub takes_steps: bool,
 }

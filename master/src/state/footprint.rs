@@ -24,8 +24,8 @@ pub fn names_of(op: &Op) -> Vec<(InodeNo, Bytes)> {
 /// The inode whose write lease holder may have outdated this response with buffered changes: to data, size, times, owner, mode,
 /// xattrs or anything derived from them. None: no buffered change can affect the response.
 #[must_use]
-pub fn shown_as_committed(question: &query::Op, answer: &Answer) -> Option<InodeNo> {
-    let ino = match (question, answer.body.as_ref()?) {
+pub fn shown_as_committed(request: &query::Op, answer: &Answer) -> Option<InodeNo> {
+    let ino = match (request, answer.body.as_ref()?) {
         (query::Op::GetSlices(op), Body::Layout(_)) => op.ino,
         // Only the master sets ACLs and capabilities.
         (query::Op::GetXattr(op), _) if op.name == acl::DEFAULT => return None,
@@ -45,8 +45,8 @@ pub fn shown_as_committed(question: &query::Op, answer: &Answer) -> Option<Inode
 /// Whether an xattr response may change once the client commits a file's buffered data and attributes. A write clears
 /// capabilities, the mode is part of the ACL, and access to `user.` xattrs depends on mode and owner.
 #[must_use]
-pub fn changes_with_bytes(question: &query::Op, cred: &Cred, answer: &Answer) -> bool {
-    match (question, &answer.body) {
+pub fn changes_with_bytes(request: &query::Op, cred: &Cred, answer: &Answer) -> bool {
+    match (request, &answer.body) {
         (query::Op::GetXattr(op), _) if op.name.starts_with(b"user.") => cred.uid != 0,
         (query::Op::GetXattr(op), Some(Body::Data(_))) => [CAPABILITY, acl::ACCESS].contains(&&op.name[..]),
         (query::Op::ListXattr(_), Some(Body::Names(list))) => {
@@ -87,7 +87,7 @@ pub fn touched(kv: &dyn Kv, op: &Op) -> io::Result<Vec<InodeNo>> {
 ///
 /// # Errors
 /// The store's.
-pub fn mended_inodes(kv: &dyn Kv, faults: &[v1::Fault]) -> io::Result<Vec<InodeNo>> {
+pub fn repaired_inodes(kv: &dyn Kv, faults: &[v1::Fault]) -> io::Result<Vec<InodeNo>> {
     let tx = Tx::new(kv);
     let cluster = tx.row::<v1::ClusterRow>(&keys::cluster())?.unwrap_or_default();
     repair::touched(&tx, cluster.hash_key.as_ref().try_into().ok(), faults)

@@ -58,7 +58,7 @@ pub mod tag {
     pub const REPLICA: u8 = 0x0f;
     pub const LEASED: u8 = 0x10;
     pub const RESERVED: u8 = 0x11;
-    pub const REVIEW: u8 = 0x12;
+    pub const REPLICATION_CHANGE: u8 = 0x12;
     pub const ENDED: u8 = 0x16;
     pub const ENDED_AT: u8 = 0x17;
     pub const PREPARED: u8 = 0x18;
@@ -286,8 +286,8 @@ pub fn reserved(chunk: ChunkId) -> Vec<u8> {
 }
 
 #[must_use]
-pub fn review(ino: InodeNo) -> Vec<u8> {
-    key(tag::REVIEW, &[ino.get()], &[])
+pub fn replication_change(ino: InodeNo) -> Vec<u8> {
+    key(tag::REPLICATION_CHANGE, &[ino.get()], &[])
 }
 
 /// The further users of a chunk's extents, from that slice on.

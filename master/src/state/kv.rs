@@ -181,9 +181,9 @@ impl<'k> Tx<'k> {
 
     fn write(&mut self, key: Vec<u8>, value: Write) {
         // `clone` would copy it byte by byte.
-        let undone = Key::from_slice(&key);
+        let undo_key = Key::from_slice(&key);
         let before = self.writes.insert(Key::from(key), value);
-        self.undo.push((undone, before));
+        self.undo.push((undo_key, before));
     }
 
     /// Keeps the writes made so far: a later [`Tx::rollback`] stops here.

@@ -10,24 +10,24 @@ use std::ops::Range;
 /// How many buckets there are.
 pub const BUCKETS: u32 = 4096;
 /// The number of consecutive inodes that share a bucket, so inodes that one client creates together do.
-pub const NEIGHBOURS: u64 = 512;
+pub const INODES_PER_BUCKET: u64 = 512;
 
-/// A session with read hints in this many buckets gets `NOTED_TOGETHER` hints at a time. Each command makes it wait, and after an
+/// A session with read hints in this many buckets gets `BUCKETS_PER_GROUP` hints at a time. Each command makes it wait, and after an
 /// election it blocks other sessions in many buckets anyway until it reclaims.
 pub const MANY_BUCKETS: u32 = 64;
-const NOTED_TOGETHER: u32 = 16;
+const BUCKETS_PER_GROUP: u32 = 16;
 
 /// The bucket of an inode.
 #[must_use]
 pub fn bucket_of(ino: InodeNo) -> u32 {
-    let bucket = ino.get() / NEIGHBOURS % u64::from(BUCKETS);
+    let bucket = ino.get() / INODES_PER_BUCKET % u64::from(BUCKETS);
     u32::try_from(bucket).expect("below BUCKETS")
 }
 
 /// The buckets that get a hint together with `bucket`, for a session that reads in many buckets.
-pub fn neighbours_of(bucket: u32) -> Range<u32> {
-    let first = bucket - bucket % NOTED_TOGETHER;
-    first..first + NOTED_TOGETHER
+pub fn bucket_group(bucket: u32) -> Range<u32> {
+    let first = bucket - bucket % BUCKETS_PER_GROUP;
+    first..first + BUCKETS_PER_GROUP
 }
 
 /// A set of buckets, a bit each.
@@ -83,9 +83,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn each_bucket_is_among_those_that_are_noted_with_it() {
+    fn each_bucket_belongs_to_its_own_group() {
         for bucket in 0..BUCKETS {
-            let together = neighbours_of(bucket);
+            let together = bucket_group(bucket);
             assert!(together.contains(&bucket) && together.end <= BUCKETS);
         }
     }
@@ -112,9 +112,9 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_share_a_bucket_and_every_number_has_one() {
-        assert_eq!(bucket_of(InodeNo(NEIGHBOURS)), bucket_of(InodeNo(2 * NEIGHBOURS - 1)));
-        assert_ne!(bucket_of(InodeNo(NEIGHBOURS - 1)), bucket_of(InodeNo(NEIGHBOURS)));
+    fn consecutive_inodes_share_a_bucket_and_every_number_has_one() {
+        assert_eq!(bucket_of(InodeNo(INODES_PER_BUCKET)), bucket_of(InodeNo(2 * INODES_PER_BUCKET - 1)));
+        assert_ne!(bucket_of(InodeNo(INODES_PER_BUCKET - 1)), bucket_of(InodeNo(INODES_PER_BUCKET)));
         assert!(bucket_of(InodeNo(u64::MAX)) < BUCKETS);
     }
 }

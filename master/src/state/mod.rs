@@ -37,17 +37,17 @@ use rows::{OpResult, answered, corrupt, refused};
 use std::io;
 
 pub use check::{Check, Findings, check_invariants};
-pub use footprint::{changes_with_bytes, mended_inodes, names_of, shown_as_committed, touched};
+pub use footprint::{changes_with_bytes, names_of, repaired_inodes, shown_as_committed, touched};
 pub use kv::{Kv, MemKv, WriteSet, write_set};
-pub use ops::data::replication_factor::of as wish;
-pub use query::{access_of_holder, check_open, layout, layouts_beside, names_shown, query};
+pub use ops::data::replication_factor::of as replication_factor_of;
+pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query};
 pub use read::*;
 
 /// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the replication factors of
 /// their files, and the first in which long operations run in steps. Entries of earlier versions keep their original behaviour,
 /// because another master may have applied them already.
 pub const BATCH_VERSION: u32 = 9;
-const WISHES_SINCE: u32 = 2;
+const REPLICATION_CHANGES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
 
 /// The result of one command.
@@ -88,7 +88,7 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
 
 /// The state at the start of the batch. In a store without a cluster, the first Init creates one; other commands get None.
 fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<Option<ApplyContext<'k>>> {
-    let (keeps_wishes, takes_steps) = (version >= WISHES_SINCE, version >= STEPS_SINCE);
+    let (tracks_replication, takes_steps) = (version >= REPLICATION_CHANGES_SINCE, version >= STEPS_SINCE);
     let tx = kv::Tx::new(kv);
     let key = keys::cluster();
     let (mut cluster, fresh) = match (tx.row::<v1::ClusterRow>(&key)?, init_of(command)) {
@@ -96,7 +96,7 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
         (None, Some(init)) => {
             let now = command.now.unwrap_or_default();
             let Ok(cluster) = session::first_cluster_row(init, now) else { return Ok(None) };
-            (v1::ClusterRow { wishes_hold: keeps_wishes, ..cluster }, true)
+            (v1::ClusterRow { wishes_hold: tracks_replication, ..cluster }, true)
         }
         (None, None) => return Ok(None),
     };
@@ -104,7 +104,7 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
     let hash_key =
         cluster.hash_key.as_ref().try_into().map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
     let now = cluster.now.unwrap_or_default();
-    let mut state = ApplyContext { tx, cluster, now, hash_key, keeps_wishes, takes_steps };
+    let mut state = ApplyContext { tx, cluster, now, hash_key, tracks_replication, takes_steps };
     if let Some(init) = init_of(command).filter(|_| fresh) {
         session::init(&mut state, init);
         state.tx.keep();
@@ -250,11 +250,11 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
             s.cluster.newer.clear();
             Ok(system_answer::Body::Empty(v1::Empty {}))
         }
-        Some(system::Op::Mend(op)) => repair::mend(s, op),
+        Some(system::Op::Mend(op)) => repair::apply(s, op),
         Some(system::Op::ReserveChunk(_)) => Ok(compact::reserve(s)),
         Some(system::Op::ReleaseChunks(op)) => compact::release(s, op),
         Some(system::Op::SetWishes(op)) => replication_factor::set(s, op),
-        Some(system::Op::Reviewed(op)) => replication_factor::reviewed(s, op),
+        Some(system::Op::Reviewed(op)) => replication_factor::complete(s, op),
         Some(system::Op::Relocate(op)) => compact::relocate(s, op),
         Some(system::Op::Defragment(op)) => defragment::defragment(s, op),
         Some(system::Op::BeginHold(op)) => retention::begin(s, op),

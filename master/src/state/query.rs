@@ -22,7 +22,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 /// The maximum number of slices in each prefetched layout.
-const SLICES_BESIDE: u32 = 4;
+const PREFETCH_SLICES: u32 = 4;
 
 /// The context of a query: the store and the key of the directory hashes.
 struct Reader<'k> {
@@ -231,8 +231,8 @@ fn get_chunks(tx: &Tx<'_>, op: &v1::GetChunks) -> OpResult<Body> {
     let mut chunks = Vec::with_capacity(op.chunks.len());
     for (id, at) in op.chunks.iter().copied().map(ChunkId).zip(op.offsets.iter().copied().map(ByteOffset)) {
         // Clients may send any offset, including the largest one, so saturate.
-        let behind = ByteOffset(at.get().saturating_add(1));
-        let slices = slices::overlapping(tx, InodeNo(op.ino), at, behind, 1)?;
+        let next_byte = ByteOffset(at.get().saturating_add(1));
+        let slices = slices::overlapping(tx, InodeNo(op.ino), at, next_byte, 1)?;
         if slices.iter().all(|(_, row)| ChunkId(row.chunk) != id) {
             continue;
         }
@@ -269,8 +269,8 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
 ///
 /// # Errors
 /// The store's.
-pub fn names_shown(kv: &dyn Kv, question: &v1::query::Op) -> io::Result<Vec<InodeNo>> {
-    match question {
+pub fn names_shown(kv: &dyn Kv, request: &v1::query::Op) -> io::Result<Vec<InodeNo>> {
+    match request {
         Op::Lookup(op) => Ok(vec![InodeNo(op.parent)]),
         Op::ReadDir(op) => Ok(vec![InodeNo(op.ino)]),
         Op::ResolvePath(op) => {
@@ -310,16 +310,16 @@ pub fn layout(
 ///
 /// # Errors
 /// The store's.
-pub fn layouts_beside(
+pub fn prefetched_layouts(
     kv: &dyn Kv,
     cred: &Cred,
     ino: InodeNo,
     wanted: impl FnMut(InodeNo) -> bool,
 ) -> io::Result<Vec<v1::Layout>> {
-    at_one_moment(kv, |kv| find_beside(&Tx::new(kv), cred, ino, wanted))
+    at_one_moment(kv, |kv| find_prefetch_layouts(&Tx::new(kv), cred, ino, wanted))
 }
 
-fn find_beside(
+fn find_prefetch_layouts(
     tx: &Tx<'_>,
     cred: &Cred,
     ino: InodeNo,
@@ -329,7 +329,7 @@ fn find_beside(
     let range = (keys::inode(InodeNo(first)), keys::inode(InodeNo(first.saturating_add(INODES_BESIDE))));
     let inodes = tx.collect(&range, usize::MAX, |key, value| Inode::from_row(key, decode(key, value)?))?;
     let mut layouts = Vec::new();
-    let mut told = BTreeSet::new();
+    let mut included = BTreeSet::new();
     for inode in inodes {
         let attr = &inode.attr;
         if attr.kind() != Kind::File || attr.size == 0 || attr.nlink == 0 || inode.ino() == ino {
@@ -339,19 +339,19 @@ fn find_beside(
             continue;
         }
         // An error in one of these files is reported when it is opened.
-        layouts.extend(layout_of(tx, &inode, 0, attr.size, SLICES_BESIDE, &mut told).ok());
+        layouts.extend(layout_of(tx, &inode, 0, attr.size, PREFETCH_SLICES, &mut included).ok());
     }
     Ok(layouts)
 }
 
-/// `told`: the chunks already listed for the caller. This layout's chunks are added to it.
+/// `included`: the chunks already listed for the caller. This layout's chunks are added to it.
 fn layout_of(
     tx: &Tx<'_>,
     inode: &Inode,
     offset: u64,
     length: u64,
     max: u32,
-    told: &mut BTreeSet<ChunkId>,
+    included: &mut BTreeSet<ChunkId>,
 ) -> OpResult<v1::Layout> {
     let limit = if max == 0 { LAYOUT_SLICES_MAX } else { max.min(LAYOUT_SLICES_MAX) } as usize;
     let (from, to) = (ByteOffset(offset), ByteOffset(offset.saturating_add(length).min(FILE_SIZE_MAX)));
@@ -366,7 +366,7 @@ fn layout_of(
     let mut slices = Vec::with_capacity(found.len());
     for (at, row) in found {
         let id = ChunkId(row.chunk);
-        if told.insert(id) {
+        if included.insert(id) {
             let state = tx
                 .find_chunk(id)?
                 .ok_or_else(|| corrupt(&keys::chunk(id), "named by a slice, but not there"))?;

@@ -2,7 +2,7 @@
 //! the first page, and the last number of a page for the next.
 
 use super::dedup;
-use super::dedup::ended_sessions::tells;
+use super::dedup::ended_sessions::determines_outcome;
 use super::keys::{self, tag};
 use super::kv::{Kv, Tx};
 use super::lease_hints::HintBuckets;
@@ -44,7 +44,9 @@ pub fn is_undecided(kv: &dyn Kv, command: &v1::Command) -> io::Result<bool> {
     for before in &command.earlier {
         let session = SessionId(before.session);
         let ended: Option<v1::EndedRow> = tx.row(&keys::ended(session))?;
-        if tx.find_session(session)?.is_some() || !ended.is_some_and(|row| tells(&row, before, command.seq)) {
+        if tx.find_session(session)?.is_some()
+            || !ended.is_some_and(|row| determines_outcome(&row, before, command.seq))
+        {
             return Ok(true);
         }
     }
@@ -92,7 +94,9 @@ pub fn may_number(
     for before in earlier {
         let session = SessionId(before.session);
         let ended: Option<v1::EndedRow> = tx.row(&keys::ended(session))?;
-        if ended.filter(|row| tells(row, before, seq)).is_some_and(|row| has(&row.inos)) || made(session)? {
+        if ended.filter(|row| determines_outcome(row, before, seq)).is_some_and(|row| has(&row.inos))
+            || made(session)?
+        {
             return Ok(true);
         }
     }
@@ -200,13 +204,18 @@ pub fn extents(
 }
 
 /// A page of the files above `after` with a pending replication change, each with the inode version at which it was recorded.
-pub fn reviews(kv: &dyn Kv, after: InodeNo, limit: usize) -> io::Result<Vec<(InodeNo, u64)>> {
-    let range = (keys::review(InodeNo(after.get() + 1)), keys::table(tag::REVIEW).1);
-    Tx::new(kv)
-        .collect(&range, limit, |key, value| Ok((InodeNo(number(key, 0)?), version_of_review(key, value)?)))
+pub fn pending_replication_changes(
+    kv: &dyn Kv,
+    after: InodeNo,
+    limit: usize,
+) -> io::Result<Vec<(InodeNo, u64)>> {
+    let range = (keys::replication_change(InodeNo(after.get() + 1)), keys::table(tag::REPLICATION_CHANGE).1);
+    Tx::new(kv).collect(&range, limit, |key, value| {
+        Ok((InodeNo(number(key, 0)?), pending_change_version(key, value)?))
+    })
 }
 
-pub(super) fn version_of_review(key: &[u8], value: &[u8]) -> io::Result<u64> {
+pub(super) fn pending_change_version(key: &[u8], value: &[u8]) -> io::Result<u64> {
     let version = value.try_into().map_err(|_| corrupt(key, "a version of another length"))?;
     Ok(u64::from_be_bytes(version))
 }

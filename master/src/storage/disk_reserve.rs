@@ -30,7 +30,7 @@ use tokio::sync::watch;
 
 const FILE: &str = "BALLAST";
 /// How often free space is checked while nothing is proposed.
-pub const LOOK: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Extra bytes to preallocate, so that not every write needs an allocation.
 const HOLD_MORE: u64 = 1 << 20;
@@ -119,20 +119,20 @@ impl DiskReserve {
             // Remove a ballast file that is incomplete or of another size.
             drop(fs::remove_file(dir.join(FILE)));
         }
-        let room = Self { place: Some(place), ..Self::unlimited() };
-        room.look();
-        room
+        let disk_reserve = Self { place: Some(place), ..Self::unlimited() };
+        disk_reserve.look();
+        disk_reserve
     }
 
     /// Blocks until there is enough free space to start. It cannot be cancelled, but the process can still exit.
     pub fn wait(&self) {
-        let mut told = false;
+        let mut logged = false;
         while self.look() == SpaceLevel::None {
-            if !told {
+            if !logged {
                 tracing::error!("the disk of the data directory is full: waiting until you free space on it");
-                told = true;
+                logged = true;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -155,7 +155,7 @@ impl DiskReserve {
         let Some(place) = &self.place else { return SpaceLevel::Plenty };
         let level = match place.look() {
             Ok((level, free)) => {
-                let level = if self.is_owed() { level.min(SpaceLevel::Short) } else { level };
+                let level = if self.is_store_waiting() { level.min(SpaceLevel::Short) } else { level };
                 let spare = if level == SpaceLevel::Plenty { free - place.reserve / 2 } else { 0 };
                 self.spare.store(spare, Ordering::Relaxed);
                 level
@@ -186,12 +186,12 @@ impl DiskReserve {
     }
 
     /// Records whether the state store is waiting for free space. Returns whether that changed.
-    pub fn owe(&self, waits: bool) -> bool {
+    pub fn set_store_waiting(&self, waits: bool) -> bool {
         self.owed.swap(waits, Ordering::AcqRel) != waits
     }
 
     /// Whether the state store is waiting for free space.
-    pub fn is_owed(&self) -> bool {
+    pub fn is_store_waiting(&self) -> bool {
         self.owed.load(Ordering::Acquire)
     }
 
@@ -199,7 +199,7 @@ impl DiskReserve {
     /// could take. Releases the ballast if that helps. Leaves enough free space for the level `remains`.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room.
+    /// `StorageFull` when there is no space.
     pub fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
         let Some(place) = &self.place else { return Ok(()) };
         if missing(&file.metadata()?, bytes) == 0 {
@@ -341,19 +341,19 @@ mod tests {
         let blocks = || file.metadata().unwrap().blocks() * 512;
         DiskReserve::unlimited().hold(&file, 1 << 20, SpaceLevel::None).unwrap();
         assert_eq!(blocks(), 0, "nobody asked for a reserve");
-        let room = DiskReserve::open(&Env::real(), dir.path(), 4 << 20);
-        room.hold(&file, 1 << 20, SpaceLevel::None).unwrap();
+        let disk_reserve = DiskReserve::open(&Env::real(), dir.path(), 4 << 20);
+        disk_reserve.hold(&file, 1 << 20, SpaceLevel::None).unwrap();
         assert!(blocks() >= 1 << 20);
         assert_eq!(file.metadata().unwrap().len(), 0);
         let before = blocks();
-        room.hold(&file, (1 << 20) + (64 << 10), SpaceLevel::None).unwrap();
+        disk_reserve.hold(&file, (1 << 20) + (64 << 10), SpaceLevel::None).unwrap();
         assert_eq!(blocks(), before, "a little more is there already");
         // With a hole in it.
         file.set_len(3 << 20).unwrap();
-        room.hold(&file, 4 << 20, SpaceLevel::Short).unwrap();
+        disk_reserve.hold(&file, 4 << 20, SpaceLevel::Short).unwrap();
         assert!(blocks() >= 4 << 20);
         let before = blocks();
-        let refused = room.hold(&file, 1 << 50, SpaceLevel::None).unwrap_err();
+        let refused = disk_reserve.hold(&file, 1 << 50, SpaceLevel::None).unwrap_err();
         assert!(is_full(&refused), "{refused}");
         assert_eq!(blocks(), before, "and takes nothing from others");
     }

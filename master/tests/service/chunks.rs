@@ -1,6 +1,6 @@
 //! Chunks from their allocation to their deletion, and the daemons that keep them.
 
-use crate::daemon::{self, Daemon, Memory, ROOM};
+use crate::daemon::{self, CAPACITY, Daemon, Memory};
 use crate::harness::*;
 use dfs_env::{Env, rpc};
 use dfs_master::{Config, Master};
@@ -20,7 +20,7 @@ pub async fn daemons(address: &str, nodes: &[u64]) -> Vec<Daemon> {
     for node in nodes {
         daemons.push(daemon::start(address, *node, Memory::default()).await);
     }
-    // Nothing is placed where the master does not know how much room there is.
+    // The master places no chunk on a daemon whose free space it does not know.
     let end = Instant::now() + Duration::from_secs(10);
     while status(address).await.nodes.iter().filter(|node| node.free_bytes > 0).count() < nodes.len() {
         assert!(Instant::now() < end, "the daemons' heartbeats do not come");
@@ -51,7 +51,7 @@ async fn alloc_ends_with(client: &mut Client, wanted: ErrorCode) {
     }
 }
 
-/// Notes 50 further bytes of a chunk's file that are synced, and will be committed soon, behind the first 100.
+/// Notes 50 further bytes of a chunk's file that are synced, and will be committed soon, after the first 100.
 pub async fn prepare(client: &mut Client, ino: u64, chunk: &ChunkAccess) {
     let take = TakeLease { ino, kind: LeaseKind::LeaseWrite.into() };
     assert_eq!(code(&client.hold(hold::Op::TakeLease(take)).await), ErrorCode::ErrorOk);
@@ -78,8 +78,8 @@ pub async fn commit(client: &mut Client, ino: u64, chunk: &ChunkAccess, length: 
 
 /// A chunk that the beginning of an open file lies in.
 async fn chunk(client: &mut Client, ino: u64, chunk: u64) -> ChunkAccess {
-    let question = GetChunks { chunks: vec![chunk], ino, offsets: vec![0] };
-    match client.query(query::Op::GetChunks(question)).await {
+    let request = GetChunks { chunks: vec![chunk], ino, offsets: vec![0] };
+    match client.query(query::Op::GetChunks(request)).await {
         Body::Chunks(mut chunks) => chunks.chunks.remove(0),
         other => panic!("get chunks was answered {other:?}"),
     }
@@ -220,7 +220,7 @@ async fn a_chunk_that_was_born_with_too_few_replicas_gets_them_though_its_writer
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_or_short_replica_is_made_anew_though_the_chunks_writer_stays() {
+async fn a_damaged_or_short_replica_is_rebuilt_though_the_chunks_writer_stays() {
     for (length, damaged) in [(100, true), (60, false)] {
         let dir = tempfile::tempdir().unwrap();
         let master = start(dir.path()).await;
@@ -241,7 +241,7 @@ async fn a_damaged_or_short_replica_is_made_anew_though_the_chunks_writer_stays(
             if now.sealed && now.replicas.len() == 3 && third.copied(access.chunk) {
                 break;
             }
-            assert!(number < 500, "never made anew: {now:?}");
+            assert!(number < 500, "never rebuilt: {now:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         master.shutdown().await;
@@ -374,11 +374,11 @@ async fn synced_bytes_that_one_of_two_replicas_has_outlive_their_writer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn synced_bytes_that_one_of_two_replicas_has_wait_while_there_is_no_room_for_another() {
+async fn synced_bytes_that_one_of_two_replicas_has_wait_while_there_is_no_space_for_another() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let (writer, daemons, access, file) = half_synced(&master).await;
-    // There is no room to mend it.
+    // There is no space to repair it.
     daemons[1].leave(0);
     writer.goodbye().await;
     parked(&master).await;
@@ -437,7 +437,7 @@ async fn drain(address: &str, node: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_keep_deleted_keeps_is_made_anew_and_moved_off_a_drained_daemon() {
+async fn chunks_under_keep_deleted_are_re_replicated_and_moved_off_a_drained_daemon() {
     let dir = tempfile::tempdir().unwrap();
     let keep_deleted = Duration::from_secs(3600);
     let master = start_with(Config { keep_deleted, ..config(dir.path()) }).await;
@@ -479,7 +479,7 @@ async fn what_keep_deleted_keeps_is_made_anew_and_moved_off_a_drained_daemon() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_is_full_when_no_room_is_away_and_none_is_about_to_come() {
+async fn the_cluster_is_full_when_no_free_space_is_offline_or_about_to_be_freed() {
     let dir = tempfile::tempdir().unwrap();
     let master =
         start_with(Config { keep_deleted: Duration::from_secs(4), min_replicas: 1, ..config(dir.path()) })
@@ -489,7 +489,7 @@ async fn the_cluster_is_full_when_no_room_is_away_and_none_is_about_to_come() {
     let mut daemons = daemons(master.address(), &[1, 2, 3]).await;
     let left = (64 << 20) + (1 << 19);
     daemons.iter().zip([3, 1, 1]).for_each(|(daemon, times)| daemon.leave(times * left));
-    eventually("the master knows how much room there is", || async {
+    eventually("the master knows the free space", || async {
         status(master.address()).await.nodes.iter().all(|node| node.free_bytes <= 3 * left)
     })
     .await;
@@ -507,18 +507,18 @@ async fn the_cluster_is_full_when_no_room_is_away_and_none_is_about_to_come() {
     other.stay_alive();
     daemons.iter().for_each(|daemon| daemon.leave(0));
     alloc_ends_with(&mut other, ErrorCode::ErrorNoSpace).await;
-    // The chunk is to be deleted. These daemons have no more room after it.
+    // The chunk is to be deleted. These daemons have no more space after it.
     let unlink = Unlink { parent: ROOT, name: "f".into(), directory: false };
     assert_eq!(code(&other.mutate(mutation::Op::Unlink(unlink)).await), ErrorCode::ErrorOk);
     alloc_ends_with(&mut other, ErrorCode::ErrorNoNodes).await;
     alloc_ends_with(&mut other, ErrorCode::ErrorNoSpace).await;
     assert!(!daemons[0].has(chunk));
-    // One with room goes away, and comes back without.
-    daemons[2].leave(ROOM);
+    // One with free space goes away, and comes back without.
+    daemons[2].leave(CAPACITY);
     alloc_ends_with(&mut other, ErrorCode::ErrorOk).await;
     drop(daemons.pop());
     alloc_ends_with(&mut other, ErrorCode::ErrorNoNodes).await;
-    let memory = Memory { taken: ROOM, ..Memory::default() };
+    let memory = Memory { taken: CAPACITY, ..Memory::default() };
     let _third = daemon::start(master.address(), 3, memory).await;
     alloc_ends_with(&mut other, ErrorCode::ErrorNoSpace).await;
     master.shutdown().await;
@@ -533,20 +533,20 @@ async fn the_cluster_is_full_when_fewer_daemons_than_the_write_quorum_have_space
     let daemons = daemons(master.address(), &[1, 2, 3]).await;
     daemons[1..].iter().for_each(|daemon| daemon.leave(0));
     alloc_ends_with(&mut writer, ErrorCode::ErrorNoSpace).await;
-    daemons[1].leave(ROOM);
+    daemons[1].leave(CAPACITY);
     alloc_ends_with(&mut writer, ErrorCode::ErrorOk).await;
     master.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_chunk_of_which_nothing_was_committed_gives_its_room_back_before_it_is_dropped() {
+async fn a_chunk_without_commits_frees_its_space_before_it_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let master = start_with(Config { session_ttl_ms: 60_000, ..config(dir.path()) }).await;
     let mut writer = client(master.address()).await;
     writer.stay_alive();
     let daemons = daemons(master.address(), &[1, 2, 3]).await;
     let chunk = alloc(&mut writer, 1).await[0].chunk;
-    // The third had no room for the first record.
+    // The third had no space for the first record.
     daemons[..2].iter().for_each(|daemon| daemon.hold(chunk, 32 << 20));
     let seal = SealChunk { chunk, failed: true, suspects: vec![3] };
     assert_eq!(code(&writer.hold(hold::Op::SealChunk(seal)).await), ErrorCode::ErrorOk);
@@ -671,7 +671,7 @@ async fn by_number(client: &mut Client, ino: u64, chunk: &ChunkAccess, other: u6
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_only_an_open_file_allows_is_refused_to_whoever_has_not_opened_it_for_that() {
+async fn operations_that_need_an_open_file_are_refused_without_a_matching_open() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let mut owner = client(master.address()).await;
@@ -693,7 +693,7 @@ async fn what_only_an_open_file_allows_is_refused_to_whoever_has_not_opened_it_f
     assert_eq!(code(&liar.hold(open(false, true)).await), ok);
     assert_eq!(by_number(&mut liar, file.ino, &access, mine.ino).await, [ok; 7]);
 
-    // After a failover nobody has more than he can show to be his.
+    // After a failover a session has only the rights that it can prove.
     let user = Cred { uid: 9, gid: 9, groups: Vec::new() };
     let held = |cred: Cred| {
         vec![OpenFile { ino: file.ino, count: 1, reader: Some(cred.clone()), writer: Some(cred) }]

@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Bytes that its disk has for chunks.
-pub const ROOM: u64 = 60 << 30;
+pub const CAPACITY: u64 = 60 << 30;
 
-/// What the daemon has and was told.
+/// The daemon's replicas and the commands that it received.
 #[derive(Default)]
 pub struct Memory {
     /// Lengths of its replicas, by chunk.
@@ -24,7 +24,7 @@ pub struct Memory {
     pub sealed: BTreeMap<u64, u64>,
     /// Those that it reports as damaged when it starts.
     pub damaged: BTreeSet<u64>,
-    /// Bytes of its room that others have taken.
+    /// Bytes of its capacity that other programs use.
     pub taken: u64,
     pub orders: Vec<Order>,
 }
@@ -120,8 +120,8 @@ async fn beat(out: &mpsc::Sender<NodeFrame>, seq: u64, taken: u64) {
     let heartbeat = Heartbeat {
         seq,
         total_bytes: 100 << 30,
-        used_bytes: (100 << 30) - ROOM + taken,
-        free_bytes: ROOM - taken,
+        used_bytes: (100 << 30) - CAPACITY + taken,
+        free_bytes: CAPACITY - taken,
         ..Heartbeat::default()
     };
     // The test may be over.
@@ -178,7 +178,7 @@ fn carry_out(memory: &mut Memory, order: Order) -> OrderDone {
         order::Op::Verify(verify) => {
             done.length = memory.sealed.get(&verify.chunk).copied().unwrap_or(0);
         }
-        order::Op::Copy(copy) if ROOM - memory.taken < copy.length => {
+        order::Op::Copy(copy) if CAPACITY - memory.taken < copy.length => {
             done.failure = Some(FsError::new(ErrorCode::ErrorNoSpace, "its disk is full").into());
         }
         order::Op::Copy(copy) => {
@@ -207,16 +207,16 @@ impl Daemon {
         memory.sealed.remove(&chunk);
     }
 
-    /// Others leave it so much room.
+    /// Sets the free space that other programs leave it.
     pub fn leave(&self, free: u64) {
-        self.memory.lock().unwrap().taken = ROOM - free;
+        self.memory.lock().unwrap().taken = CAPACITY - free;
     }
 
     pub fn sealed(&self, chunk: u64) -> Option<u64> {
         self.memory.lock().unwrap().sealed.get(&chunk).copied()
     }
 
-    /// Whether it was told to make a replica of a chunk.
+    /// Whether it received a command to make a replica of a chunk.
     pub fn copied(&self, chunk: u64) -> bool {
         let memory = self.memory.lock().unwrap();
         memory

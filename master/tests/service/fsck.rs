@@ -34,7 +34,7 @@ async fn fsck(address: &str, repair: bool) -> FsckReply {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_is_found_mended_and_not_hidden_from_who_caches_it() {
+async fn damage_is_found_and_repaired_and_caching_clients_see_the_repair() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let address = master.address().to_owned();
@@ -48,14 +48,14 @@ async fn damage_is_found_mended_and_not_hidden_from_who_caches_it() {
     eventually_leased(&mut holder, ino, attributes()).await;
     assert_eq!(fsck(&address, false).await.problems.len(), 2);
 
-    let mending = tokio::spawn({
+    let repairing = tokio::spawn({
         let address = address.clone();
         async move { fsck(&address, true).await }
     });
     let recall = holder.recall().await;
     assert_eq!(recall.ino, ino);
     holder.give_back(&recall).await;
-    let reply = soon(mending).await.unwrap();
+    let reply = soon(repairing).await.unwrap();
     assert_eq!((reply.mended.len(), reply.problems.len()), (2, 0), "{reply:?}");
     let Body::Entry(entry) = holder.query(attributes()).await else { panic!("no attributes") };
     assert_eq!(entry.attr.unwrap().nlink, 1);
@@ -102,7 +102,7 @@ async fn a_file_of_which_nothing_is_left_is_named_and_holds_up_no_repair() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_of_a_file_that_waits_for_lost_daemons_is_left_and_other_damage_mended() {
+async fn damage_of_a_file_that_waits_for_lost_daemons_is_left_and_other_damage_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let address = master.address().to_owned();

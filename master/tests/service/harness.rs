@@ -225,8 +225,8 @@ impl Client {
         self.asks.extend(frame.asks);
     }
 
-    /// Answers the next question about a file that it writes.
-    pub async fn tell(&mut self, attr: impl FnOnce(&Ask) -> Option<Attr>) {
+    /// Answers the next getattr callback for a file that it writes.
+    pub async fn answer_callback(&mut self, attr: impl FnOnce(&Ask) -> Option<Attr>) {
         let ask = loop {
             if let Some(ask) = self.asks.pop_front() {
                 break ask;
@@ -280,7 +280,7 @@ impl Client {
         self.call(hold_op(op)).await
     }
 
-    /// Makes a file; it stays open if so wished.
+    /// Makes a file; it stays open on request.
     pub async fn create(&mut self, name: &str, open: bool) -> Attr {
         match self.mutate(create(name, open)).await {
             Body::Entry(entry) => entry.attr.expect("an entry has attributes"),

@@ -139,12 +139,12 @@ async fn what_a_writer_buffers_is_flushed_before_others_look() {
     assert_eq!(a.holds(ino), LeaseKind::LeaseWrite);
     // What it looks like, the writer says, and goes on writing.
     let looking = b.send(query_op(query::Op::GetAttr(GetAttr { ino, generation: 0 }))).await;
-    a.tell(|ask| Some(Attr { ino: ask.ino, size: 77, mode: 0o640, ..made })).await;
+    a.answer_callback(|ask| Some(Attr { ino: ask.ino, size: 77, mode: 0o640, ..made })).await;
     let Body::Entry(seen) = b.answer(looking).await else { panic!("no attributes") };
     let seen = seen.attr.expect("attributes");
     assert_eq!((seen.size, seen.mode, seen.nlink), (77, 0o640, 1));
     assert_eq!((a.holds(ino), b.holds(ino)), (LeaseKind::LeaseWrite, LeaseKind::LeaseNone));
-    // Whoever needs more has it flushed, and may go on reading himself; so has whoever gets no answer.
+    // A query that needs more, or whose callback fails, makes the writer flush. The writer may go on reading.
     let looking = b.send(query_op(query::Op::Access(Access { ino, mask: 4 }))).await;
     let recall = a.recall().await;
     assert_eq!((recall.ino, recall.keep()), (ino, LeaseKind::LeaseRead));

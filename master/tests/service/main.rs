@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod admission;
-mod behind;
+mod async_metadata;
 mod chunks;
 mod daemon;
 mod fsck;

@@ -144,7 +144,7 @@ async fn a_session_whose_client_went_while_it_was_opened_expires() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     client(master.address()).await.goodbye().await;
-    // What is left of one: it is in the state, and its stream never heard of it.
+    // What is left of one: it is in the state, and its stream never received it.
     let open = system::Op::OpenSession(OpenSession { nonce: 5, ..OpenSession::default() });
     let body = Some(command::Body::System(System { op: Some(open) }));
     assert!(master.node().propose(Command { body, ..Command::default() }).await.is_ok());
@@ -156,7 +156,7 @@ async fn a_session_whose_client_went_while_it_was_opened_expires() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_session_did_before_it_expired_its_client_hears_in_the_next() {
+async fn results_of_an_expired_session_reach_its_client_in_the_next() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let mut silent = client(master.address()).await;
@@ -181,8 +181,8 @@ async fn what_a_session_did_before_it_expired_its_client_hears_in_the_next() {
     let failure = refused(master.address(), silent.resume()).await;
     assert_eq!(failure.code(), ErrorCode::ErrorSessionExpired);
     again.send_frame(ask(vec![request(done, "done"), request(done + 1, "new")])).await;
-    let Body::Entry(told) = again.answer(done).await else { panic!("it was made, and exists") };
-    assert_eq!((told.created, told.attr.unwrap().ino), (true, ino));
+    let Body::Entry(entry) = again.answer(done).await else { panic!("it was made, and exists") };
+    assert_eq!((entry.created, entry.attr.unwrap().ino), (true, ino));
     let Body::Entry(new) = again.answer(done + 1).await else { panic!("not made") };
     assert!(new.created);
     let sessions = status(master.address()).await.sessions;

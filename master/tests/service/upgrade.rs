@@ -28,7 +28,7 @@ async fn upgrade_for(address: &str, purpose: &str) -> Result<(u32, u32), Status>
     let env = Env::real();
     let channel = rpc::connect(&env, address, rpc::Tuning::default()).await.expect("connects");
     let challenge = status(address).await.challenge;
-    // Each proof is good once, and proofs of one millisecond are equal.
+    // Each signature is valid once, and signatures of one millisecond are equal.
     tokio::time::sleep(std::time::Duration::from_millis(2)).await;
     let now_ms = env.clock.system_ms();
     let proof = key().proof(purpose, 0, now_ms, challenge).to_vec().into();

@@ -18,8 +18,8 @@ fn cluster() -> MemKv {
         body: Some(Body::System(v1::System { op: Some(op) })),
         ..v1::Command::default()
     });
-    // As before there were wishes for replicas: that these are kept is true as long as the leader says so only if it is (SetWishes,
-    // Reviewed), and here everything is said.
+    // A version without pending replication changes: their invariant needs correct commands from the leader (SetWishes,
+    // Reviewed), and the fuzzer sends arbitrary ones.
     let batch = v1::Batch { version: 1, commands: commands.into() };
     kv.apply(&apply(&kv, &batch).expect("sound").0).expect("memory");
     kv
@@ -27,13 +27,13 @@ fn cluster() -> MemKv {
 
 fuzz_target!(|bytes: &[u8]| {
     let Some((split, bytes)) = bytes.split_first() else { return };
-    let (batch, question) = bytes.split_at(bytes.len() * usize::from(*split) / 256);
-    let (Ok(batch), Ok(question)) = (v1::Batch::decode(batch), v1::Query::decode(question)) else { return };
+    let (batch, request) = bytes.split_at(bytes.len() * usize::from(*split) / 256);
+    let (Ok(batch), Ok(request)) = (v1::Batch::decode(batch), v1::Query::decode(request)) else { return };
     let batch = v1::Batch { version: BATCH_VERSION, ..batch };
     let kv = cluster();
     let (writes, answers) = apply(&kv, &batch).expect("nothing of ours is damaged");
     assert_eq!(answers.len(), batch.commands.len());
     kv.apply(&writes).expect("memory");
     assert_eq!(check_invariants(&kv), Vec::<String>::new());
-    let _ = query(&kv, &v1::Cred::default(), &question).expect("nothing of ours is damaged");
+    let _ = query(&kv, &v1::Cred::default(), &request).expect("nothing of ours is damaged");
 });

@@ -73,7 +73,7 @@ impl Watch {
     /// When it has come to rest. `acknowledged`: of each directory, how many changes of its names,
     /// where somebody counted them.
     pub fn at_end(&mut self, acknowledged: &BTreeMap<InodeNo, u64>) -> Result<(), Violation> {
-        // What faults took has been made anew by now, except of chunks that nobody needs any more.
+        // Lost replicas have been re-replicated by now, except those of unreferenced chunks.
         let kv = self.masters[0].kv();
         let idle = |chunk: ChunkId| matches!(chunk_state(kv, chunk), Ok(Some(chunk)) if chunk.live == 0);
         self.lost.rotten.retain(|(_, chunk)| idle(*chunk));

@@ -21,7 +21,7 @@ pub fn check(master: &SimStorage, disks: &[(String, SimDisk)]) -> Result<(), Vio
         if chunk.live > 0 && chunk.phase() != Phase::Sealed {
             return Err(format!("chunk {id} is not sealed: {chunk:?}"));
         }
-        if dfs_master::chunks::compact::plan::is_half_dead(&chunk) {
+        if dfs_master::chunks::compact::plan::is_sparse(&chunk) {
             return Err(format!("chunk {id} is half dead and was not compacted: {chunk:?}"));
         }
         if chunk.live > 0 && chunk.nodes.len() != chunk.wanted_replicas as usize {

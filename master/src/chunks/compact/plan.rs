@@ -19,7 +19,7 @@ const WAITING_MAX: usize = 1 << 18;
 
 /// Whether a chunk is sparse: it is sealed and less than half live. A chunk without live bytes is dropped instead.
 #[must_use]
-pub fn is_half_dead(chunk: &ChunkState) -> bool {
+pub fn is_sparse(chunk: &ChunkState) -> bool {
     chunk.phase() == Phase::Sealed && chunk.live > 0 && chunk.live.saturating_mul(2) < chunk.committed
 }
 
@@ -36,12 +36,12 @@ struct Seen {
     gain: ByteLen,
     /// When it was first found, and when its live bytes last changed.
     since: Duration,
-    quiet: Duration,
+    changed_at: Duration,
     /// The end of its backoff after a failed compaction.
-    rests: Duration,
+    backoff_until: Duration,
     /// How often its compaction failed, and whether it may have caused a failure.
     failures: u32,
-    blamed: bool,
+    suspect: bool,
 }
 
 /// The sparse chunks that the chunk scanner has found.
@@ -52,7 +52,7 @@ impl Waiting {
     /// Queues, updates or removes a chunk according to its current state. `now`: time since boot.
     pub fn note(&mut self, chunk: &ChunkState, now: Duration) {
         let id = ChunkId(chunk.chunk);
-        if !is_half_dead(chunk) {
+        if !is_sparse(chunk) {
             self.0.remove(&id);
             return;
         }
@@ -63,14 +63,14 @@ impl Waiting {
             live: chunk.live,
             gain: gain(chunk),
             since: now,
-            quiet: now,
-            rests: Duration::ZERO,
+            changed_at: now,
+            backoff_until: Duration::ZERO,
             failures: 0,
-            blamed: false,
+            suspect: false,
         };
         let seen = self.0.entry(id).or_insert(fresh);
         if seen.live != chunk.live {
-            (seen.live, seen.gain, seen.quiet) = (chunk.live, gain(chunk), now);
+            (seen.live, seen.gain, seen.changed_at) = (chunk.live, gain(chunk), now);
         }
     }
 
@@ -79,18 +79,18 @@ impl Waiting {
         self.0.remove(&chunk);
     }
 
-    /// Backs off for `rest` after a failed compaction, doubling with each further failure. `blamed`: the chunk may lack bytes.
-    pub fn rest(&mut self, chunk: ChunkId, now: Duration, rest: Duration, blamed: bool) {
+    /// Backs off for `rest` after a failed compaction, doubling with each further failure. `suspect`: the chunk may lack bytes.
+    pub fn back_off(&mut self, chunk: ChunkId, now: Duration, rest: Duration, suspect: bool) {
         if let Some(seen) = self.0.get_mut(&chunk) {
-            seen.rests = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
-            (seen.failures, seen.blamed) = (seen.failures.saturating_add(1), seen.blamed || blamed);
+            seen.backoff_until = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
+            (seen.failures, seen.suspect) = (seen.failures.saturating_add(1), seen.suspect || suspect);
         }
     }
 
     /// Whether the chunk may have caused a failed compaction. It is then compacted alone, after the others.
     #[must_use]
-    pub fn is_blamed(&self, chunk: ChunkId) -> bool {
-        self.0.get(&chunk).is_some_and(|seen| seen.blamed)
+    pub fn is_suspect(&self, chunk: ChunkId) -> bool {
+        self.0.get(&chunk).is_some_and(|seen| seen.suspect)
     }
 
     /// The number of queued chunks, and the bytes that compacting them would free, counting one replica of each.
@@ -102,20 +102,20 @@ impl Waiting {
     /// The chunks that are due: those that never failed first, then by most space freed. A chunk is due when it has lost no bytes
     /// for `after`. One that keeps losing bytes is due after [`COMPACT_PATIENCE`] times as long.
     #[must_use]
-    pub fn ripe(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
+    pub fn due(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
         let is_ripe = |seen: &Seen| {
-            let waited = seen.quiet + after <= now || seen.since + after * COMPACT_PATIENCE <= now;
-            waited && seen.rests <= now
+            let waited = seen.changed_at + after <= now || seen.since + after * COMPACT_PATIENCE <= now;
+            waited && seen.backoff_until <= now
         };
-        let mut ripe: Vec<_> = self.0.iter().filter(|(_, seen)| is_ripe(seen)).collect();
-        ripe.sort_by_key(|(id, seen)| (seen.failures > 0, std::cmp::Reverse(seen.gain), **id));
-        ripe.into_iter().map(|(id, _)| *id).collect()
+        let mut due: Vec<_> = self.0.iter().filter(|(_, seen)| is_ripe(seen)).collect();
+        due.sort_by_key(|(id, seen)| (seen.failures > 0, std::cmp::Reverse(seen.gain), **id));
+        due.into_iter().map(|(id, _)| *id).collect()
     }
 }
 
 /// The maximum length of a new chunk: `replicas` daemons must have space for it, plus a margin, before the old chunks are
 /// dropped.
-fn room(candidates: &[Candidate], replicas: u32) -> ByteLen {
+fn max_target_length(candidates: &[Candidate], replicas: u32) -> ByteLen {
     let mut free: Vec<u64> =
         candidates.iter().filter(|one| one.is_open()).map(|one| one.free.get()).collect();
     free.sort_unstable_by_key(|free| std::cmp::Reverse(*free));
@@ -127,17 +127,18 @@ fn room(candidates: &[Candidate], replicas: u32) -> ByteLen {
 /// factor that fit with it into `capacity` and into that space. `copied`: bytes that running compactions will take of the space.
 /// If no chunk fits beside those, all wait. If none fits at all, the space is ignored: the attempt then fails and they back off.
 #[must_use]
-pub fn together(
+pub fn select_sources(
     mut chunks: Vec<ChunkState>,
     mut capacity: ByteLen,
     candidates: &[Candidate],
     copied: ByteLen,
 ) -> Vec<ChunkState> {
-    let room = chunks.first().map_or(ByteLen(0), |first| room(candidates, first.wanted_replicas));
-    let room = ByteLen(room.get().saturating_sub(copied.get()));
-    if chunks.iter().any(|chunk| chunk.live <= room.get()) {
-        chunks.retain(|chunk| chunk.live <= room.get());
-        capacity = capacity.min(room);
+    let max_target_length =
+        chunks.first().map_or(ByteLen(0), |first| max_target_length(candidates, first.wanted_replicas));
+    let max_target_length = ByteLen(max_target_length.get().saturating_sub(copied.get()));
+    if chunks.iter().any(|chunk| chunk.live <= max_target_length.get()) {
+        chunks.retain(|chunk| chunk.live <= max_target_length.get());
+        capacity = capacity.min(max_target_length);
     } else if copied.get() > 0 {
         return Vec::new();
     }
@@ -243,10 +244,10 @@ mod tests {
 
     #[test]
     fn less_than_half_live_and_sealed() {
-        assert!(is_half_dead(&chunk(1, 49, 100)) && !is_half_dead(&chunk(1, 50, 100)));
-        assert!(!is_half_dead(&chunk(1, 0, 100)), "it is dropped");
+        assert!(is_sparse(&chunk(1, 49, 100)) && !is_sparse(&chunk(1, 50, 100)));
+        assert!(!is_sparse(&chunk(1, 0, 100)), "it is dropped");
         let open = ChunkState { phase: Phase::Open.into(), ..chunk(1, 10, 100) };
-        assert!(!is_half_dead(&open));
+        assert!(!is_sparse(&open));
     }
 
     #[test]
@@ -254,21 +255,21 @@ mod tests {
         let mut waiting = Waiting::default();
         waiting.note(&chunk(1, 40, 100), at(0));
         waiting.note(&chunk(2, 10, 100), at(0));
-        assert_eq!((waiting.ripe(at(9), AFTER), waiting.total()), (vec![], (2, 150)));
+        assert_eq!((waiting.due(at(9), AFTER), waiting.total()), (vec![], (2, 150)));
         waiting.note(&chunk(1, 30, 100), at(9));
         waiting.note(&chunk(2, 10, 100), at(9));
-        assert_eq!(waiting.ripe(at(10), AFTER), ids(&[2]));
-        assert_eq!(waiting.ripe(at(19), AFTER), ids(&[2, 1]), "the one first that gives back more");
+        assert_eq!(waiting.due(at(10), AFTER), ids(&[2]));
+        assert_eq!(waiting.due(at(19), AFTER), ids(&[2, 1]), "the one first that gives back more");
         for second in 10..60 {
             waiting.note(&chunk(1, 100 - second, 1000), at(second));
         }
-        assert_eq!(waiting.ripe(at(59), AFTER), ids(&[2]));
-        assert_eq!(waiting.ripe(at(60), AFTER), ids(&[1, 2]));
-        waiting.rest(ChunkId(1), at(60), AFTER, true);
-        assert!(waiting.is_blamed(ChunkId(1)) && !waiting.is_blamed(ChunkId(2)));
-        assert_eq!((waiting.ripe(at(60), AFTER), waiting.ripe(at(70), AFTER)), (ids(&[2]), ids(&[2, 1])));
-        waiting.rest(ChunkId(1), at(70), AFTER, false);
-        assert_eq!((waiting.ripe(at(80), AFTER), waiting.ripe(at(90), AFTER)), (ids(&[2]), ids(&[2, 1])));
+        assert_eq!(waiting.due(at(59), AFTER), ids(&[2]));
+        assert_eq!(waiting.due(at(60), AFTER), ids(&[1, 2]));
+        waiting.back_off(ChunkId(1), at(60), AFTER, true);
+        assert!(waiting.is_suspect(ChunkId(1)) && !waiting.is_suspect(ChunkId(2)));
+        assert_eq!((waiting.due(at(60), AFTER), waiting.due(at(70), AFTER)), (ids(&[2]), ids(&[2, 1])));
+        waiting.back_off(ChunkId(1), at(70), AFTER, false);
+        assert_eq!((waiting.due(at(80), AFTER), waiting.due(at(90), AFTER)), (ids(&[2]), ids(&[2, 1])));
         // A chunk that needs no compaction any more leaves the queue.
         waiting.note(&chunk(2, 0, 100), at(70));
         waiting.forget(ChunkId(1));
@@ -281,18 +282,18 @@ mod tests {
         let all = vec![chunk(1, 40, 100), chunk(2, 30, 100), other, chunk(4, 40, 100), chunk(5, 20, 100)];
         let beside = |free, copied| {
             let nodes = [1, 2, 3, 4].map(|id| Candidate { free: ByteLen(free), ..node(id) });
-            let chosen = together(all.clone(), ByteLen(100), &nodes, ByteLen(copied));
+            let chosen = select_sources(all.clone(), ByteLen(100), &nodes, ByteLen(copied));
             chosen.iter().map(|chunk| chunk.chunk).collect::<Vec<u64>>()
         };
         let choose = |free| beside(free, 0);
         assert_eq!(choose(1 << 30), [1, 2, 5]);
         assert_eq!(choose(80), [1, 2], "the daemons are nearly full");
-        assert_eq!(choose(35), [2], "one of them gives room for others");
+        assert_eq!(choose(35), [2], "one of them frees space for others");
         assert_eq!(choose(5), [1, 2, 5]);
         assert_eq!(beside(1 << 30, 100), [1, 2, 5]);
         assert_eq!(beside(80, 40), [2], "the others take what they were promised");
-        assert!(beside(80, 70).is_empty(), "there may be room when these are done");
-        let one = together(vec![chunk(1, 400, 1000)], ByteLen(100), &[node(1)], ByteLen(0));
+        assert!(beside(80, 70).is_empty(), "there may be space when these are done");
+        let one = select_sources(vec![chunk(1, 400, 1000)], ByteLen(100), &[node(1)], ByteLen(0));
         assert_eq!(one.len(), 1, "it may be a larger one");
     }
 
@@ -300,10 +301,13 @@ mod tests {
     fn a_new_chunk_is_no_longer_than_as_many_daemons_take_as_it_has_replicas() {
         let with = |id, free| Candidate { free: ByteLen(free), ..node(id) };
         let mut nodes = vec![with(1, 160), with(2, 16), with(3, 320)];
-        assert_eq!([1, 2, 3, 4].map(|replicas| room(&nodes, replicas).get()), [300, 150, 15, 15]);
+        assert_eq!(
+            [1, 2, 3, 4].map(|replicas| max_target_length(&nodes, replicas).get()),
+            [300, 150, 15, 15]
+        );
         nodes[2].draining = true;
-        assert_eq!(room(&nodes, 1), ByteLen(150));
-        assert_eq!(room(&[], 3), ByteLen(0));
+        assert_eq!(max_target_length(&nodes, 1), ByteLen(150));
+        assert_eq!(max_target_length(&[], 3), ByteLen(0));
     }
 
     fn node(node: u64) -> Candidate {
@@ -346,7 +350,7 @@ mod tests {
         assert_eq!(choose(&nodes, 3), None);
         assert_eq!(choose(&nodes, 2).map(|nodes| nodes.len()), Some(2), "there is no third daemon");
         nodes.iter_mut().for_each(|node| node.free = ByteLen(9));
-        assert_eq!(choose(&nodes, 0), None, "none has room");
+        assert_eq!(choose(&nodes, 0), None, "none has space");
     }
 
     #[test]

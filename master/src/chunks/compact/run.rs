@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 /// How often the job checks for chunks that are due.
 const TICK: Duration = Duration::from_secs(1);
 /// The backoff after a failed compaction.
-const REST: Duration = Duration::from_secs(10);
+const BACKOFF: Duration = Duration::from_secs(10);
 /// Extents read at once.
 const PAGE: usize = 1024;
 /// The pause between two commands that move extents: other commands go first.
@@ -47,7 +47,7 @@ struct CompactionQueue {
     copied: u64,
     progress: Progress,
     /// Until this time, chunks are compacted even if they are still losing bytes.
-    hurry: Duration,
+    expedite: Duration,
     closed: bool,
 }
 
@@ -57,9 +57,9 @@ enum End {
     Made,
     /// There are not enough daemons with space.
     NoPlace,
-    /// A source or a target failed; `blamed`: a source, as far as is known.
+    /// A source or a target failed; `suspect`: a source, as far as is known.
     Failed {
-        blamed: bool,
+        suspect: bool,
     },
 }
 
@@ -109,13 +109,13 @@ impl Compactions {
     }
 
     /// The idle time required before a rewrite: normally `after`, and zero during a hurry.
-    pub fn patience(&self, now: Duration, after: Duration) -> Duration {
-        if now < self.inner().hurry { Duration::ZERO } else { after }
+    pub fn required_idle_time(&self, now: Duration, after: Duration) -> Duration {
+        if now < self.inner().expedite { Duration::ZERO } else { after }
     }
 
     /// Waives the idle time until `until`.
-    pub fn hurry(&self, until: Duration) {
-        self.inner().hurry = until;
+    pub fn expedite(&self, until: Duration) {
+        self.inner().expedite = until;
         self.wake.notify_one();
     }
 
@@ -132,12 +132,12 @@ impl Compactions {
     }
 
     /// The chunks that are due and not busy.
-    fn ripe(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
-        let after = self.patience(now, after);
+    fn due(&self, now: Duration, after: Duration) -> Vec<ChunkId> {
+        let after = self.required_idle_time(now, after);
         let inner = self.inner();
-        let mut ripe = inner.waiting.ripe(now, after);
-        ripe.retain(|chunk| !inner.busy.contains(chunk));
-        ripe
+        let mut due = inner.waiting.due(now, after);
+        due.retain(|chunk| !inner.busy.contains(chunk));
+        due
     }
 
     fn ended(&self, sources: &[ChunkState], end: End, now: Duration) {
@@ -147,8 +147,8 @@ impl Compactions {
             inner.busy.remove(&id);
             match end {
                 End::Made => inner.waiting.forget(id),
-                End::NoPlace => inner.waiting.rest(id, now, REST, false),
-                End::Failed { blamed } => inner.waiting.rest(id, now, REST, blamed),
+                End::NoPlace => inner.waiting.back_off(id, now, BACKOFF, false),
+                End::Failed { suspect } => inner.waiting.back_off(id, now, BACKOFF, suspect),
             }
         }
         match end {
@@ -204,8 +204,8 @@ impl BackgroundJob for Compactor {
 fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
     let (compactions, now) = (&manager.compactions, manager.now());
     let mut chunks = Vec::new();
-    for id in compactions.ripe(now, manager.leader.master.settings.compact_after) {
-        match replicas::read(manager, id).filter(plan::is_half_dead) {
+    for id in compactions.due(now, manager.leader.master.settings.compact_after) {
+        match replicas::read(manager, id).filter(plan::is_sparse) {
             Some(chunk) => chunks.push(chunk),
             None => compactions.inner().waiting.forget(id),
         }
@@ -215,17 +215,17 @@ fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
     }
     let candidates = manager.nodes.candidates();
     let mut inner = compactions.inner();
-    let is_blamed = |chunk: &ChunkState| inner.waiting.is_blamed(ChunkId(chunk.chunk));
-    if chunks.first().is_some_and(is_blamed) {
+    let is_suspect = |chunk: &ChunkState| inner.waiting.is_suspect(ChunkId(chunk.chunk));
+    if chunks.first().is_some_and(is_suspect) {
         chunks.truncate(1);
     } else {
         // A chunk with lost bytes must not block the others for ever.
-        chunks.retain(|chunk| !is_blamed(chunk));
+        chunks.retain(|chunk| !is_suspect(chunk));
     }
     // Running compactions may not have used their space yet. If it were ignored, daemons could fill up in the middle of all of
     // them.
     let copied = ByteLen(inner.copied);
-    let sources = plan::together(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
+    let sources = plan::select_sources(chunks, ByteLen(manager.leader.chunk_size), &candidates, copied);
     inner.busy.extend(sources.iter().map(|chunk| ChunkId(chunk.chunk)));
     inner.copied += live_bytes(&sources);
     (!sources.is_empty()).then_some(sources)
@@ -236,7 +236,7 @@ async fn compact(manager: &ChunkManager, sources: Vec<ChunkState>) -> Result<(),
         Ok(recipe) => make(manager, &sources, &recipe).await?,
         Err(error) => {
             store_failed("reading a chunk's extents", &error);
-            End::Failed { blamed: false }
+            End::Failed { suspect: false }
         }
     };
     manager.compactions.ended(&sources, end, manager.now());
@@ -271,12 +271,12 @@ async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -
     let made = match rewrite::make(manager, &what).await? {
         Ok(made) => made,
         Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
-        Err(RewriteError::Failed) => return Ok(End::Failed { blamed: false }),
-        Err(RewriteError::Lacking) => return Ok(End::Failed { blamed: true }),
+        Err(RewriteError::Failed) => return Ok(End::Failed { suspect: false }),
+        Err(RewriteError::DataLost) => return Ok(End::Failed { suspect: true }),
     };
     let (id, first) = (made.id, recipe.moves.len().min(MOVES_PER_COMMAND));
     if !relocate(manager, id, Some(made.new.clone()), &recipe.moves[..first]).await? {
-        return made.give_up().await.map(|()| End::Failed { blamed: false });
+        return made.give_up().await.map(|()| End::Failed { suspect: false });
     }
     tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "sparse chunks were compacted");
     move_rest(manager, id, &recipe.moves).await?;

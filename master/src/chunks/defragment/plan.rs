@@ -35,11 +35,11 @@ pub fn looks_fragmented(slices: &[Slice]) -> bool {
 struct Seen {
     /// Its version, and since when it has had that.
     version: u64,
-    quiet: Duration,
+    changed_at: Duration,
     /// When it was queued.
     since: Duration,
     /// The end of its backoff after an incomplete attempt, and the number of such attempts.
-    rests: Duration,
+    backoff_until: Duration,
     failures: u32,
     /// The version at which its defragmentation finished.
     done: Option<u64>,
@@ -55,7 +55,14 @@ impl Fragmented {
         if self.0.len() >= FILES_MAX && !self.0.contains_key(&ino) {
             return;
         }
-        let fresh = Seen { version, quiet: now, since: now, rests: Duration::ZERO, failures: 0, done: None };
+        let fresh = Seen {
+            version,
+            changed_at: now,
+            since: now,
+            backoff_until: Duration::ZERO,
+            failures: 0,
+            done: None,
+        };
         let seen = self.0.entry(ino).or_insert(fresh);
         if seen.done.is_some_and(|done| done != version) {
             *seen = fresh;
@@ -71,18 +78,18 @@ impl Fragmented {
 
     /// Whether a file is in backoff, whatever its version.
     #[must_use]
-    pub fn rests(&self, ino: InodeNo, now: Duration) -> bool {
-        self.0.get(&ino).is_some_and(|seen| seen.rests > now)
+    pub fn is_backing_off(&self, ino: InodeNo, now: Duration) -> bool {
+        self.0.get(&ino).is_some_and(|seen| seen.backoff_until > now)
     }
 
     /// Whether a file, now at `version`, is due: it has been idle for `after`, or has kept changing for too long.
-    pub fn is_ripe(&mut self, ino: InodeNo, version: u64, now: Duration, after: Duration) -> bool {
+    pub fn is_due(&mut self, ino: InodeNo, version: u64, now: Duration, after: Duration) -> bool {
         let Some(seen) = self.0.get_mut(&ino) else { return false };
         if seen.version != version {
-            (seen.version, seen.quiet) = (version, now);
+            (seen.version, seen.changed_at) = (version, now);
         }
-        let waited = seen.quiet + after <= now || seen.since + after * DEFRAGMENT_PATIENCE <= now;
-        waited && seen.rests <= now
+        let waited = seen.changed_at + after <= now || seen.since + after * DEFRAGMENT_PATIENCE <= now;
+        waited && seen.backoff_until <= now
     }
 
     /// Marks a file as finished at this version.
@@ -96,9 +103,9 @@ impl Fragmented {
     }
 
     /// Backs off for `rest` after an incomplete attempt, doubling with each further one.
-    pub fn rest(&mut self, ino: InodeNo, now: Duration, rest: Duration) {
+    pub fn back_off(&mut self, ino: InodeNo, now: Duration, rest: Duration) {
         if let Some(seen) = self.0.get_mut(&ino) {
-            seen.rests = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
+            seen.backoff_until = now + rest * (1 << seen.failures.min(COMPACT_RESTS_DOUBLED));
             (seen.since, seen.failures) = (now, seen.failures.saturating_add(1));
         }
     }
@@ -243,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn many_small_neighbours_are_a_run_and_what_a_page_cuts_off_is_looked_at_again() {
+    fn many_small_adjacent_slices_form_a_run_and_a_page_boundary_is_rescanned() {
         let small = vec![4096; DEFRAGMENT_PIECES];
         let all = 4096 * DEFRAGMENT_PIECES as u64;
         assert_eq!(found(&file(&small)), (vec![(0, DEFRAGMENT_PIECES)], all));
@@ -283,25 +290,25 @@ mod tests {
     }
 
     #[test]
-    fn a_file_waits_until_it_is_left_alone_and_is_done_with_until_it_changes() {
+    fn a_file_is_due_once_idle_and_stays_done_until_it_changes() {
         let mut files = Fragmented::default();
         files.note(INO, 3, at(0));
         assert_eq!((files.next(InodeNo(0)), files.next(INO)), (Some(INO), None));
-        assert!(!files.is_ripe(INO, 3, at(9), AFTER) && files.is_ripe(INO, 3, at(10), AFTER));
-        assert!(!files.is_ripe(INO, 4, at(10), AFTER) && files.is_ripe(INO, 4, at(20), AFTER));
+        assert!(!files.is_due(INO, 3, at(9), AFTER) && files.is_due(INO, 3, at(10), AFTER));
+        assert!(!files.is_due(INO, 4, at(10), AFTER) && files.is_due(INO, 4, at(20), AFTER));
         for second in 20..600 {
-            assert!(!files.is_ripe(INO, second, at(second), AFTER));
+            assert!(!files.is_due(INO, second, at(second), AFTER));
         }
-        assert!(files.is_ripe(INO, 600, at(600), AFTER), "it is never left alone");
+        assert!(files.is_due(INO, 600, at(600), AFTER), "it is never idle");
         files.done(INO, 600);
         files.note(INO, 600, at(601));
         assert_eq!(files.next(InodeNo(0)), None);
         files.note(INO, 601, at(601));
-        assert!(files.next(InodeNo(0)).is_some() && !files.is_ripe(INO, 601, at(602), AFTER));
+        assert!(files.next(InodeNo(0)).is_some() && !files.is_due(INO, 601, at(602), AFTER));
         for (now, rest) in [(610, 10), (620, 20), (640, 40)] {
-            files.rest(INO, at(now), AFTER);
-            assert!(!files.is_ripe(INO, 601, at(now + rest - 1), AFTER));
-            assert!(files.is_ripe(INO, 601, at(now + rest), AFTER));
+            files.back_off(INO, at(now), AFTER);
+            assert!(!files.is_due(INO, 601, at(now + rest - 1), AFTER));
+            assert!(files.is_due(INO, 601, at(now + rest), AFTER));
         }
         files.forget(INO);
         assert_eq!(files.next(InodeNo(0)), None);

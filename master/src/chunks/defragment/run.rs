@@ -21,7 +21,7 @@ use std::time::Duration;
 /// How often the job checks for files that are due.
 const TICK: Duration = Duration::from_secs(1);
 /// The backoff for a file whose slices could not be read.
-const REST: Duration = Duration::from_secs(10);
+const BACKOFF: Duration = Duration::from_secs(10);
 /// Slices read at once.
 const PAGE: usize = 1024;
 /// The pause between two commands that move runs: other commands go first.
@@ -31,11 +31,11 @@ const PAUSE: Duration = Duration::from_millis(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     /// None is left.
-    Whole,
+    Complete,
     /// Some could not be copied yet, or were written meanwhile.
-    Left,
+    Incomplete,
     /// Some have bytes that no replica holds.
-    Lacking,
+    DataLost,
 }
 
 /// One pass over the files that are due. Their runs share a chunk, because a chunk per file would make too many.
@@ -47,13 +47,13 @@ struct Pass {
     /// For each file, the version that was scanned and the outcome.
     files: BTreeMap<InodeNo, (u64, End)>,
     /// Files to rewrite separately: one of them may have lost bytes, and must not block the others for ever.
-    alone: BTreeSet<InodeNo>,
+    isolated: BTreeSet<InodeNo>,
 }
 
 impl Pass {
-    fn leave(&mut self, ino: InodeNo) {
+    fn mark_incomplete(&mut self, ino: InodeNo) {
         if let Some((_, end)) = self.files.get_mut(&ino) {
-            *end = End::Left;
+            *end = End::Incomplete;
         }
     }
 
@@ -66,14 +66,14 @@ impl Pass {
         }
         let end = carry_out(manager, &plan, self.replicas).await;
         match end {
-            Ok(End::Whole) => {}
+            Ok(End::Complete) => {}
             // Skip the file until it changes. Otherwise everything before the lost byte would be copied again and again.
-            Ok(End::Lacking) if files.len() == 1 => {}
-            Ok(End::Lacking) => {
-                files.iter().for_each(|ino| self.leave(*ino));
-                self.alone.extend(files);
+            Ok(End::DataLost) if files.len() == 1 => {}
+            Ok(End::DataLost) => {
+                files.iter().for_each(|ino| self.mark_incomplete(*ino));
+                self.isolated.extend(files);
             }
-            Ok(End::Left) | Err(_) => files.iter().for_each(|ino| self.leave(*ino)),
+            Ok(End::Incomplete) | Err(_) => files.iter().for_each(|ino| self.mark_incomplete(*ino)),
         }
         end.map(drop)
     }
@@ -82,12 +82,15 @@ impl Pass {
     fn end(&mut self, manager: &ChunkManager) {
         let now = manager.now();
         // Back off during a hurry too. Otherwise a failing file would be copied again each second.
-        let rest = manager.compactions.patience(now, manager.leader.master.settings.compact_after).max(TICK);
+        let rest = manager
+            .compactions
+            .required_idle_time(now, manager.leader.master.settings.compact_after)
+            .max(TICK);
         let mut fragmented = manager.fragmented();
         for (ino, (version, end)) in std::mem::take(&mut self.files) {
             match end {
-                End::Whole => fragmented.done(ino, version),
-                End::Left | End::Lacking => fragmented.rest(ino, now, rest),
+                End::Complete => fragmented.done(ino, version),
+                End::Incomplete | End::DataLost => fragmented.back_off(ino, now, rest),
             }
         }
     }
@@ -113,7 +116,7 @@ impl BackgroundJob for Defragmenter {
                     Err(JobError::Store(error)) => {
                         store_failed("reading a file's slices", &error);
                         pass.files.remove(&ino);
-                        manager.fragmented().rest(ino, manager.now(), REST);
+                        manager.fragmented().back_off(ino, manager.now(), BACKOFF);
                     }
                 }
                 // The queue may be very long.
@@ -134,25 +137,25 @@ impl BackgroundJob for Defragmenter {
 /// Defragments a file if it is due.
 async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), JobError> {
     let (now, usual) = (manager.now(), manager.leader.master.settings.compact_after);
-    if manager.fragmented().rests(ino, now) {
+    if manager.fragmented().is_backing_off(ino, now) {
         return Ok(());
     }
     let Some(attr) = state::attr(&*manager.kv(), ino)?.filter(|attr| attr.nlink > 0) else {
         manager.fragmented().forget(ino);
-        pass.alone.remove(&ino);
+        pass.isolated.remove(&ino);
         return Ok(());
     };
-    let after = manager.compactions.patience(now, usual);
-    if !manager.fragmented().is_ripe(ino, attr.version, now, after) {
+    let after = manager.compactions.required_idle_time(now, usual);
+    if !manager.fragmented().is_due(ino, attr.version, now, after) {
         return Ok(());
     }
     let Some(cluster) = state::cluster_row(&*manager.kv())? else { return Ok(()) };
-    let (replicas, alone) = (state::wish(&cluster, &attr), pass.alone.remove(&ino));
+    let (replicas, alone) = (state::replication_factor_of(&cluster, &attr), pass.isolated.remove(&ino));
     if alone || replicas != pass.replicas {
         pass.flush(manager).await?;
         pass.replicas = replicas;
     }
-    pass.files.insert(ino, (attr.version, End::Whole));
+    pass.files.insert(ino, (attr.version, End::Complete));
     defragment(manager, ino, pass).await?;
     if alone {
         pass.flush(manager).await?;
@@ -172,7 +175,7 @@ async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Re
             Movable { manager, ino, chunks: BTreeMap::new(), extents: BTreeMap::new(), waits: false };
         let (runs, next) = plan::runs(ino, &page, |slice| movable.has(slice))?;
         if movable.waits {
-            pass.leave(ino);
+            pass.mark_incomplete(ino);
         }
         for run in runs {
             if !pass.plan.add(&run, limit) {
@@ -225,14 +228,14 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
     let (kv, mut sources) = (manager.kv(), Vec::with_capacity(plan.sources.len()));
     for id in &plan.sources {
         // It was compacted since: its bytes are elsewhere.
-        let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Left) };
+        let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Incomplete) };
         sources.push(chunk);
     }
     let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
     let made = match rewrite::make(manager, &what).await? {
         Ok(made) => made,
-        Err(RewriteError::Lacking) => return Ok(End::Lacking),
-        Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Left),
+        Err(RewriteError::DataLost) => return Ok(End::DataLost),
+        Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Incomplete),
     };
     let (mut new, mut live) = (Some(made.new.clone()), 0);
     for runs in steps(&plan.runs) {
@@ -247,7 +250,7 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
                 tracing::warn!(chunk = %made.id, ?other, "files were not defragmented");
                 if is_first {
                     made.give_up().await?;
-                    return Ok(End::Left);
+                    return Ok(End::Incomplete);
                 }
                 break;
             }
@@ -257,7 +260,7 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
     tracing::info!(chunk = %id, pieces, length = plan.length, live, "files were defragmented");
     made.settle();
     manager.compactions.defragmented(pieces);
-    Ok(if live == plan.length { End::Whole } else { End::Left })
+    Ok(if live == plan.length { End::Complete } else { End::Incomplete })
 }
 
 /// Splits runs into batches of one command each.

@@ -5,7 +5,7 @@
 //! is repaired and moved off drained daemons like any other (`is_needed` in `chunks/replicas.rs`).
 //!
 //! The drop is committed before any replica is deleted. While space is about to be freed, a client that finds the cluster full is
-//! told to wait.
+//! asked to wait.
 
 mod plan;
 mod run;

@@ -46,7 +46,7 @@ pub(super) fn add(reply: &mut v1::GcReply, chunk: &ChunkState) {
     if chunk.phase() == Phase::Sealed && chunk.live == 0 {
         reply.dead_chunks += 1;
         reply.dead_bytes += chunk.committed * replicas;
-    } else if compact::plan::is_half_dead(chunk) {
+    } else if compact::plan::is_sparse(chunk) {
         reply.half_dead_chunks += 1;
         reply.half_dead_bytes += compact::plan::gain(chunk).get() * replicas;
         reply.copied_bytes += chunk.live * replicas;

@@ -23,8 +23,8 @@ const ORPHANS_MAX: usize = 100_000;
 /// How long daemons may take to delete a dropped chunk and report the freed space.
 const SHOWN: Duration = Duration::from_secs(3);
 /// How long a client waits for space in a full cluster, and the fewest freed bytes that help it.
-const PATIENCE: Duration = Duration::from_millis(OPERATION_MS);
-const WORTH: u64 = RECORD_MAX as u64;
+const SPACE_WAIT: Duration = Duration::from_millis(OPERATION_MS);
+const USEFUL_BYTES_MIN: u64 = RECORD_MAX as u64;
 
 /// Until when garbage collection is expected to free space, in time since boot. A leaf lock.
 pub struct PendingSpace(Mutex<Duration>);
@@ -40,7 +40,7 @@ impl PendingSpace {
     }
 
     /// Whether a client that finds the cluster full should wait.
-    pub fn is_near(&self, now: Duration) -> bool {
+    pub fn is_imminent(&self, now: Duration) -> bool {
         now < *self.until()
     }
 }
@@ -72,11 +72,13 @@ impl BackgroundJob for GarbageCollector {
                 let grace = settings.session_ttl.max(settings.keep_deleted);
                 let now = (manager.leader.master.env.clock.system(), manager.now());
                 for (chunk, since) in &page {
-                    if coming < WORTH && idle.is_over(*chunk, *since, grace.saturating_sub(PATIENCE), now) {
-                        coming += returned_by(&manager, *chunk);
+                    if coming < USEFUL_BYTES_MIN
+                        && idle.is_over(*chunk, *since, grace.saturating_sub(SPACE_WAIT), now)
+                    {
+                        coming += bytes_freed_by(&manager, *chunk);
                     }
                 }
-                if coming >= WORTH {
+                if coming >= USEFUL_BYTES_MIN {
                     *manager.coming.until() = now.1 + SHOWN;
                 }
                 // No backup refers to a chunk that never held a byte.
@@ -89,7 +91,9 @@ impl BackgroundJob for GarbageCollector {
                     due.map(|(chunk, _)| chunk).filter(|id| may_drop(&manager, *id)).collect();
                 // If a dropped chunk's deletions did not fit into the queue, its replicas would be left behind. So the chunk
                 // stays idle.
-                if !due.is_empty() && !manager.jobs.is_behind() && drop_chunks(&manager, &due).await.is_err()
+                if !due.is_empty()
+                    && !manager.jobs.is_backlogged()
+                    && drop_chunks(&manager, &due).await.is_err()
                 {
                     return;
                 }
@@ -102,7 +106,7 @@ impl BackgroundJob for GarbageCollector {
 }
 
 /// The bytes that dropping an idle chunk frees on each of its daemons.
-fn returned_by(manager: &ChunkManager, id: ChunkId) -> u64 {
+fn bytes_freed_by(manager: &ChunkManager, id: ChunkId) -> u64 {
     let chunk = replicas::read(manager, id).filter(|_| may_drop(manager, id));
     chunk.map_or(0, |chunk| chunk.committed)
 }

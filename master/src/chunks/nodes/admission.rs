@@ -44,13 +44,13 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
     let cluster = manager.leader.master.cluster()?;
     let (supported, level) = (FeatureLevel::of(hello.max_level), FeatureLevel::of(cluster.format));
     if supported < level {
-        let doubt = if registered {
+        let hint = if registered {
             ""
         } else {
             "; it is not registered here, so check the master's data directory too"
         };
         let text = format!(
-            "the chunk daemon supports feature level {supported}, the cluster is at level {level}: upgrade its dfs-chunkd{doubt}"
+            "the chunk daemon supports feature level {supported}, the cluster is at level {level}: upgrade its dfs-chunkd{hint}"
         );
         return Err(FsError::new(ErrorCode::ErrorVersion, text));
     }

@@ -21,11 +21,11 @@ const ORDER_QUEUE: usize = 256;
 /// Reports of failed appends within this time count as one incident.
 const INCIDENT: Duration = Duration::from_secs(2);
 /// How long one incident makes a daemon doubted, and how long a second one makes it suspect and then distrusted.
-const DOUBT: Duration = Duration::from_secs(5);
-const SUSPICION: Duration = Duration::from_secs(3);
-const DISTRUST: Duration = Duration::from_secs(10);
+const DEGRADED_TIME: Duration = Duration::from_secs(5);
+const SUSPECT_TIME: Duration = Duration::from_secs(3);
+const UNRELIABLE_TIME: Duration = Duration::from_secs(10);
 /// An incident counts as repeated if the previous one began within this time.
-const MEMORY: Duration = Duration::from_secs(30);
+const REPEAT_WINDOW: Duration = Duration::from_secs(30);
 /// A daemon that clients complain about and that missed its last heartbeat is not doubted but suspect.
 const BEAT_MISSED: Duration = Duration::from_millis(HEARTBEAT_MS * 3 / 2);
 
@@ -65,7 +65,7 @@ struct Node {
     /// How far its clock was ahead at its last heartbeat.
     clock_offset_ms: Option<i64>,
     /// The last time that clients could not append to it.
-    complaint: Option<Complaint>,
+    append_failures: Option<AppendFailures>,
     /// Its first report since it attached is complete.
     reported: bool,
     /// Chunks in its report that this cluster does not know. They are ignored.
@@ -76,7 +76,7 @@ struct Node {
 /// it at the first report would cost new chunks a replica whenever a machine is busy; never excluding it would fail some clients
 /// for ever.
 #[derive(Clone, Copy, Debug)]
-struct Complaint {
+struct AppendFailures {
     /// When the incident began.
     since: Duration,
     repeated: bool,
@@ -206,12 +206,12 @@ impl Nodes {
     pub fn suspect(&self, node: NodeId) {
         let now = self.clock.boot();
         if let Some(node) = self.table().nodes.get_mut(&node) {
-            let since = match node.complaint {
+            let since = match node.append_failures {
                 Some(last) if now < last.since + INCIDENT => return,
                 last => last.map(|last| last.since),
             };
-            let repeated = since.is_some_and(|since| now < since + MEMORY);
-            node.complaint = Some(Complaint { since: now, repeated });
+            let repeated = since.is_some_and(|since| now < since + REPEAT_WINDOW);
+            node.append_failures = Some(AppendFailures { since: now, repeated });
         }
     }
 
@@ -496,7 +496,7 @@ impl Node {
             heartbeat: None,
             max_level: FeatureLevel::V1,
             clock_offset_ms: None,
-            complaint: None,
+            append_failures: None,
             reported: false,
             unknown: 0,
         }
@@ -514,20 +514,16 @@ impl Node {
         if silent >= Duration::from_millis(NODE_SUSPECT_MS) || self.link.is_none() {
             return Health::Suspect;
         }
-        match self.complaint {
-            Some(Complaint { since, repeated: true }) if now < since + DISTRUST => {
-                if now < since + SUSPICION || silent >= BEAT_MISSED {
+        match self.append_failures {
+            Some(AppendFailures { since, repeated: true }) if now < since + UNRELIABLE_TIME => {
+                if now < since + SUSPECT_TIME || silent >= BEAT_MISSED {
                     Health::Suspect
                 } else {
-                    Health::Distrusted
+                    Health::Unreliable
                 }
             }
-            Some(Complaint { since, repeated: false }) if now < since + DOUBT => {
-                if silent >= BEAT_MISSED {
-                    Health::Suspect
-                } else {
-                    Health::Doubted
-                }
+            Some(AppendFailures { since, repeated: false }) if now < since + DEGRADED_TIME => {
+                if silent >= BEAT_MISSED { Health::Suspect } else { Health::Degraded }
             }
             Some(_) | None => Health::Up,
         }
@@ -571,11 +567,11 @@ mod tests {
         }
     }
 
-    fn node(complaint: Option<Complaint>) -> Node {
+    fn node(append_failures: Option<AppendFailures>) -> Node {
         let (orders, _) = mpsc::channel(1);
         let mut node = Node::new(NodeRow::default(), seconds(100.0), DEAD);
         node.link = Some(Link { instance: 1, generation: 1, orders, pending: BTreeMap::new() });
-        node.complaint = complaint;
+        node.append_failures = append_failures;
         node
     }
 
@@ -603,19 +599,19 @@ mod tests {
 
     #[test]
     fn one_complaint_makes_a_daemon_doubted_and_a_second_one_suspect() {
-        let first = node(Some(Complaint { since: seconds(99.0), repeated: false }));
-        assert_eq!(first.health(seconds(100.5)), Health::Doubted);
+        let first = node(Some(AppendFailures { since: seconds(99.0), repeated: false }));
+        assert_eq!(first.health(seconds(100.5)), Health::Degraded);
         assert_eq!(first.health(seconds(101.5)), Health::Suspect, "it missed a heartbeat");
         let mut beaten = first;
         beaten.seen = seconds(104.5);
         assert_eq!(beaten.health(seconds(104.5)), Health::Up);
-        let again = node(Some(Complaint { since: seconds(99.0), repeated: true }));
+        let again = node(Some(AppendFailures { since: seconds(99.0), repeated: true }));
         assert_eq!(again.health(seconds(100.5)), Health::Suspect);
         let mut later = again;
         later.seen = seconds(103.0);
         assert_eq!(
             [103.0, 104.5, 109.0].map(|now| later.health(seconds(now))),
-            [Health::Distrusted, Health::Suspect, Health::Suspect]
+            [Health::Unreliable, Health::Suspect, Health::Suspect]
         );
         later.seen = seconds(109.0);
         assert_eq!(later.health(seconds(109.0)), Health::Up);
@@ -628,9 +624,9 @@ mod tests {
         let _attached = nodes.attach(row, 1, FeatureLevel::NEWEST);
         nodes.suspect(NodeId(1));
         nodes.suspect(NodeId(1));
-        assert_eq!(nodes.health(NodeId(1)), Health::Doubted);
+        assert_eq!(nodes.health(NodeId(1)), Health::Degraded);
         if let Some(node) = nodes.table().nodes.get_mut(&NodeId(1)) {
-            node.complaint = Some(Complaint { since: seconds(95.0), repeated: false });
+            node.append_failures = Some(AppendFailures { since: seconds(95.0), repeated: false });
         }
         nodes.suspect(NodeId(1));
         assert_eq!(nodes.health(NodeId(1)), Health::Suspect);
@@ -664,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_in_several_directories_is_no_room_for_a_chunk() {
+    fn free_space_split_across_directories_does_not_fit_a_chunk() {
         let row = NodeRow { node: 1, ..NodeRow::default() };
         let nodes = Nodes::new(Arc::new(Stopped), vec![row], seconds(100.0), DEAD);
         let dir = |free_bytes| v1::DirState { free_bytes, ..v1::DirState::default() };

@@ -5,4 +5,6 @@ pub mod plan;
 pub(crate) mod queue;
 mod run;
 
-pub(crate) use run::{Repairer, bytes_wait, consider, consider_state, copy, is_disk_fault, order_within};
+pub(crate) use run::{
+    Repairer, consider, consider_state, copy, is_disk_fault, order_within, transfer_timeout,
+};

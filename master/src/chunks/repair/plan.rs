@@ -1,7 +1,7 @@
 //! Repair policy: the next step that brings a sealed chunk to exactly its replication factor, on the right daemons.
 //!
 //! ```text
-//!   too few good replicas ──▶ Copy to a daemon (anew where a damaged one is) ──▶ looked at again
+//!   too few good replicas ──▶ Copy to a daemon (in place of a corrupt one) ──▶ looked at again
 //!   enough, and others    ──▶ Drop one of the others                         ──▶ looked at again
 //!   enough, two on one host or in one rack, and there is another   ──▶ Copy to that, then Drop
 //!   enough, one on a much fuller daemon than another that has none ──▶ Copy to that, then Drop
@@ -28,20 +28,20 @@ const NEARLY_FULL: u64 = 950;
 
 /// A known fault of a listed replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Flaw {
+pub struct ReplicaFault {
     /// The replica is missing. Otherwise it may still have good records.
     pub missing: bool,
     /// The replica is not corrupt, but its disk hangs. It may be intact if the disk recovers.
     pub away: bool,
     /// Its daemon failed to rebuild it, so the chunk must be re-replicated elsewhere.
-    pub hopeless: bool,
+    pub rebuild_failed: bool,
 }
 
 /// What to do with a chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Copy the chunk to `to` from `sources`, best first. `anew`: the copy replaces a corrupt replica.
-    Copy { to: NodeId, sources: Vec<NodeId>, anew: bool },
+    /// Copy the chunk to `to` from `sources`, best first. `rebuild`: the copy replaces a corrupt replica.
+    Copy { to: NodeId, sources: Vec<NodeId>, rebuild: bool },
     /// Remove a replica from the list, relying on those of `relied`. Its daemon may then delete it.
     Drop { node: NodeId, relied: Vec<NodeId> },
     /// Nothing to do, or nothing that can be done now.
@@ -52,15 +52,15 @@ pub enum Step {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Urgency {
     /// It is under-replicated, with this many good replicas.
-    Lacking(u32),
+    UnderReplicated(u32),
     /// The same for a chunk that is kept only for a backup. Chunks that files use go first.
     Kept(u32),
     /// It has enough good replicas, and surplus ones.
-    Untidy,
+    OverReplicated,
     /// Two replicas share a host or a rack unnecessarily.
     Close,
     /// A replica is on a daemon that is much fuller than another.
-    Uneven,
+    Unbalanced,
 }
 
 /// A chunk's replicas, with their health and known faults.
@@ -70,23 +70,27 @@ pub struct Replicas<'a> {
     used: bool,
     length: ByteLen,
     holders: &'a [Holder],
-    flaws: &'a BTreeMap<NodeId, Flaw>,
+    faults: &'a BTreeMap<NodeId, ReplicaFault>,
 }
 
 impl<'a> Replicas<'a> {
-    /// The replicas of a sealed chunk; `flaws`: their known faults.
+    /// The replicas of a sealed chunk; `faults`: their known faults.
     #[must_use]
-    pub fn new(chunk: &ChunkState, holders: &'a [Holder], flaws: &'a BTreeMap<NodeId, Flaw>) -> Self {
+    pub fn new(
+        chunk: &ChunkState,
+        holders: &'a [Holder],
+        faults: &'a BTreeMap<NodeId, ReplicaFault>,
+    ) -> Self {
         let wanted = usize::try_from(chunk.wanted_replicas.max(1)).unwrap_or(usize::MAX);
-        Self { wanted, used: chunk.live > 0, length: ByteLen(chunk.committed), holders, flaws }
+        Self { wanted, used: chunk.live > 0, length: ByteLen(chunk.committed), holders, faults }
     }
 
     fn is_good(&self, holder: &Holder) -> bool {
-        holder.health != Health::Dead && !holder.draining && !self.flaws.contains_key(&holder.node)
+        holder.health != Health::Dead && !holder.draining && !self.faults.contains_key(&holder.node)
     }
 
-    fn is_solid(&self, holder: &Holder) -> bool {
-        self.is_good(holder) && holder.health <= Health::Doubted && holder.reported
+    fn is_reliable(&self, holder: &Holder) -> bool {
+        self.is_good(holder) && holder.health <= Health::Degraded && holder.reported
     }
 
     /// How many good replicas there are.
@@ -94,8 +98,8 @@ impl<'a> Replicas<'a> {
         self.holders.iter().filter(|holder| self.is_good(holder)).count()
     }
 
-    fn solid(&self) -> Vec<NodeId> {
-        self.holders.iter().filter(|holder| self.is_solid(holder)).map(|holder| holder.node).collect()
+    fn reliable(&self) -> Vec<NodeId> {
+        self.holders.iter().filter(|holder| self.is_reliable(holder)).map(|holder| holder.node).collect()
     }
 
     fn lists(&self, node: NodeId) -> bool {
@@ -109,12 +113,12 @@ impl<'a> Replicas<'a> {
 
     /// Drops a replica that is not good, because the full list cannot hold both it and its replacement. A dead daemon's replica
     /// goes first, and one that can serve as a source last.
-    fn make_room(&self) -> Step {
+    fn free_list_slot(&self) -> Step {
         let others = self.holders.iter().filter(|holder| !self.is_good(holder));
         let least = others.min_by_key(|holder| {
-            (holder.health != Health::Dead, !self.flaws.contains_key(&holder.node), holder.node)
+            (holder.health != Health::Dead, !self.faults.contains_key(&holder.node), holder.node)
         });
-        match (least, self.solid()) {
+        match (least, self.reliable()) {
             (Some(holder), relied) if !relied.is_empty() => Step::Drop { node: holder.node, relied },
             _ => Step::Nothing,
         }
@@ -122,7 +126,7 @@ impl<'a> Replicas<'a> {
 
     /// The replicas that a copy can read from, damaged ones included.
     fn sources(&self) -> impl Iterator<Item = &Holder> {
-        let is_missing = |holder: &Holder| self.flaws.get(&holder.node).is_some_and(|flaw| flaw.missing);
+        let is_missing = |holder: &Holder| self.faults.get(&holder.node).is_some_and(|fault| fault.missing);
         self.holders.iter().filter(move |holder| holder.health != Health::Dead && !is_missing(holder))
     }
 
@@ -135,19 +139,19 @@ impl<'a> Replicas<'a> {
     /// Whether enough daemons that are up have good replicas.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.solid().len() >= self.wanted
+        self.reliable().len() >= self.wanted
     }
 
     /// Whether any daemon that is up has a good replica.
     #[must_use]
     pub fn is_safe_without(&self, node: NodeId) -> bool {
-        self.solid().iter().any(|solid| *solid != node)
+        self.reliable().iter().any(|reliable| *reliable != node)
     }
 
     /// The daemons other than `node` that are up and have good replicas.
     #[must_use]
     pub fn relied_without(&self, node: NodeId) -> Vec<NodeId> {
-        self.solid().into_iter().filter(|solid| *solid != node).collect()
+        self.reliable().into_iter().filter(|reliable| *reliable != node).collect()
     }
 
     /// The chunk's repair priority; None: it needs no repair.
@@ -155,10 +159,10 @@ impl<'a> Replicas<'a> {
     pub fn urgency(&self) -> Option<Urgency> {
         let good = self.good();
         if good < self.wanted {
-            let lacking = if self.used { Urgency::Lacking } else { Urgency::Kept };
+            let lacking = if self.used { Urgency::UnderReplicated } else { Urgency::Kept };
             return Some(lacking(u32::try_from(good).unwrap_or(u32::MAX)));
         }
-        (self.holders.len() > self.wanted).then_some(Urgency::Untidy)
+        (self.holders.len() > self.wanted).then_some(Urgency::OverReplicated)
     }
 
     /// What to do next. `candidates`: daemons that may take a copy now, the holders among them.
@@ -171,18 +175,18 @@ impl<'a> Replicas<'a> {
     ) -> Step {
         if self.good() < self.wanted {
             return match self.copy(candidates, placement, capacity, random) {
-                Some(Step::Copy { to, .. }) if self.is_full() && !self.lists(to) => self.make_room(),
+                Some(Step::Copy { to, .. }) if self.is_full() && !self.lists(to) => self.free_list_slot(),
                 step => step.unwrap_or(Step::Nothing),
             };
         }
-        let solid = self.solid();
-        match dispensable(self, self.holders) {
+        let reliable = self.reliable();
+        match least_needed(self, self.holders) {
             Some(node) => {
-                let relied: Vec<NodeId> = solid.into_iter().filter(|solid| *solid != node).collect();
+                let relied: Vec<NodeId> = reliable.into_iter().filter(|reliable| *reliable != node).collect();
                 if relied.len() >= self.wanted { Step::Drop { node, relied } } else { Step::Nothing }
             }
-            None => match self.better_place(candidates) {
-                Some((to, _)) => Step::Copy { to, sources: solid, anew: false },
+            None => match self.rebalance_target(candidates) {
+                Some((to, _)) => Step::Copy { to, sources: reliable, rebuild: false },
                 None => Step::Nothing,
             },
         }
@@ -192,8 +196,8 @@ impl<'a> Replicas<'a> {
     /// target is the emptiest daemon of another one. Otherwise it is the emptiest daemon, provided that the replica to be dropped
     /// afterwards is on a much fuller one.
     #[must_use]
-    pub fn better_place(&self, candidates: &[Candidate]) -> Option<(NodeId, Urgency)> {
-        if self.solid().len() != self.holders.len() || self.is_full() {
+    pub fn rebalance_target(&self, candidates: &[Candidate]) -> Option<(NodeId, Urgency)> {
+        if self.reliable().len() != self.holders.len() || self.is_full() {
             return None;
         }
         let fullest = self.holders.iter().map(|holder| holder.fill).max()?;
@@ -215,14 +219,14 @@ impl<'a> Replicas<'a> {
                 reported: true,
                 fill: candidate.fill(),
             });
-            let least = dispensable(self, &with)?;
+            let least = least_needed(self, &with)?;
             let left = with.iter().find(|holder| holder.node == least)?;
             let after = spread(with.iter().filter(|holder| holder.node != least));
             // No move undoes the gain of the other kind of move, so rebalancing terminates.
             let urgency = if after > now && self.parts(candidate, now) {
                 Urgency::Close
             } else if after == now && candidate.fill() + UNEVEN < left.fill {
-                Urgency::Uneven
+                Urgency::Unbalanced
             } else {
                 return None;
             };
@@ -256,22 +260,22 @@ impl<'a> Replicas<'a> {
     ) -> Option<Step> {
         let mut sources: Vec<&Holder> = self.sources().collect();
         // The damaged ones last: together they may still have every record.
-        sources.sort_by_key(|holder| (self.flaws.contains_key(&holder.node), holder.health));
+        sources.sort_by_key(|holder| (self.faults.contains_key(&holder.node), holder.health));
         let may =
             |node: NodeId| candidates.iter().any(|candidate| candidate.node == node && candidate.is_open());
-        let mendable = |holder: &&Holder| {
-            self.flaws.get(&holder.node).is_some_and(|flaw| !flaw.hopeless) && may(holder.node)
+        let rebuildable = |holder: &&Holder| {
+            self.faults.get(&holder.node).is_some_and(|fault| !fault.rebuild_failed) && may(holder.node)
         };
-        let (to, anew) = match self.holders.iter().find(mendable) {
+        let (to, rebuild) = match self.holders.iter().find(rebuildable) {
             // A replica whose disk only hung is kept if it proves intact.
-            Some(holder) => (holder.node, self.flaws.get(&holder.node).is_none_or(|flaw| !flaw.away)),
+            Some(holder) => (holder.node, self.faults.get(&holder.node).is_none_or(|fault| !fault.away)),
             None => (self.place(candidates, placement, capacity, random).ok()?, false),
         };
         // The target is not listed as a source: it reads its own replica anyway.
         let sources: Vec<NodeId> =
             sources.into_iter().map(|holder| holder.node).filter(|node| *node != to).collect();
-        let own = self.flaws.get(&to).is_some_and(|flaw| !flaw.missing);
-        (own || !sources.is_empty()).then_some(Step::Copy { to, sources, anew })
+        let own = self.faults.get(&to).is_some_and(|fault| !fault.missing);
+        (own || !sources.is_empty()).then_some(Step::Copy { to, sources, rebuild })
     }
 
     fn place(
@@ -301,7 +305,7 @@ fn spread<'h>(holders: impl Iterator<Item = &'h Holder> + Clone) -> (usize, usiz
 
 /// The replica that is needed least, when there are more than enough: one that is not good, else one that shares its host
 /// with another, else one of the same rack, else that of the fullest daemon.
-fn dispensable(replicas: &Replicas<'_>, holders: &[Holder]) -> Option<NodeId> {
+fn least_needed(replicas: &Replicas<'_>, holders: &[Holder]) -> Option<NodeId> {
     if holders.len() <= replicas.wanted {
         return None;
     }
@@ -315,7 +319,7 @@ fn dispensable(replicas: &Replicas<'_>, holders: &[Holder]) -> Option<NodeId> {
         let reverse = std::cmp::Reverse::<u64>;
         (
             replicas.is_good(holder),
-            replicas.is_solid(holder),
+            replicas.is_reliable(holder),
             reverse(hosts as u64),
             reverse(racks as u64),
             reverse(holder.fill),
@@ -338,7 +342,7 @@ mod tests {
     #[derive(Clone, Debug)]
     struct World {
         nodes: Vec<Candidate>,
-        flaws: BTreeMap<NodeId, Flaw>,
+        faults: BTreeMap<NodeId, ReplicaFault>,
         /// Daemons that have not reported yet.
         silent: BTreeSet<NodeId>,
         chunk: ChunkState,
@@ -362,15 +366,15 @@ mod tests {
                 live: 1,
                 ..Default::default()
             };
-            Self { nodes, flaws: BTreeMap::new(), silent: BTreeSet::new(), chunk }
+            Self { nodes, faults: BTreeMap::new(), silent: BTreeSet::new(), chunk }
         }
 
         fn node(&mut self, node: u64) -> &mut Candidate {
             &mut self.nodes[usize::try_from(node - 1).expect("small")]
         }
 
-        fn flaw(&mut self, node: u64, missing: bool) {
-            self.flaws.insert(NodeId(node), Flaw { missing, away: false, hopeless: false });
+        fn fault(&mut self, node: u64, missing: bool) {
+            self.faults.insert(NodeId(node), ReplicaFault { missing, away: false, rebuild_failed: false });
         }
 
         fn holders(&self) -> Vec<Holder> {
@@ -385,13 +389,13 @@ mod tests {
         }
 
         fn urgency(&self) -> Option<Urgency> {
-            Replicas::new(&self.chunk, &self.holders(), &self.flaws).urgency()
+            Replicas::new(&self.chunk, &self.holders(), &self.faults).urgency()
         }
 
         fn step(&self) -> Step {
             let holders = self.holders();
             let mut random = || 1 << 63;
-            Replicas::new(&self.chunk, &holders, &self.flaws).next(
+            Replicas::new(&self.chunk, &holders, &self.faults).next(
                 &self.nodes,
                 &Spread,
                 CAPACITY,
@@ -406,11 +410,11 @@ mod tests {
                     if !self.chunk.nodes.contains(&to.get()) {
                         self.chunk.nodes.push(to.get());
                     }
-                    self.flaws.remove(to);
+                    self.faults.remove(to);
                 }
                 Step::Drop { node, .. } => {
                     self.chunk.nodes.retain(|listed| *listed != node.get());
-                    self.flaws.remove(node);
+                    self.faults.remove(node);
                 }
                 Step::Nothing => {}
             }
@@ -428,11 +432,11 @@ mod tests {
         world.node(2).health = Health::Suspect;
         assert_eq!(world.urgency(), None, "it may come back");
         world.node(2).health = Health::Dead;
-        assert_eq!(world.urgency(), Some(Urgency::Lacking(2)));
+        assert_eq!(world.urgency(), Some(Urgency::UnderReplicated(2)));
         let copy = world.step();
-        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 3]), anew: false });
+        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 3]), rebuild: false });
         world.carry_out(&copy);
-        assert_eq!(world.urgency(), Some(Urgency::Untidy));
+        assert_eq!(world.urgency(), Some(Urgency::OverReplicated));
         assert_eq!(world.step(), Step::Drop { node: NodeId(2), relied: nodes(&[1, 3, 4]) });
     }
 
@@ -443,8 +447,8 @@ mod tests {
         let used = world.urgency();
         world.node(3).health = Health::Dead;
         world.chunk.live = 0;
-        assert_eq!((used, world.urgency()), (Some(Urgency::Lacking(2)), Some(Urgency::Kept(1))));
-        assert!(used < world.urgency() && world.urgency() < Some(Urgency::Untidy));
+        assert_eq!((used, world.urgency()), (Some(Urgency::UnderReplicated(2)), Some(Urgency::Kept(1))));
+        assert!(used < world.urgency() && world.urgency() < Some(Urgency::OverReplicated));
         assert!(matches!(world.step(), Step::Copy { to: NodeId(4), .. }), "it is made up for all the same");
     }
 
@@ -465,36 +469,36 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_replica_is_made_anew_in_its_place_and_is_the_last_source() {
+    fn a_corrupt_replica_is_rebuilt_in_place_and_is_the_last_source() {
         let mut world = World::new(3, &[1, 2, 3], 3);
-        world.flaw(1, false);
-        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[2, 3]), anew: true });
-        world.flaw(2, false);
-        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3, 2]), anew: true });
-        world.flaw(2, true);
-        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3]), anew: true });
+        world.fault(1, false);
+        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[2, 3]), rebuild: true });
+        world.fault(2, false);
+        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3, 2]), rebuild: true });
+        world.fault(2, true);
+        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3]), rebuild: true });
         // The hung disk may have recovered by then.
-        world.flaws.insert(NodeId(1), Flaw { missing: false, away: true, hopeless: false });
-        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3]), anew: false });
+        world.faults.insert(NodeId(1), ReplicaFault { missing: false, away: true, rebuild_failed: false });
+        assert_eq!(world.step(), Step::Copy { to: NodeId(1), sources: nodes(&[3]), rebuild: false });
     }
 
     #[test]
-    fn a_daemon_that_cannot_mend_its_replica_is_replaced() {
+    fn a_daemon_that_cannot_rebuild_its_replica_is_replaced() {
         let mut world = World::new(4, &[1, 2, 3], 3);
-        world.flaws.insert(NodeId(1), Flaw { missing: true, away: false, hopeless: true });
+        world.faults.insert(NodeId(1), ReplicaFault { missing: true, away: false, rebuild_failed: true });
         let copy = world.step();
-        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[2, 3]), anew: false });
+        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[2, 3]), rebuild: false });
         world.carry_out(&copy);
         assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2, 3, 4]) });
     }
 
     #[test]
-    fn a_daemon_without_room_for_all_of_it_gets_no_copy_though_its_host_has_none() {
+    fn a_daemon_without_space_for_the_chunk_gets_no_copy_though_its_host_has_none() {
         let mut world = World::new(4, &[1, 2], 3);
         world.chunk.committed = 60 << 20;
         world.node(3).free = ByteLen(20 << 20);
         world.node(4).domain.host = "host1".to_owned();
-        assert_eq!(world.step(), Step::Copy { to: NodeId(4), sources: nodes(&[1, 2]), anew: false });
+        assert_eq!(world.step(), Step::Copy { to: NodeId(4), sources: nodes(&[1, 2]), rebuild: false });
         world.node(4).free = ByteLen(20 << 20);
         assert_eq!(world.step(), Step::Nothing);
     }
@@ -504,17 +508,17 @@ mod tests {
         let mut world = World::new(4, &[1, 2, 3], 3);
         world.node(3).draining = true;
         let copy = world.step();
-        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
+        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), rebuild: false });
         world.carry_out(&copy);
         assert_eq!(world.step(), Step::Drop { node: NodeId(3), relied: nodes(&[1, 2, 4]) });
         // Its own only replica is copied too.
         let mut world = World::new(2, &[1], 1);
         world.node(1).draining = true;
-        assert_eq!(world.step(), Step::Copy { to: NodeId(2), sources: nodes(&[1]), anew: false });
+        assert_eq!(world.step(), Step::Copy { to: NodeId(2), sources: nodes(&[1]), rebuild: false });
     }
 
     #[test]
-    fn where_no_more_can_be_listed_one_that_is_not_good_makes_room() {
+    fn a_full_replica_list_drops_a_bad_replica_first() {
         let mut world = World::new(10, &[1, 2, 3, 4, 5, 6, 7, 8, 9], 9);
         world.node(10).free = ByteLen(2 * GIB);
         assert_eq!(world.step(), Step::Nothing, "it is emptier, but could not be listed beside the others");
@@ -553,7 +557,7 @@ mod tests {
             world.node(4).free = ByteLen(GIB / 2);
             assert_eq!(world.urgency(), None, "it has as many as it should");
             let copy = world.step();
-            assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
+            assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), rebuild: false });
             world.carry_out(&copy);
             assert_eq!(world.step(), Step::Drop { node: NodeId(1), relied: nodes(&[2, 3, 4]) });
             world.carry_out(&Step::Drop { node: NodeId(1), relied: Vec::new() });
@@ -569,13 +573,13 @@ mod tests {
         }
         assert_eq!(world.urgency(), None, "nothing is wrong with it");
         let copy = world.step();
-        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
+        assert_eq!(copy, Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), rebuild: false });
         let mut moved = world.clone();
         moved.carry_out(&copy);
         assert_eq!(moved.step(), Step::Drop { node: NodeId(2), relied: nodes(&[1, 3, 4]) });
         // A move must not put two replicas on one host, but it may replace the replica on the target's host.
         world.node(4).domain.host = "host1".to_owned();
-        assert_eq!(world.step(), Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), anew: false });
+        assert_eq!(world.step(), Step::Copy { to: NodeId(4), sources: nodes(&[1, 2, 3]), rebuild: false });
         world.node(1).free = ByteLen(1850 << 20);
         assert_eq!(world.step(), Step::Nothing, "the one that shares its host is as empty");
         // A small imbalance causes no move.
@@ -588,16 +592,16 @@ mod tests {
         let node = (0_u8..4, any::<bool>(), 0_u8..5, any::<bool>(), 1_u64..100, 0_u8..4);
         (prop::collection::vec(node, 1..7), 1_u32..4).prop_map(|(described, wanted)| {
             let mut world = World::new(described.len() as u64, &[], wanted);
-            for (at, (health, draining, flaw, holds, full, host)) in (1..).zip(described) {
+            for (at, (health, draining, fault, holds, full, host)) in (1..).zip(described) {
                 world.node(at).free = ByteLen((100 - full) * (GIB / 50));
                 world.node(at).domain.host = format!("host{host}");
                 world.node(at).health =
-                    [Health::Up, Health::Doubted, Health::Suspect, Health::Dead][usize::from(health)];
+                    [Health::Up, Health::Degraded, Health::Suspect, Health::Dead][usize::from(health)];
                 world.node(at).draining = draining;
                 if holds {
                     world.chunk.nodes.push(at);
-                    if flaw < 2 {
-                        world.flaw(at, flaw == 0);
+                    if fault < 2 {
+                        world.fault(at, fault == 0);
                     }
                 }
             }
@@ -610,45 +614,45 @@ mod tests {
         /// one, and at the end no possible repair is left.
         #[test]
         fn steps_only_make_it_better_and_end(mut world in world()) {
-            let solid = |world: &World| {
+            let reliable = |world: &World| {
                 let holders = world.holders();
-                Replicas::new(&world.chunk, &holders, &world.flaws).solid().len()
+                Replicas::new(&world.chunk, &holders, &world.faults).reliable().len()
             };
             for _ in 0..40 {
                 let step = world.step();
-                let before = solid(&world);
+                let before = reliable(&world);
                 match &step {
                     Step::Nothing => {
                         let open = world.nodes.iter().filter(|node| {
                             let listed = world.chunk.nodes.contains(&node.node.get());
-                            node.is_open() && (!listed || world.flaws.contains_key(&node.node))
+                            node.is_open() && (!listed || world.faults.contains_key(&node.node))
                         });
                         let sources = world.holders().into_iter().filter(|holder| {
-                            let missing = world.flaws.get(&holder.node).is_some_and(|flaw| flaw.missing);
+                            let missing = world.faults.get(&holder.node).is_some_and(|fault| fault.missing);
                             holder.health != Health::Dead && !missing
                         });
                         let (open, sources): (Vec<_>, Vec<_>) =
                             (open.map(|node| node.node).collect(), sources.map(|holder| holder.node).collect());
-                        if matches!(world.urgency(), Some(Urgency::Lacking(_))) {
+                        if matches!(world.urgency(), Some(Urgency::UnderReplicated(_))) {
                             prop_assert!(open.is_empty() || sources.is_empty(), "{:?} could be copied to one of {open:?}", world);
                         }
                         return Ok(());
                     }
                     Step::Copy { to, sources, .. } => {
-                        let lacking = matches!(world.urgency(), Some(Urgency::Lacking(_)));
+                        let lacking = matches!(world.urgency(), Some(Urgency::UnderReplicated(_)));
                         prop_assert!(lacking || world.urgency().is_none());
-                        let own = world.flaws.get(to).is_some_and(|flaw| !flaw.missing);
+                        let own = world.faults.get(to).is_some_and(|fault| !fault.missing);
                         prop_assert!(!sources.contains(to) && (own || !sources.is_empty()));
                         let target = world.node(to.get()).clone();
                         prop_assert!(target.is_open());
                         world.carry_out(&step);
-                        prop_assert_eq!(solid(&world), before + 1);
+                        prop_assert_eq!(reliable(&world), before + 1);
                     }
                     Step::Drop { node, relied } => {
                         prop_assert!(relied.len() >= world.chunk.wanted_replicas as usize);
                         prop_assert!(!relied.contains(node));
                         world.carry_out(&step);
-                        prop_assert!(solid(&world) >= world.chunk.wanted_replicas as usize);
+                        prop_assert!(reliable(&world) >= world.chunk.wanted_replicas as usize);
                     }
                 }
             }

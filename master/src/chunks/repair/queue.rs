@@ -3,7 +3,7 @@
 //! A job *claims* a sealed chunk before it changes the replica list or deletes a replica. So no daemon is ordered to delete a
 //! replica that another job has just added.
 
-use super::plan::{Flaw, Urgency};
+use super::plan::{ReplicaFault, Urgency};
 use dfs_proto::limits::COPIES_PER_NODE;
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,9 +17,9 @@ const WAITING_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 /// How many chunks are planned before the job concludes that no daemon can take a copy now.
 const TRIES: usize = 32;
 /// The backoff after a failed copy.
-const REST: Duration = Duration::from_secs(10);
+const BACKOFF: Duration = Duration::from_secs(10);
 /// The delay before a daemon that failed to rebuild its replica is asked again: its disk may have space by then.
-const HOPELESS: Duration = Duration::from_secs(60);
+const REBUILD_RETRY: Duration = Duration::from_secs(60);
 /// The retry interval for a chunk that another job has claimed.
 const CLAIM_RETRY: Duration = Duration::from_millis(50);
 /// The window over which the copy rate is measured.
@@ -39,17 +39,17 @@ pub(super) struct RepairQueue {
     urgency: BTreeMap<ChunkId, Urgency>,
     claimed: BTreeSet<ChunkId>,
     /// Chunks that could not be copied, and the end of their backoff.
-    resting: BTreeMap<ChunkId, Duration>,
-    flaws: BTreeMap<ChunkId, BTreeMap<NodeId, Flaw>>,
+    backoffs: BTreeMap<ChunkId, Duration>,
+    faults: BTreeMap<ChunkId, BTreeMap<NodeId, ReplicaFault>>,
     /// Replicas that their daemons failed to rebuild, and when that mark expires, oldest first.
-    hopeless: VecDeque<(Duration, ChunkId, NodeId)>,
+    rebuild_failed: VecDeque<(Duration, ChunkId, NodeId)>,
     /// The copies in flight to each daemon.
     busy: BTreeMap<NodeId, usize>,
     copied: u64,
     copied_bytes: u64,
     failed: u64,
     /// The time and size of recent copies.
-    lately: VecDeque<(Duration, u64)>,
+    recent_copies: VecDeque<(Duration, u64)>,
     pub(super) closed: bool,
 }
 
@@ -64,7 +64,7 @@ pub struct Progress {
     pub failed: u64,
     pub bytes_per_second: u64,
     /// Replicas that are known to be damaged or missing.
-    pub flaws: u64,
+    pub faults: u64,
 }
 
 /// While this guard lives, no other job changes the chunk's replicas.
@@ -81,8 +81,8 @@ impl Drop for Claim<'_> {
 }
 
 impl RepairQueue {
-    pub(super) fn is_hopeless(&self, chunk: ChunkId, node: NodeId) -> bool {
-        self.flaws.get(&chunk).and_then(|flaws| flaws.get(&node)).is_some_and(|flaw| flaw.hopeless)
+    pub(super) fn rebuild_has_failed(&self, chunk: ChunkId, node: NodeId) -> bool {
+        self.faults.get(&chunk).and_then(|faults| faults.get(&node)).is_some_and(|fault| fault.rebuild_failed)
     }
 }
 
@@ -115,9 +115,9 @@ impl Repairs {
     /// Queues a chunk, unless it is in backoff.
     pub fn add(&self, chunk: ChunkId, urgency: Urgency, now: Duration) {
         let mut inner = self.inner();
-        match inner.resting.get(&chunk) {
+        match inner.backoffs.get(&chunk) {
             Some(until) if now < *until => return,
-            Some(_) => drop(inner.resting.remove(&chunk)),
+            Some(_) => drop(inner.backoffs.remove(&chunk)),
             None => {}
         }
         if let Some(old) = inner.urgency.insert(chunk, urgency) {
@@ -137,35 +137,35 @@ impl Repairs {
     }
 
     /// Records that a replica is corrupt or missing. True: that was not known.
-    pub fn flawed(&self, chunk: ChunkId, node: NodeId, missing: bool) -> bool {
+    pub fn mark_faulty(&self, chunk: ChunkId, node: NodeId, missing: bool) -> bool {
         let mut inner = self.inner();
-        let flaws = inner.flaws.entry(chunk).or_default();
-        let hopeless = flaws.get(&node).is_some_and(|flaw| flaw.hopeless);
-        let flaw = Flaw { missing, away: false, hopeless };
-        flaws.insert(node, flaw) != Some(flaw)
+        let faults = inner.faults.entry(chunk).or_default();
+        let rebuild_failed = faults.get(&node).is_some_and(|fault| fault.rebuild_failed);
+        let fault = ReplicaFault { missing, away: false, rebuild_failed };
+        faults.insert(node, fault) != Some(fault)
     }
 
     /// Records that a replica's disk hangs. An already known fault is kept.
-    pub fn hangs(&self, chunk: ChunkId, node: NodeId) {
-        let away = Flaw { missing: false, away: true, hopeless: false };
-        self.inner().flaws.entry(chunk).or_default().entry(node).or_insert(away);
+    pub fn mark_hung(&self, chunk: ChunkId, node: NodeId) {
+        let away = ReplicaFault { missing: false, away: true, rebuild_failed: false };
+        self.inner().faults.entry(chunk).or_default().entry(node).or_insert(away);
     }
 
     /// Whether a replica's only known fault is that its disk hung.
     pub fn is_away(&self, chunk: ChunkId, node: NodeId) -> bool {
         let inner = self.inner();
-        inner.flaws.get(&chunk).and_then(|flaws| flaws.get(&node)).is_some_and(|flaw| flaw.away)
+        inner.faults.get(&chunk).and_then(|faults| faults.get(&node)).is_some_and(|fault| fault.away)
     }
 
     /// The known faults of a chunk's replicas.
-    pub fn flaws(&self, chunk: ChunkId) -> BTreeMap<NodeId, Flaw> {
-        self.inner().flaws.get(&chunk).cloned().unwrap_or_default()
+    pub fn faults(&self, chunk: ChunkId) -> BTreeMap<NodeId, ReplicaFault> {
+        self.inner().faults.get(&chunk).cloned().unwrap_or_default()
     }
 
     /// The number of faulty replicas on each daemon.
-    pub fn flaws_by_node(&self) -> BTreeMap<NodeId, u64> {
+    pub fn faults_by_node(&self) -> BTreeMap<NodeId, u64> {
         let mut count = BTreeMap::new();
-        for node in self.inner().flaws.values().flat_map(BTreeMap::keys) {
+        for node in self.inner().faults.values().flat_map(BTreeMap::keys) {
             *count.entry(*node).or_default() += 1;
         }
         count
@@ -173,38 +173,38 @@ impl Repairs {
 
     /// Clears the fault of a replica that was thought missing or whose disk hung, because its daemon has it.
     pub fn is_there(&self, chunk: ChunkId, node: NodeId) {
-        if self.flaws(chunk).get(&node).is_some_and(|flaw| flaw.missing || flaw.away) {
-            self.mended(chunk, node);
+        if self.faults(chunk).get(&node).is_some_and(|fault| fault.missing || fault.away) {
+            self.clear_fault(chunk, node);
         }
     }
 
     /// Clears a replica's fault: it was rebuilt, dropped, or found good.
-    pub fn mended(&self, chunk: ChunkId, node: NodeId) {
+    pub fn clear_fault(&self, chunk: ChunkId, node: NodeId) {
         let mut inner = self.inner();
-        if let Some(flaws) = inner.flaws.get_mut(&chunk) {
-            flaws.remove(&node);
-            if flaws.is_empty() {
-                inner.flaws.remove(&chunk);
+        if let Some(faults) = inner.faults.get_mut(&chunk) {
+            faults.remove(&node);
+            if faults.is_empty() {
+                inner.faults.remove(&chunk);
             }
         }
     }
 
     /// Records that a daemon failed to rebuild its replica. For a while, repair chooses another daemon.
-    pub(super) fn hopeless(&self, chunk: ChunkId, node: NodeId, now: Duration) {
+    pub(super) fn mark_rebuild_failed(&self, chunk: ChunkId, node: NodeId, now: Duration) {
         let mut inner = self.inner();
-        if let Some(flaw) = inner.flaws.get_mut(&chunk).and_then(|flaws| flaws.get_mut(&node)) {
-            flaw.hopeless = true;
-            inner.hopeless.push_back((now + HOPELESS, chunk, node));
+        if let Some(fault) = inner.faults.get_mut(&chunk).and_then(|faults| faults.get_mut(&node)) {
+            fault.rebuild_failed = true;
+            inner.rebuild_failed.push_back((now + REBUILD_RETRY, chunk, node));
         }
     }
 
     /// Clears the backoffs when a daemon reattaches: copies that failed may succeed now.
     pub fn returned(&self, node: NodeId) {
         let mut inner = self.inner();
-        inner.resting.clear();
-        for flaws in inner.flaws.values_mut() {
-            if let Some(flaw) = flaws.get_mut(&node) {
-                flaw.hopeless = false;
+        inner.backoffs.clear();
+        for faults in inner.faults.values_mut() {
+            if let Some(fault) = faults.get_mut(&node) {
+                fault.rebuild_failed = false;
             }
         }
     }
@@ -217,26 +217,26 @@ impl Repairs {
     }
 
     /// Backs off from a chunk for which nothing can be done now.
-    pub(super) fn rest(&self, chunk: ChunkId, now: Duration) {
+    pub(super) fn back_off(&self, chunk: ChunkId, now: Duration) {
         self.forget(chunk);
-        self.inner().resting.insert(chunk, now + REST);
+        self.inner().backoffs.insert(chunk, now + BACKOFF);
     }
 
     /// Removes all state of a dropped chunk.
     pub fn dropped(&self, chunk: ChunkId) {
         self.forget(chunk);
         let mut inner = self.inner();
-        inner.flaws.remove(&chunk);
-        inner.resting.remove(&chunk);
+        inner.faults.remove(&chunk);
+        inner.backoffs.remove(&chunk);
     }
 
     /// Periodic cleanup: removes expired backoffs, and lets daemons retry the replicas that they failed to rebuild.
-    pub fn tidy(&self, now: Duration) {
+    pub fn expire_backoffs(&self, now: Duration) {
         let mut inner = self.inner();
-        inner.resting.retain(|_, until| *until > now);
-        while let Some((_, chunk, node)) = inner.hopeless.pop_front_if(|(until, ..)| *until <= now) {
-            if let Some(flaw) = inner.flaws.get_mut(&chunk).and_then(|flaws| flaws.get_mut(&node)) {
-                flaw.hopeless = false;
+        inner.backoffs.retain(|_, until| *until > now);
+        while let Some((_, chunk, node)) = inner.rebuild_failed.pop_front_if(|(until, ..)| *until <= now) {
+            if let Some(fault) = inner.faults.get_mut(&chunk).and_then(|faults| faults.get_mut(&node)) {
+                fault.rebuild_failed = false;
             }
         }
     }
@@ -269,16 +269,16 @@ impl Repairs {
             Some(bytes) => {
                 inner.copied += 1;
                 inner.copied_bytes += bytes;
-                inner.lately.push_back((now, bytes));
-                while inner.lately.front().is_some_and(|(then, _)| *then + RATE_OVER < now) {
-                    inner.lately.pop_front();
+                inner.recent_copies.push_back((now, bytes));
+                while inner.recent_copies.front().is_some_and(|(then, _)| *then + RATE_OVER < now) {
+                    inner.recent_copies.pop_front();
                 }
             }
             None => {
                 inner.failed += 1;
                 // If the daemon cannot rebuild the replica, try another one at once, before that mark expires.
-                if !inner.is_hopeless(chunk, node) {
-                    inner.resting.insert(chunk, now + REST);
+                if !inner.rebuild_has_failed(chunk, node) {
+                    inner.backoffs.insert(chunk, now + BACKOFF);
                 }
             }
         }
@@ -287,15 +287,15 @@ impl Repairs {
     /// Repair progress.
     pub fn progress(&self, now: Duration) -> Progress {
         let inner = self.inner();
-        let lately = inner.lately.iter().filter(|(then, _)| *then + RATE_OVER >= now);
+        let recent_copies = inner.recent_copies.iter().filter(|(then, _)| *then + RATE_OVER >= now);
         Progress {
             waiting: inner.waiting.len() as u64,
             copying: inner.busy.values().map(|copies| *copies as u64).sum(),
             copied: inner.copied,
             copied_bytes: inner.copied_bytes,
             failed: inner.failed,
-            bytes_per_second: lately.map(|(_, bytes)| bytes).sum::<u64>() / RATE_OVER.as_secs(),
-            flaws: inner.flaws.values().map(|flaws| flaws.len() as u64).sum(),
+            bytes_per_second: recent_copies.map(|(_, bytes)| bytes).sum::<u64>() / RATE_OVER.as_secs(),
+            faults: inner.faults.values().map(|faults| faults.len() as u64).sum(),
         }
     }
 
@@ -327,37 +327,40 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_could_not_mend_its_replica_is_asked_again_after_a_while() {
+    fn a_daemon_that_failed_to_rebuild_its_replica_is_retried_later() {
         let (repairs, now) = (Repairs::default(), Duration::from_secs(100));
         let (chunk, node) = (ChunkId(1), NodeId(7));
-        let flaw = |hopeless| BTreeMap::from([(node, Flaw { missing: false, away: false, hopeless })]);
-        repairs.flawed(chunk, node, false);
-        repairs.hopeless(chunk, node, now);
-        repairs.tidy(now + HOPELESS / 2);
-        assert_eq!(repairs.flaws(chunk), flaw(true));
-        repairs.flawed(chunk, node, false);
-        assert_eq!(repairs.flaws(chunk), flaw(true), "it was only reported again");
-        repairs.tidy(now + HOPELESS);
-        assert_eq!(repairs.flaws(chunk), flaw(false));
+        let fault = |rebuild_failed| {
+            BTreeMap::from([(node, ReplicaFault { missing: false, away: false, rebuild_failed })])
+        };
+        repairs.mark_faulty(chunk, node, false);
+        repairs.mark_rebuild_failed(chunk, node, now);
+        repairs.expire_backoffs(now + REBUILD_RETRY / 2);
+        assert_eq!(repairs.faults(chunk), fault(true));
+        repairs.mark_faulty(chunk, node, false);
+        assert_eq!(repairs.faults(chunk), fault(true), "it was only reported again");
+        repairs.expire_backoffs(now + REBUILD_RETRY);
+        assert_eq!(repairs.faults(chunk), fault(false));
     }
 
     #[test]
     fn a_replica_whose_disk_hung_counts_again_unless_more_is_known_against_it() {
         let (repairs, chunk, node) = (Repairs::default(), ChunkId(1), NodeId(7));
-        repairs.hangs(chunk, node);
+        repairs.mark_hung(chunk, node);
         assert!(repairs.is_away(chunk, node));
         repairs.is_there(chunk, node);
-        assert!(repairs.flaws(chunk).is_empty());
-        let damaged = BTreeMap::from([(node, Flaw { missing: false, away: false, hopeless: false })]);
+        assert!(repairs.faults(chunk).is_empty());
+        let damaged =
+            BTreeMap::from([(node, ReplicaFault { missing: false, away: false, rebuild_failed: false })]);
         for hangs_first in [false, true] {
             if hangs_first {
-                repairs.hangs(chunk, node);
+                repairs.mark_hung(chunk, node);
             }
-            repairs.flawed(chunk, node, false);
-            repairs.hangs(chunk, node);
+            repairs.mark_faulty(chunk, node, false);
+            repairs.mark_hung(chunk, node);
             repairs.is_there(chunk, node);
-            assert_eq!(repairs.flaws(chunk), damaged);
-            repairs.mended(chunk, node);
+            assert_eq!(repairs.faults(chunk), damaged);
+            repairs.clear_fault(chunk, node);
         }
     }
 
@@ -365,12 +368,12 @@ mod tests {
     fn a_chunk_with_a_single_replica_waits_for_none_of_those_with_two() {
         let (repairs, now) = (Repairs::default(), Duration::from_secs(100));
         for (chunk, _) in (1..).zip(0..WAITING_MAX) {
-            repairs.add(ChunkId(chunk), Urgency::Lacking(2), now);
+            repairs.add(ChunkId(chunk), Urgency::UnderReplicated(2), now);
         }
         let single = ChunkId(u64::MAX);
-        repairs.add(single, Urgency::Lacking(1), now);
+        repairs.add(single, Urgency::UnderReplicated(1), now);
         assert_eq!(repairs.first().first(), Some(&single));
-        repairs.add(ChunkId(u64::MAX - 1), Urgency::Lacking(2), now);
+        repairs.add(ChunkId(u64::MAX - 1), Urgency::UnderReplicated(2), now);
         assert_eq!(repairs.progress(now).waiting, WAITING_MAX as u64);
         assert_eq!(repairs.inner().urgency.len(), WAITING_MAX);
     }
@@ -379,10 +382,10 @@ mod tests {
     fn the_most_urgent_go_first_and_failures_rest() {
         let repairs = Repairs::default();
         let now = Duration::from_secs(100);
-        repairs.add(ChunkId(1), Urgency::Untidy, now);
-        repairs.add(ChunkId(2), Urgency::Lacking(2), now);
-        repairs.add(ChunkId(3), Urgency::Lacking(1), now);
-        repairs.add(ChunkId(1), Urgency::Lacking(0), now);
+        repairs.add(ChunkId(1), Urgency::OverReplicated, now);
+        repairs.add(ChunkId(2), Urgency::UnderReplicated(2), now);
+        repairs.add(ChunkId(3), Urgency::UnderReplicated(1), now);
+        repairs.add(ChunkId(1), Urgency::UnderReplicated(0), now);
         assert_eq!(repairs.first(), [ChunkId(1), ChunkId(3), ChunkId(2)]);
         let _claim = repairs.claim(ChunkId(3));
         repairs.forget(ChunkId(1));
@@ -393,9 +396,9 @@ mod tests {
         assert!(!repairs.has_slot(NodeId(7)));
         repairs.end(ChunkId(1), NodeId(7), now, None);
         repairs.end(ChunkId(2), NodeId(7), now, Some(100));
-        repairs.add(ChunkId(1), Urgency::Lacking(0), now);
+        repairs.add(ChunkId(1), Urgency::UnderReplicated(0), now);
         assert_eq!(repairs.first(), [ChunkId(2)], "it rests");
-        repairs.add(ChunkId(1), Urgency::Lacking(0), now + REST);
+        repairs.add(ChunkId(1), Urgency::UnderReplicated(0), now + BACKOFF);
         assert_eq!(repairs.first(), [ChunkId(1), ChunkId(2)]);
         let progress = repairs.progress(now);
         assert_eq!((progress.copied_bytes, progress.failed, progress.copying), (100, 1, 0));

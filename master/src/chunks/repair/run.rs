@@ -96,10 +96,10 @@ fn first_step<'a>(
             forgotten = true;
             continue;
         };
-        let (holders, flaws) = (manager.nodes.holders(&chunk), repairs.flaws(id));
+        let (holders, faults) = (manager.nodes.holders(&chunk), repairs.faults(id));
         let mut random = || manager.leader.master.env.random();
         let capacity = ByteLen(chunk.committed);
-        let replicas = Replicas::new(&chunk, &holders, &flaws);
+        let replicas = Replicas::new(&chunk, &holders, &faults);
         match replicas.next(free, &*manager.placement, capacity, &mut random) {
             Step::Nothing => {
                 let busy = !all_free
@@ -108,7 +108,7 @@ fn first_step<'a>(
                     match replicas.urgency() {
                         // Back off: the chunk scanner would requeue it before anything changes, and there may be many such
                         // chunks.
-                        Some(_) => repairs.rest(id, manager.now()),
+                        Some(_) => repairs.back_off(id, manager.now()),
                         None => repairs.forget(id),
                     }
                     forgotten = true;
@@ -145,15 +145,15 @@ async fn carry_out(
 ) -> Result<(), NotLeading> {
     let id = ChunkId(chunk.chunk);
     let again = match step {
-        Step::Copy { to, sources, anew } => {
+        Step::Copy { to, sources, rebuild } => {
             let limit = manager.leader.master.settings.repair_bandwidth;
-            let copied = copy(manager, &chunk, to, &sources, anew, limit).await.is_ok();
+            let copied = copy(manager, &chunk, to, &sources, rebuild, limit).await.is_ok();
             let bytes = copied.then_some(chunk.committed);
             manager.repairs.end(id, to, manager.now(), bytes);
             if copied {
                 count(manager, &chunk, to).await?
             } else {
-                manager.repairs.inner().is_hopeless(id, to)
+                manager.repairs.inner().rebuild_has_failed(id, to)
             }
         }
         Step::Drop { node, relied } => drop_replica(manager, id, node, &relied).await?,
@@ -173,7 +173,7 @@ pub async fn copy(
     chunk: &ChunkState,
     to: NodeId,
     sources: &[NodeId],
-    anew: bool,
+    rebuild: bool,
     limit: u64,
 ) -> Result<(), OrderError> {
     let id = ChunkId(chunk.chunk);
@@ -184,19 +184,19 @@ pub async fn copy(
         capacity: chunk.capacity,
         sources: sources.iter().filter_map(|node| manager.nodes.address(*node)).collect(),
         bytes_per_second: limit,
-        anew,
+        anew: rebuild,
     });
-    let wait = bytes_wait(chunk.committed, limit);
+    let wait = transfer_timeout(chunk.committed, limit);
     match order_within(manager, to, &op, wait).await {
         Ok(_) => {
-            tracing::info!(chunk = %id, node = hex(to), length = chunk.committed, anew, "a replica was created");
+            tracing::info!(chunk = %id, node = hex(to), length = chunk.committed, anew = rebuild, "a replica was created");
             Ok(())
         }
         Err(error) => {
             tracing::warn!(chunk = %id, node = hex(to), %error, "a replica could not be created");
             // Next time another daemon is asked.
             if is_disk_fault(&error) {
-                manager.repairs.hopeless(id, to, manager.now());
+                manager.repairs.mark_rebuild_failed(id, to, manager.now());
             }
             Err(error)
         }
@@ -210,7 +210,7 @@ pub fn is_disk_fault(error: &OrderError) -> bool {
 }
 
 /// The timeout for moving `bytes`, with a bandwidth of `limit` bytes a second (0: no limit) shared with other copies.
-pub fn bytes_wait(bytes: u64, limit: u64) -> Duration {
+pub fn transfer_timeout(bytes: u64, limit: u64) -> Duration {
     let slowest = match limit {
         0 => SLOWEST_COPY,
         limit => SLOWEST_COPY.min(limit / (2 * COPIES_PER_NODE as u64)).max(1),
@@ -249,7 +249,7 @@ async fn count(manager: &ChunkManager, chunk: &ChunkState, node: NodeId) -> Resu
             return Ok(false);
         }
     }
-    manager.repairs.mended(id, node);
+    manager.repairs.clear_fault(id, node);
     Ok(true)
 }
 
@@ -263,8 +263,8 @@ async fn drop_replica(
     // Confirm that the remaining daemons have their replicas now. Sealing a sealed replica changes nothing.
     let asked = relied.iter().map(|other| replicas::is_there(manager, id, *other));
     if futures::future::join_all(asked).await.contains(&false) {
-        if manager.repairs.flaws(id).is_empty() {
-            manager.repairs.rest(id, manager.now());
+        if manager.repairs.faults(id).is_empty() {
+            manager.repairs.back_off(id, manager.now());
             return Ok(false);
         }
         return Ok(true);
@@ -276,7 +276,7 @@ async fn drop_replica(
         return Ok(false);
     }
     tracing::info!(chunk = %id, node = hex(node), "a replica was dropped from its chunk");
-    manager.repairs.mended(id, node);
+    manager.repairs.clear_fault(id, node);
     if let Some(chunk) = replicas::read(manager, id) {
         manager.nodes.expect(node, -i64::try_from(chunk.committed).unwrap_or(i64::MAX));
     }
@@ -295,15 +295,15 @@ pub fn consider(manager: &ChunkManager, id: ChunkId) {
 /// and queues nothing, if repair has no source for it.
 pub fn consider_state(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
     let id = ChunkId(chunk.chunk);
-    let (holders, flaws) = (manager.nodes.holders(chunk), manager.repairs.flaws(id));
-    let replicas = Replicas::new(chunk, &holders, &flaws);
+    let (holders, faults) = (manager.nodes.holders(chunk), manager.repairs.faults(id));
+    let replicas = Replicas::new(chunk, &holders, &faults);
     if !replicas.has_source() {
         return false;
     }
-    let better = || replicas.better_place(candidates).map(|(_, urgency)| urgency);
+    let better = || replicas.rebalance_target(candidates).map(|(_, urgency)| urgency);
     match replicas.urgency().or_else(better) {
         // Few at a time: each move makes the next one less needed.
-        Some(Urgency::Uneven) if manager.repairs.inner().waiting.len() >= MOVES_MAX => {}
+        Some(Urgency::Unbalanced) if manager.repairs.inner().waiting.len() >= MOVES_MAX => {}
         Some(urgency) => manager.repairs.add(id, urgency, manager.now()),
         None => {}
     }

@@ -6,11 +6,11 @@
 //!                     nothing to change ──▶ the file is done
 //! ```
 //!
-//! After a change to one of its chunks a file is reviewed again. It is done when a review finds nothing. Meanwhile no chunk is
+//! After a change to one of its chunks a file is checked again. It is done when a check finds nothing. Meanwhile no chunk is
 //! lowered below the factor of a file that uses it (see `state/ops/data/replication_factor.rs`), so what held at the file's first
 //! chunk still holds at its last.
 //!
-//! The review reads in pages and uses bounded memory for files of any size. `run.rs` proposes the changes.
+//! The planner reads in pages and uses bounded memory for files of any size. `run.rs` proposes the changes.
 
 use crate::state::{self, FurtherUser, Kv};
 use dfs_proto::limits::{REVIEW_CHUNKS, WISHES_PER_COMMAND};
@@ -24,18 +24,18 @@ use std::io;
 const PAGE: usize = if cfg!(test) { 2 } else { 1024 };
 
 /// A file with a pending replication change, and the version at which the change was recorded.
-pub type Noted = (InodeNo, u64);
+pub type PendingChange = (InodeNo, u64);
 
-/// The result of a review. Files in neither list wait for a chunk to be sealed.
+/// The result of planning. Files in neither list wait for a chunk to be sealed.
 #[derive(Default, Debug)]
-pub struct Looked {
+pub struct PlanOutcome {
     /// Every chunk of these files has the file's replication factor, or a higher one that another file needs.
-    pub done: Vec<Noted>,
+    pub done: Vec<PendingChange>,
     /// Chunks of these files were given a new factor.
-    pub told: Vec<Noted>,
+    pub updated: Vec<PendingChange>,
 }
 
-/// The work that the caller must do before the review continues.
+/// The work that the caller must do before the planner continues.
 #[derive(Default, PartialEq, Debug)]
 pub struct Todo {
     /// At most [`WISHES_PER_COMMAND`].
@@ -46,59 +46,59 @@ pub struct Todo {
 
 /// The remaining work for a chunk or a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Left {
+enum Remaining {
     Nothing,
-    /// It was given a new factor, and must be reviewed again.
-    Told,
+    /// It was given a new factor, and must be checked again.
+    Updated,
     /// Its factor cannot be changed yet.
     Waits,
 }
 
-/// A review of files, one after the other.
-pub struct ReplicationReview<'f> {
-    files: &'f [Noted],
+/// Plans the factors of the chunks of some files, one file at a time.
+pub struct ReplicationPlanner<'f> {
+    files: &'f [PendingChange],
     /// The position in the first file.
     from: ByteOffset,
     last: Option<ChunkId>,
-    left: Left,
-    looked: Looked,
+    left: Remaining,
+    outcome: PlanOutcome,
     todo: Todo,
     /// The factors that `todo` sets.
-    told: BTreeMap<ChunkId, u32>,
+    updated: BTreeMap<ChunkId, u32>,
     /// Chunks whose factor some file needs: that factor, and the chunk's `joined` count at the time.
     justified: BTreeMap<ChunkId, (u32, u64)>,
     /// Chunks that are to be sealed first.
     waiting: BTreeSet<ChunkId>,
 }
 
-impl<'f> ReplicationReview<'f> {
-    /// Starts a review of these files.
+impl<'f> ReplicationPlanner<'f> {
+    /// Starts to plan for these files.
     #[must_use]
-    pub fn of(files: &'f [Noted]) -> Self {
+    pub fn of(files: &'f [PendingChange]) -> Self {
         Self {
             files,
             from: ByteOffset(0),
             last: None,
-            left: Left::Nothing,
-            looked: Looked::default(),
+            left: Remaining::Nothing,
+            outcome: PlanOutcome::default(),
             todo: Todo::default(),
-            told: BTreeMap::new(),
+            updated: BTreeMap::new(),
             justified: BTreeMap::new(),
             waiting: BTreeSet::new(),
         }
     }
 
-    /// Continues until there is work for the caller; None: every file was reviewed. The previous work must have been applied.
+    /// Continues until there is work for the caller; None: every file was checked. The previous work must have been applied.
     ///
     /// # Errors
     /// The store's.
     pub async fn next(&mut self, kv: &dyn Kv) -> io::Result<Option<Todo>> {
-        self.told.clear();
+        self.updated.clear();
         while let Some((file, rest)) = self.files.split_first() {
-            let page = match wish_of(kv, file.0)? {
-                Some(wish) => {
+            let page = match factor_of(kv, file.0)? {
+                Some(factor) => {
                     let page = state::slices(kv, file.0, self.from, PAGE)?;
-                    if !self.slices(kv, &page, wish).await? {
+                    if !self.slices(kv, &page, factor).await? {
                         return Ok(Some(std::mem::take(&mut self.todo)));
                     }
                     page
@@ -111,10 +111,10 @@ impl<'f> ReplicationReview<'f> {
                 tokio::task::yield_now().await;
                 continue;
             }
-            match std::mem::replace(&mut self.left, Left::Nothing) {
-                Left::Nothing => self.looked.done.push(*file),
-                Left::Told => self.looked.told.push(*file),
-                Left::Waits => {}
+            match std::mem::replace(&mut self.left, Remaining::Nothing) {
+                Remaining::Nothing => self.outcome.done.push(*file),
+                Remaining::Updated => self.outcome.updated.push(*file),
+                Remaining::Waits => {}
             }
             (self.files, self.from, self.last) = (rest, ByteOffset(0), None);
         }
@@ -122,21 +122,26 @@ impl<'f> ReplicationReview<'f> {
         Ok((todo != Todo::default()).then_some(todo))
     }
 
-    /// The result of the review.
+    /// The result of planning.
     #[must_use]
-    pub fn end(self) -> Looked {
-        self.looked
+    pub fn end(self) -> PlanOutcome {
+        self.outcome
     }
 
-    /// Reviews the chunks of a page of a file's slices. False: the caller has work to do first, and the review resumes from here.
-    async fn slices(&mut self, kv: &dyn Kv, page: &[(ByteOffset, SliceRow)], wish: u32) -> io::Result<bool> {
+    /// Checks the chunks of a page of a file's slices. False: the caller has work to do first, and the planner resumes from here.
+    async fn slices(
+        &mut self,
+        kv: &dyn Kv,
+        page: &[(ByteOffset, SliceRow)],
+        factor: u32,
+    ) -> io::Result<bool> {
         for (at, slice) in page {
             // Slices of one chunk often lie side by side.
             let id = ChunkId(slice.chunk);
             if self.last.replace(id) == Some(id) {
                 continue;
             }
-            let left = self.chunk(kv, id, wish).await?;
+            let left = self.chunk(kv, id, factor).await?;
             self.left = self.left.max(left);
             if self.todo.wishes.len().max(self.todo.seals.len()) >= WISHES_PER_COMMAND {
                 self.from = *at + ByteLen(1);
@@ -146,26 +151,26 @@ impl<'f> ReplicationReview<'f> {
         Ok(true)
     }
 
-    /// Reviews one chunk of a file whose replication factor is `wish`.
-    async fn chunk(&mut self, kv: &dyn Kv, id: ChunkId, wish: u32) -> io::Result<Left> {
+    /// Checks one chunk of a file whose replication factor is `factor`.
+    async fn chunk(&mut self, kv: &dyn Kv, id: ChunkId, factor: u32) -> io::Result<Remaining> {
         // Read the chunk before its users, so that its `joined` count exposes any user that is added later.
         let Some(chunk) = state::chunk_state(kv, id)? else {
             // Compaction has just moved the bytes.
-            return Ok(Left::Told);
+            return Ok(Remaining::Updated);
         };
-        if self.told.get(&id).is_some_and(|told| *told >= wish) {
-            return Ok(Left::Told);
+        if self.updated.get(&id).is_some_and(|updated| *updated >= factor) {
+            return Ok(Remaining::Updated);
         }
         let wanted = chunk.wanted_replicas;
-        if wish < wanted && self.waiting.contains(&id) {
-            return Ok(Left::Waits);
+        if factor < wanted && self.waiting.contains(&id) {
+            return Ok(Remaining::Waits);
         }
-        let replicas = if wish >= wanted {
-            wish
+        let replicas = if factor >= wanted {
+            factor
         } else if self.justified.get(&id) == Some(&(wanted, chunk.joined)) {
             wanted
         } else {
-            most(kv, &chunk).await?.max(wish)
+            most(kv, &chunk).await?.max(factor)
         };
         if replicas >= wanted {
             if self.justified.len() >= REVIEW_CHUNKS {
@@ -174,7 +179,7 @@ impl<'f> ReplicationReview<'f> {
             self.justified.insert(id, (replicas, chunk.joined));
         }
         if replicas == wanted {
-            return Ok(Left::Nothing);
+            return Ok(Remaining::Nothing);
         }
         if replicas < wanted && chunk.phase() != Phase::Sealed {
             if chunk.phase() == Phase::Open {
@@ -184,18 +189,18 @@ impl<'f> ReplicationReview<'f> {
                 self.waiting.clear();
             }
             self.waiting.insert(id);
-            return Ok(Left::Waits);
+            return Ok(Remaining::Waits);
         }
         self.todo.wishes.push(Wish { chunk: id.get(), replicas, joined: chunk.joined });
-        self.told.insert(id, replicas);
-        Ok(Left::Told)
+        self.updated.insert(id, replicas);
+        Ok(Remaining::Updated)
     }
 }
 
 /// A file's replication factor; None: the file no longer exists.
-fn wish_of(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<u32>> {
+fn factor_of(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<u32>> {
     let (attr, cluster) = (state::attr(kv, ino)?, state::cluster_row(kv)?);
-    Ok(attr.zip(cluster).map(|(attr, cluster)| state::wish(&cluster, &attr)))
+    Ok(attr.zip(cluster).map(|(attr, cluster)| state::replication_factor_of(&cluster, &attr)))
 }
 
 /// Finds the highest replication factor among a chunk's users. The search stops once it reaches the chunk's current factor.
@@ -209,9 +214,9 @@ struct Users<'k> {
 
 impl Users<'_> {
     /// Includes one file. Returns whether the search can stop.
-    fn look(&mut self, ino: InodeNo) -> io::Result<bool> {
+    fn include(&mut self, ino: InodeNo) -> io::Result<bool> {
         if self.last.replace(ino) != Some(ino) {
-            self.most = wish_of(self.kv, ino)?.unwrap_or(0).max(self.most);
+            self.most = factor_of(self.kv, ino)?.unwrap_or(0).max(self.most);
         }
         Ok(self.most >= self.enough)
     }
@@ -225,7 +230,7 @@ async fn most(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<u32> {
     loop {
         let page = state::extents(kv, id, from, PAGE)?;
         for (_, extent) in page.iter().filter(|(_, extent)| extent.has_first) {
-            if users.look(InodeNo(extent.first_ino))? {
+            if users.include(InodeNo(extent.first_ino))? {
                 return Ok(users.most);
             }
         }
@@ -237,7 +242,7 @@ async fn most(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<u32> {
     loop {
         let page = state::further_users(kv, id, from, PAGE)?;
         for user in &page {
-            if users.look(user.ino)? {
+            if users.include(user.ino)? {
                 return Ok(users.most);
             }
         }

@@ -1,8 +1,8 @@
-//! The replication change job: reviews files with a pending replication change and proposes new factors for their chunks.
+//! The replication change job: checks files with a pending replication change and proposes new factors for their chunks.
 //!
 //! Pending changes are in the replicated state, so a new leader continues where the last one stopped.
 
-use super::plan::{Looked, Noted, ReplicationReview};
+use super::plan::{PendingChange, PlanOutcome, ReplicationPlanner};
 use crate::chunks::job_error::JobError;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// How often the job checks for pending changes, and its longest backoff while none can make progress.
 const TICK: Duration = Duration::from_secs(1);
-const REST_MAX: Duration = Duration::from_secs(16);
+const BACKOFF_MAX: Duration = Duration::from_secs(16);
 
 /// The job that applies pending replication changes to chunks.
 pub struct ReplicationUpdater(pub Arc<ChunkManager>);
@@ -25,25 +25,25 @@ pub struct ReplicationUpdater(pub Arc<ChunkManager>);
 impl BackgroundJob for ReplicationUpdater {
     async fn run(self) {
         let Self(manager) = self;
-        let mut rest = TICK;
+        let mut pause = TICK;
         // Proposals of an earlier leader, or of this master with an unknown outcome, are applied before any new one. So once a
         // new one has been applied, only this job lowers a chunk's factor.
         let mut settled = false;
         loop {
             match pass(&manager, &mut settled).await {
-                Ok(Pass { done: 0, left }) if left > 0 => rest = (rest * 2).min(REST_MAX),
-                Ok(_) => rest = TICK,
+                Ok(Pass { done: 0, left }) if left > 0 => pause = (pause * 2).min(BACKOFF_MAX),
+                Ok(_) => pause = TICK,
                 Err(JobError::NotLeading) => return,
                 Err(JobError::Store(error)) => {
                     store_failed("reading pending replication changes", &error);
-                    rest = (rest * 2).min(REST_MAX);
+                    pause = (pause * 2).min(BACKOFF_MAX);
                 }
                 Err(JobError::Refused(error)) => {
                     tracing::warn!(%error, "pending replication changes will be retried");
-                    rest = (rest * 2).min(REST_MAX);
+                    pause = (pause * 2).min(BACKOFF_MAX);
                 }
             }
-            tokio::time::sleep(rest).await;
+            tokio::time::sleep(pause).await;
         }
     }
 }
@@ -58,16 +58,16 @@ struct Pass {
 async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, JobError<FsError>> {
     let (mut pass, mut after) = (Pass::default(), InodeNo(0));
     loop {
-        let page = state::reviews(&*manager.kv(), after, REVIEW_FILES)?;
+        let page = state::pending_replication_changes(&*manager.kv(), after, REVIEW_FILES)?;
         let Some((last, _)) = page.last() else { return Ok(pass) };
         after = *last;
         if !*settled {
             set(manager, Vec::new()).await?;
             *settled = true;
         }
-        let first = look(manager, &page).await?;
+        let first = update_files(manager, &page).await?;
         // The new factors have been applied by now, so most of these files are done.
-        let second = look(manager, &first.told).await?;
+        let second = update_files(manager, &first.updated).await?;
         let done = first.done.into_iter().chain(second.done);
         let files: Vec<_> = done.map(|(ino, version)| v1::ReviewedFile { ino: ino.get(), version }).collect();
         pass.left += page.len() - files.len();
@@ -78,10 +78,13 @@ async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, JobErr
     }
 }
 
-/// Reviews files and updates their chunks.
-async fn look(manager: &ChunkManager, files: &[Noted]) -> Result<Looked, JobError<FsError>> {
-    let (kv, mut review) = (manager.kv(), ReplicationReview::of(files));
-    while let Some(todo) = review.next(&*kv).await? {
+/// Checks files and updates their chunks.
+async fn update_files(
+    manager: &ChunkManager,
+    files: &[PendingChange],
+) -> Result<PlanOutcome, JobError<FsError>> {
+    let (kv, mut planner) = (manager.kv(), ReplicationPlanner::of(files));
+    while let Some(todo) = planner.next(&*kv).await? {
         for chunk in todo.seals {
             manager.jobs.seal(chunk, false);
         }
@@ -89,7 +92,7 @@ async fn look(manager: &ChunkManager, files: &[Noted]) -> Result<Looked, JobErro
             set(manager, todo.wishes).await?;
         }
     }
-    Ok(review.end())
+    Ok(planner.end())
 }
 
 /// Sets the replication factors of chunks and notifies repair. Chunks that the command leaves unchanged are found again.

@@ -25,9 +25,9 @@ pub struct ScanSummary {
     pub held_bytes: u64,
 }
 
-pub(super) fn count(census: &mut ScanSummary, nodes: &Nodes, chunk: &ChunkState, needed: bool) {
+pub(super) fn count(scan_summary: &mut ScanSummary, nodes: &Nodes, chunk: &ChunkState, needed: bool) {
     if chunk.phase() == Phase::Fenced {
-        census.fenced += 1;
+        scan_summary.fenced += 1;
     }
     if !needed {
         return;
@@ -35,10 +35,10 @@ pub(super) fn count(census: &mut ScanSummary, nodes: &Nodes, chunk: &ChunkState,
     let alive = chunk.nodes.iter().filter(|node| replicas::is_alive(nodes.health(NodeId(**node)))).count();
     let wanted = usize::try_from(chunk.wanted_replicas).unwrap_or(usize::MAX);
     if alive < wanted {
-        census.under_replicated += 1;
+        scan_summary.under_replicated += 1;
     }
-    census.surplus += u64::from(chunk.phase() == Phase::Sealed && chunk.nodes.len() > wanted);
-    census.unavailable += u64::from(chunk.nodes.iter().all(|node| nodes.is_gone(NodeId(*node))));
+    scan_summary.surplus += u64::from(chunk.phase() == Phase::Sealed && chunk.nodes.len() > wanted);
+    scan_summary.unavailable += u64::from(chunk.nodes.iter().all(|node| nodes.is_gone(NodeId(*node))));
 }
 
 /// Whether an open chunk needs another replica: a holder is dead or draining, or the chunk was allocated while too few daemons
@@ -73,9 +73,9 @@ mod tests {
         let row = NodeRow { node: 1, ..NodeRow::default() };
         let nodes = Nodes::new(clock, vec![row], silent, Duration::from_secs(3600));
         let chunk = ChunkState { nodes: vec![1], live: 7, wanted_replicas: 1, ..Default::default() };
-        let mut census = ScanSummary::default();
-        count(&mut census, &nodes, &chunk, true);
-        assert_eq!((census.under_replicated, census.unavailable), (0, 1));
+        let mut scan_summary = ScanSummary::default();
+        count(&mut scan_summary, &nodes, &chunk, true);
+        assert_eq!((scan_summary.under_replicated, scan_summary.unavailable), (0, 1));
     }
 
     #[test]
@@ -99,7 +99,7 @@ mod tests {
         assert!(needs_another(&chunk(&[1, 2], 7), &[], &daemons));
         assert!(!needs_another(&chunk(&[1, 2], 0), &[], &daemons), "nobody has a byte there");
         assert!(needs_another(&chunk(&[1], 0), &[], &daemons), "it is below the write quorum");
-        assert!(!needs_another(&chunk(&[2, 4], 7), &[], &daemons), "the others have no room");
+        assert!(!needs_another(&chunk(&[2, 4], 7), &[], &daemons), "the others have no space");
         assert!(!needs_another(&chunk(&[1, 2, 3], 7), &[], &daemons), "as many as are wanted");
     }
 }

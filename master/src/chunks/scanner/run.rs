@@ -26,7 +26,7 @@ impl BackgroundJob for ChunkScanner {
     async fn run(self) {
         let Self(manager) = self;
         for walk in 0_u64.. {
-            let (mut census, mut empty) = (ScanSummary::default(), BTreeSet::new());
+            let (mut scan_summary, mut empty) = (ScanSummary::default(), BTreeSet::new());
             let mut after = ChunkId(0);
             loop {
                 let page = match state::chunks(&*manager.kv(), after, PAGE) {
@@ -39,7 +39,7 @@ impl BackgroundJob for ChunkScanner {
                 let candidates = manager.nodes.candidates();
                 for chunk in &page {
                     let needed = replicas::is_needed(&manager, chunk);
-                    count(&mut census, &manager.nodes, chunk, needed);
+                    count(&mut scan_summary, &manager.nodes, chunk, needed);
                     // An earlier leader may have had a lower quorum. Later scans would also seal the chunks of files with a lower
                     // quorum of their own.
                     let outdated =
@@ -51,9 +51,9 @@ impl BackgroundJob for ChunkScanner {
                     if chunk.phase() == Phase::Sealed && needed {
                         let has_source = repair::consider_state(&manager, chunk, &candidates);
                         if chunk.live > 0 {
-                            census.lost += u64::from(!has_source);
+                            scan_summary.lost += u64::from(!has_source);
                         } else if replicas::is_held(&manager, ChunkId(chunk.chunk)) {
-                            census.held_bytes += chunk.committed * chunk.nodes.len() as u64;
+                            scan_summary.held_bytes += chunk.committed * chunk.nodes.len() as u64;
                         }
                     }
                     if chunk.phase() == Phase::Sealed && chunk.committed == 0 {
@@ -64,9 +64,9 @@ impl BackgroundJob for ChunkScanner {
                 after = ChunkId(last.chunk);
                 tokio::time::sleep(PAUSE).await;
             }
-            *manager.census.lock().unwrap_or_else(PoisonError::into_inner) = census;
+            *manager.scan_summary.lock().unwrap_or_else(PoisonError::into_inner) = scan_summary;
             *manager.empty.lock().unwrap_or_else(PoisonError::into_inner) = empty;
-            manager.repairs.tidy(manager.now());
+            manager.repairs.expire_backoffs(manager.now());
             tokio::select! {
                 () = tokio::time::sleep(REST) => {}
                 () = manager.walk.notified() => {}

@@ -64,7 +64,7 @@ pub enum Event {
     Filled(ChunkState, Vec<ByteLen>),
     /// The replicas that lack prepared bytes have no disk space for them. Either another daemon got the whole chunk and is a
     /// stray in the next attempt, or no daemon has space yet.
-    NoRoom,
+    NoSpace,
     /// Raft recorded the length and the replicas.
     Sealed,
     /// Raft refused: another attempt got further with this chunk.
@@ -170,7 +170,7 @@ impl Sealing {
                 if missing.is_empty() { self.judge() } else { Action::Wait }
             }
             (Step::Asking { .. }, Event::TimeUp) => self.judge(),
-            (Step::Asking { .. }, Event::NoRoom) => {
+            (Step::Asking { .. }, Event::NoSpace) => {
                 self.step = Step::Ended;
                 Action::Park
             }
@@ -440,13 +440,13 @@ mod tests {
     }
 
     #[test]
-    fn prepared_bytes_for_which_there_is_no_room_wait_until_another_daemon_has_them() {
+    fn prepared_bytes_without_space_wait_until_another_daemon_has_them() {
         let begin = |strays| Sealing::begin(chunk(Phase::Fenced, 2, 50), vec![ByteLen(90)], strays).0;
         let mut sealing = begin(Vec::new());
         sealing.on(Event::Failed(NodeId(1)));
         sealing.on(Event::Answered(NodeId(2), ByteLen(70)));
         assert!(matches!(sealing.on(Event::Answered(NodeId(3), ByteLen(95))), Action::Fill { .. }));
-        assert_eq!(sealing.on(Event::NoRoom), Action::Park);
+        assert_eq!(sealing.on(Event::NoSpace), Action::Park);
         let mut sealing = begin(nodes(&[7]));
         sealing.on(Event::Failed(NodeId(1)));
         sealing.on(Event::Answered(NodeId(2), ByteLen(70)));

@@ -5,7 +5,7 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::{self, OrderError};
 use crate::chunks::queue::Job;
 use crate::chunks::repair;
-use crate::chunks::repair::plan::{Flaw, Replicas, Step};
+use crate::chunks::repair::plan::{ReplicaFault, Replicas, Step};
 use crate::chunks::replicas::{cut_one, read};
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
@@ -64,13 +64,13 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
             Action::Fill { length, from, nodes } => {
                 // A live client has resent the prepared bytes to another chunk by now.
                 let Some(prepared) = prepared_in(manager, id) else { return Ok(true) };
-                let has_room = !prepared.contains(&length) || fill(manager, id, length, &from, &nodes).await;
+                let has_space = !prepared.contains(&length) || fill(manager, id, length, &from, &nodes).await;
                 // In this order, as above.
                 let Some(prepared) = prepared_in(manager, id) else { return Ok(true) };
                 let Some(chunk) = read(manager, id) else { return Ok(false) };
                 // If the client has resent the bytes meanwhile, they need no space here.
-                let waits = !has_room && prepared.contains(&length);
-                sealing.on(if waits { Event::NoRoom } else { Event::Filled(chunk, prepared) })
+                let waits = !has_space && prepared.contains(&length);
+                sealing.on(if waits { Event::NoSpace } else { Event::Filled(chunk, prepared) })
             }
             Action::Seal { epoch, length, nodes } => {
                 let given_up = sealing.given_up(&nodes);
@@ -87,8 +87,8 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                             manager.strays.forget(id).into_iter().filter(|node| !nodes.contains(node));
                         for node in given_up.into_iter().chain(strays) {
                             // An unlisted replica needs no repair.
-                            manager.repairs.mended(id, node);
-                            manager.jobs.add(Job::Mend { node, chunk: id }, false);
+                            manager.repairs.clear_fault(id, node);
+                            manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
                         }
                         // The listed daemons have just confirmed that every byte is on their disks.
                         nodes.iter().for_each(|node| manager.repairs.is_there(id, *node));
@@ -108,9 +108,9 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 return Ok(false);
             }
             Action::Discard { nodes } => {
-                // Use the replica lane: these daemons were not contacted before, and a hung one would hold up other seals.
+                // Use the replica queue: these daemons were not contacted before, and a hung one would hold up other seals.
                 for node in nodes {
-                    manager.jobs.add(Job::Mend { node, chunk: id }, false);
+                    manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
                 }
                 return Ok(false);
             }
@@ -216,7 +216,7 @@ async fn fill(
         // Files are inaccessible until the chunk is sealed, so the repair bandwidth limit does not apply.
         let copied = repair::copy(manager, longer, node, from, false, 0).await;
         if copied.is_ok() {
-            manager.repairs.mended(id, node);
+            manager.repairs.clear_fault(id, node);
         }
         copied.err()
     });
@@ -226,7 +226,7 @@ async fn fill(
         return true;
     }
     if failed.iter().any(repair::is_disk_fault)
-        && let Some(other) = place_beside(manager, longer, nodes)
+        && let Some(other) = place_replacement(manager, longer, nodes)
     {
         // Records that are corrupt in the longer replicas may be intact in the others.
         let sources = [from, nodes].concat();
@@ -244,7 +244,7 @@ async fn fill(
             }
         }
     }
-    if only_lacks_room(&failed) {
+    if only_lacks_space(&failed) {
         return false;
     }
     tokio::time::sleep(FILL_AGAIN).await;
@@ -253,20 +253,20 @@ async fn fill(
 
 /// Whether the copies failed only for lack of space. If a source failed too, the bytes may be corrupt there, and waiting would
 /// not help. A daemon that went away meanwhile says nothing about the bytes.
-fn only_lacks_room(failed: &[OrderError]) -> bool {
+fn only_lacks_space(failed: &[OrderError]) -> bool {
     let by_source =
         |error: &OrderError| matches!(error, OrderError::Refused(_)) && !repair::is_disk_fault(error);
     failed.iter().any(repair::is_disk_fault) && !failed.iter().any(by_source)
 }
 
 /// A daemon with space for one more replica of a chunk, to replace those of `lacking`.
-fn place_beside(manager: &ChunkManager, chunk: &v1::ChunkState, lacking: &[NodeId]) -> Option<NodeId> {
-    let flaw = Flaw { missing: true, away: false, hopeless: true };
-    let flaws: BTreeMap<NodeId, Flaw> = lacking.iter().map(|node| (*node, flaw)).collect();
+fn place_replacement(manager: &ChunkManager, chunk: &v1::ChunkState, lacking: &[NodeId]) -> Option<NodeId> {
+    let fault = ReplicaFault { missing: true, away: false, rebuild_failed: true };
+    let faults: BTreeMap<NodeId, ReplicaFault> = lacking.iter().map(|node| (*node, fault)).collect();
     let length = ByteLen(chunk.committed);
     let (holders, candidates) = (manager.nodes.holders(chunk), manager.nodes.candidates_for(length));
     let mut random = || manager.leader.master.env.random();
-    let replicas = Replicas::new(chunk, &holders, &flaws);
+    let replicas = Replicas::new(chunk, &holders, &faults);
     match replicas.next(&candidates, &*manager.placement, length, &mut random) {
         Step::Copy { to, .. } => Some(to),
         Step::Drop { .. } | Step::Nothing => None,
@@ -279,7 +279,7 @@ async fn cut(manager: &ChunkManager, chunk: ChunkId, epoch: Epoch, length: ByteL
         if let Err(error) = cut_one(manager, chunk, epoch, length, node).await {
             tracing::info!(%chunk, node = nodes::hex(node), %error, "not closed");
             // The retry reveals whether the replica is corrupt.
-            manager.jobs.add(Job::Mend { node, chunk }, false);
+            manager.jobs.add(Job::Reconcile { node, chunk }, false);
         }
     });
     futures::future::join_all(orders).await;
@@ -288,18 +288,18 @@ async fn cut(manager: &ChunkManager, chunk: ChunkId, epoch: Epoch, length: ByteL
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chunks::reconcile::{Report, judge};
+    use crate::chunks::reconcile::{Report, evaluate};
     use dfs_proto::v1::ErrorCode;
 
     #[test]
-    fn prepared_bytes_wait_for_room_though_the_daemon_that_had_some_went_away() {
+    fn prepared_bytes_wait_for_space_though_the_daemon_that_had_some_went_away() {
         let refused = |code| OrderError::Refused(FsError::new(code, "no copy"));
         let full = || refused(ErrorCode::ErrorNoSpace);
-        assert!(only_lacks_room(&[full()]));
-        assert!(only_lacks_room(&[full(), OrderError::Away]));
-        assert!(only_lacks_room(&[full(), OrderError::TimedOut]));
-        assert!(!only_lacks_room(&[full(), refused(ErrorCode::ErrorCorrupt)]));
-        assert!(!only_lacks_room(&[OrderError::Away]), "it may have room");
+        assert!(only_lacks_space(&[full()]));
+        assert!(only_lacks_space(&[full(), OrderError::Away]));
+        assert!(only_lacks_space(&[full(), OrderError::TimedOut]));
+        assert!(!only_lacks_space(&[full(), refused(ErrorCode::ErrorCorrupt)]));
+        assert!(!only_lacks_space(&[OrderError::Away]), "it may have space");
     }
 
     #[test]
@@ -314,10 +314,10 @@ mod tests {
         };
         let report = |length| {
             let found = v1::ChunkFound { chunk: 5, length, sealed: true, ..v1::ChunkFound::default() };
-            judge(NodeId(1), &found, Some(&chunk), &v1::ClusterRow::default())
+            evaluate(NodeId(1), &found, Some(&chunk), &v1::ClusterRow::default())
         };
         assert!(matches!(report(50), Report::Fine));
-        assert!(matches!(report(90), Report::Job(Job::Mend { .. })));
-        assert!(matches!(report(40), Report::Job(Job::Mend { .. })));
+        assert!(matches!(report(90), Report::Job(Job::Reconcile { .. })));
+        assert!(matches!(report(40), Report::Job(Job::Reconcile { .. })));
     }
 }

@@ -32,7 +32,7 @@ impl GetattrCallbacks {
     }
 
     /// Delivers a session's response to a callback.
-    pub fn told(&mut self, session: SessionId, told: v1::Told) {
+    pub fn deliver(&mut self, session: SessionId, told: v1::Told) {
         if self.asked.get(&told.ask).is_some_and(|(asked, _)| *asked == session)
             && let Some((_, sender)) = self.asked.remove(&told.ask)
         {

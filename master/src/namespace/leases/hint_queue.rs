@@ -16,26 +16,26 @@ pub struct HintQueue {
     /// Hints that the command in flight removes.
     pub forgetting: Vec<(SessionId, Kind, u32)>,
     /// Wakes the hint writer.
-    pub notes_wanted: Arc<Notify>,
+    pub hints_wanted: Arc<Notify>,
     /// Counts the commands that have ended.
     pub noted: watch::Sender<u64>,
 }
 
 impl HintQueue {
     /// Takes the hints for the next command to add; `SessionTables::noted` follows.
-    pub fn take_notes(&mut self) -> BTreeSet<(SessionId, Kind, u32)> {
+    pub fn take_hint_updates(&mut self) -> BTreeSet<(SessionId, Kind, u32)> {
         self.noting = std::mem::take(&mut self.notes);
         self.noting.clone()
     }
 
     /// Whether the command in flight removes hints of a session.
     #[must_use]
-    pub fn forgets_notes_of(&self, session: SessionId) -> bool {
+    pub fn is_removing_hints_of(&self, session: SessionId) -> bool {
         self.forgetting.iter().any(|(of, ..)| *of == session)
     }
 
     /// Changes whenever hints were added or removed. The caller must check whether its own were among them.
-    pub fn tell_when_noted(&self) -> watch::Receiver<u64> {
+    pub fn watch_hints(&self) -> watch::Receiver<u64> {
         self.noted.subscribe()
     }
 }

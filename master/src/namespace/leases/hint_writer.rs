@@ -14,11 +14,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The delay before a refused hint command is retried: full disks stay full for a while.
-const NOTE_RETRY: Duration = Duration::from_secs(1);
+const HINT_RETRY: Duration = Duration::from_secs(1);
 /// The scan for unused hints: the leases per batch, the pause between batches, and the pause after a full scan.
-const LOOK_LEASES: usize = 1024;
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
-const LOOK_REST: Duration = Duration::from_secs(5);
+const SCAN_LEASES: usize = 1024;
+const SCAN_PAUSE: Duration = Duration::from_millis(50);
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The job that logs new lease hints in batches and removes unused ones. One command is in flight at a time, so a hint that is
 /// needed again during its removal is logged after the removal.
@@ -27,8 +27,8 @@ pub struct HintWriter(pub Arc<Namespace>);
 impl BackgroundJob for HintWriter {
     async fn run(self) {
         let Self(namespace) = self;
-        let wanted = Arc::clone(&namespace.tables().hints.notes_wanted);
-        let mut next_look = Instant::now() + LOOK_REST;
+        let wanted = Arc::clone(&namespace.tables().hints.hints_wanted);
+        let mut next_look = Instant::now() + SCAN_INTERVAL;
         loop {
             tokio::select! {
                 biased;
@@ -37,8 +37,8 @@ impl BackgroundJob for HintWriter {
             }
             let mut unused = Vec::new();
             if Instant::now() >= next_look {
-                let found = namespace.tables().take_unused_notes(LOOK_LEASES);
-                next_look = Instant::now() + if found.is_some() { LOOK_PAUSE } else { LOOK_REST };
+                let found = namespace.tables().take_unused_hints(SCAN_LEASES);
+                next_look = Instant::now() + if found.is_some() { SCAN_PAUSE } else { SCAN_INTERVAL };
                 unused = found.unwrap_or_default();
                 if let Some((session, ..)) = unused.first().copied() {
                     let reserved =
@@ -47,19 +47,19 @@ impl BackgroundJob for HintWriter {
                             HintBuckets::default()
                         });
                     let now = namespace.now();
-                    unused = namespace.tables().keep_notes(&reserved, now);
+                    unused = namespace.tables().keep_hints(&reserved, now);
                 }
             }
             let mut notes: BTreeMap<SessionId, v1::LeaseNote> = BTreeMap::new();
-            for (session, kind, bucket) in namespace.tables().hints.take_notes() {
-                let note = note_of(&mut notes, session);
+            for (session, kind, bucket) in namespace.tables().hints.take_hint_updates() {
+                let note = hint_of(&mut notes, session);
                 match kind {
                     Kind::Read => note.read_buckets.push(bucket),
                     Kind::Write => note.write_buckets.push(bucket),
                 }
             }
             for (session, kind, bucket) in unused {
-                let note = note_of(&mut notes, session);
+                let note = hint_of(&mut notes, session);
                 match kind {
                     Kind::Read => note.read_unused.push(bucket),
                     Kind::Write => note.write_unused.push(bucket),
@@ -74,8 +74,8 @@ impl BackgroundJob for HintWriter {
             };
             if let Err(error) = &noted {
                 tracing::error!(%error, "writing lease hints");
-                tokio::time::sleep(NOTE_RETRY).await;
-                next_look = Instant::now() + LOOK_REST;
+                tokio::time::sleep(HINT_RETRY).await;
+                next_look = Instant::now() + SCAN_INTERVAL;
             }
             let now = namespace.now();
             namespace.tables().noted(noted.is_ok(), now);
@@ -83,6 +83,6 @@ impl BackgroundJob for HintWriter {
     }
 }
 
-fn note_of(notes: &mut BTreeMap<SessionId, v1::LeaseNote>, session: SessionId) -> &mut v1::LeaseNote {
+fn hint_of(notes: &mut BTreeMap<SessionId, v1::LeaseNote>, session: SessionId) -> &mut v1::LeaseNote {
     notes.entry(session).or_insert_with(|| v1::LeaseNote { session: session.get(), ..Default::default() })
 }

@@ -54,7 +54,7 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
     // A lock that its holder has yet to reclaim must not be granted to another session.
     link.namespace.reclaimed().await?;
     link.namespace.leader.master.confirm().await?;
-    let taken = informed(&link, ino, |tables| {
+    let taken = with_all_locks(&link, ino, |tables| {
         if !tables.serves(link.session, link.generation) {
             return Err(NotLeading::default());
         }
@@ -62,7 +62,7 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
             return Ok(None);
         }
         let outcome = tables.locks.lock(ino, wanted, lock.wait, seq);
-        Ok(Some((outcome, tables.decides_alone(ino, link.session))))
+        Ok(Some((outcome, tables.may_delegate_locks(ino, link.session))))
     });
     let Some((outcome, alone)) = taken.await?? else {
         return done(failed(ErrorCode::ErrorInterrupted));
@@ -92,7 +92,7 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
 }
 
 /// Runs `act` once the leader knows all of a file's locks: a client with delegated locks must report them first.
-async fn informed<T>(
+async fn with_all_locks<T>(
     link: &SessionLink,
     ino: InodeNo,
     act: impl FnOnce(&mut SessionTables) -> T,
@@ -154,7 +154,7 @@ pub async fn get_lock(link: Arc<SessionLink>, seq: u64, lock: v1::GetLock) -> Re
     link.namespace.leader.master.confirm().await?;
     let ino = InodeNo(lock.ino);
     let wanted = Lock { owner, range, kind, pid: 0 };
-    let conflict = informed(&link, ino, |tables| tables.locks.table.conflict(ino, &wanted)).await?;
+    let conflict = with_all_locks(&link, ino, |tables| tables.locks.table.conflict(ino, &wanted)).await?;
     let state = conflict.map_or(v1::LockState::default(), |held| v1::LockState {
         held: true,
         start: held.range.start,

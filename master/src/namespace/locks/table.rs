@@ -173,8 +173,8 @@ impl LockTable {
         for owner in of_session.collect::<BTreeSet<_>>() {
             self.replace(ino, owner, Range { start: 0, end: u64::MAX }, None);
         }
-        let room = self.limit.saturating_sub(self.count(session));
-        for lock in locks.iter().take(room) {
+        let capacity = self.limit.saturating_sub(self.count(session));
+        for lock in locks.iter().take(capacity) {
             self.replace(ino, lock.owner, lock.range, Some(*lock));
         }
         self.grant(ino)
@@ -182,7 +182,7 @@ impl LockTable {
 
     /// Whether no other session holds or wants a lock on a file.
     #[must_use]
-    pub fn is_alone(&self, ino: InodeNo, session: SessionId) -> bool {
+    pub fn is_uncontended(&self, ino: InodeNo, session: SessionId) -> bool {
         let wanted = |file: &File| {
             let waiting = file.waiting.iter().map(|waiter| waiter.lock.owner);
             file.held.iter().map(|lock| lock.owner).chain(waiting).any(|owner| owner.session != session)
@@ -496,11 +496,11 @@ mod tests {
         let mut table = LockTable::new(100);
         table.request(INO, lock(0, 0, 9, Kind::Write), false);
         table.request(InodeNo(5), lock(0, 0, 9, Kind::Write), false);
-        assert!(table.is_alone(INO, SessionId(1)) && !table.is_alone(INO, SessionId(2)));
+        assert!(table.is_uncontended(INO, SessionId(1)) && !table.is_uncontended(INO, SessionId(2)));
         let freed = waiting(table.request(INO, lock(2, 0, 4, Kind::Read), true));
-        assert!(!table.is_alone(INO, SessionId(1)));
-        let told = [lock(1, 5, 9, Kind::Write), lock(0, 20, 29, Kind::Read)];
-        assert_eq!(table.assert_file(INO, SessionId(1), &told), vec![freed]);
+        assert!(!table.is_uncontended(INO, SessionId(1)));
+        let asserted = [lock(1, 5, 9, Kind::Write), lock(0, 20, 29, Kind::Read)];
+        assert_eq!(table.assert_file(INO, SessionId(1), &asserted), vec![freed]);
         assert_eq!(table.request(INO, lock(2, 5, 5, Kind::Read), false).0, Outcome::WouldBlock);
         assert_eq!(table.request(InodeNo(5), lock(2, 0, 0, Kind::Read), false).0, Outcome::WouldBlock);
         assert_eq!(table.count(SessionId(1)), 3);

@@ -41,7 +41,11 @@ pub enum Names {
 impl Change {
     /// Begins an asynchronous metadata operation. With write leases on all the inodes that it touches, it need not wait. None:
     /// the session has lost one of them, and the caller must use [`Change::begin`].
-    pub fn at_once(link: &Arc<SessionLink>, op: &mutation::Op, behind: &v1::Behind) -> Option<Self> {
+    pub fn begin_under_leases(
+        link: &Arc<SessionLink>,
+        op: &mutation::Op,
+        behind: &v1::Behind,
+    ) -> Option<Self> {
         let inos = op.describe().changed_inodes(behind);
         let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
         if inos.iter().any(|ino| tables.leases.held(link.session, *ino) != Some(Kind::Write)) {
@@ -64,12 +68,12 @@ impl Change {
         link: &Arc<SessionLink>,
         op: &mutation::Op,
         behind: Option<&v1::Behind>,
-        wish: Names,
+        names_wanted: Names,
     ) -> Result<FsResult<Self>, NotLeading> {
         let names = state::names_of(op);
         let parents: Vec<InodeNo> = names.iter().map(|(parent, _)| *parent).collect();
         let seen = link.namespace.tables().leases.clock();
-        let on_parents = Some(if wish == Names::Wanted { Kind::Write } else { Kind::Read });
+        let on_parents = Some(if names_wanted == Names::Wanted { Kind::Write } else { Kind::Read });
         let mut change = Self { link: Arc::clone(link), turn: None, claim: None, seen, parents, on_parents };
         if !names.is_empty() {
             let told = behind.map(|_| link.session);

@@ -14,7 +14,7 @@ use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
 use crate::chunks::write_quorum;
 use crate::leader::{NotLeading, store_failed};
-use crate::state::lease_hints::{NEIGHBOURS, bucket_of};
+use crate::state::lease_hints::{INODES_PER_BUCKET, bucket_of};
 use crate::state::{self, Applied};
 use change::{Change, Names};
 use dfs_proto::limits::EARLIER_SESSIONS_MAX;
@@ -30,22 +30,22 @@ const EARLIER_TICK: Duration = Duration::from_millis(50);
 // ---- mutations ----
 
 /// The request fields that accompany a mutation.
-pub struct Asked {
+pub struct RequestFields {
     pub seq: u64,
     pub lowest_unanswered: u64,
     pub cred: Cred,
     pub earlier: Vec<v1::EarlierSession>,
     pub behind: Option<v1::Behind>,
-    pub wish: Names,
+    pub names_wanted: Names,
 }
 
 /// Checks and proposes a mutation, and builds its response.
 pub async fn mutate(
     link: Arc<SessionLink>,
-    asked: Asked,
+    asked: RequestFields,
     mut mutation: Mutation,
 ) -> Result<Done, NotLeading> {
-    let Asked { seq, lowest_unanswered, cred, earlier, behind, wish } = asked;
+    let RequestFields { seq, lowest_unanswered, cred, earlier, behind, names_wanted } = asked;
     if earlier.len() > EARLIER_SESSIONS_MAX {
         let error = FsError::new(ErrorCode::ErrorInvalid, format!("{} earlier sessions", earlier.len()));
         return Ok(Done::Reply(reply(seq, failed(error))));
@@ -56,7 +56,7 @@ pub async fn mutate(
         link.namespace.tables().leases.progress(link.session, ino, now);
     }
     // Requests are polled in order of arrival, so they get their turns in that order.
-    let turn = if behind.is_some() { Some(Arc::clone(&link.lane).lock_owned().await) } else { None };
+    let turn = if behind.is_some() { Some(Arc::clone(&link.async_order).lock_owned().await) } else { None };
     // Check only after taking the turn, because an earlier operation may open the file.
     if let Err(error) = check_opens(&link, op) {
         // The operation that opens the file may have been held back too.
@@ -88,13 +88,13 @@ pub async fn mutate(
         _ => None,
     };
     if let Some(ino) = makes.filter(|_| earlier.is_empty()) {
-        born(&link, ino).await?;
+        grant_for_create(&link, ino).await?;
     }
-    let at_once = behind.as_ref().and_then(|behind| Change::at_once(&link, op, behind));
-    let alone = at_once.is_some();
-    let change = match at_once {
+    let leased_change = behind.as_ref().and_then(|behind| Change::begin_under_leases(&link, op, behind));
+    let holds_leases = leased_change.is_some();
+    let change = match leased_change {
         Some(change) => change,
-        None => match Change::begin(&link, op, behind.as_ref(), wish).await? {
+        None => match Change::begin(&link, op, behind.as_ref(), names_wanted).await? {
             Ok(change) => change,
             Err(error) => return Ok(Done::Reply(reply(seq, failed(error)))),
         },
@@ -103,7 +103,8 @@ pub async fn mutate(
     let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
     // An operation under the session's own write leases grants no leases, repeated or not.
     let repeated =
-        match if alone { Ok(false) } else { state::is_answered(&*link.namespace.kv(), sessions, seq) } {
+        match if holds_leases { Ok(false) } else { state::is_answered(&*link.namespace.kv(), sessions, seq) }
+        {
             Ok(repeated) => repeated,
             Err(error) => {
                 return Ok(Done::Reply(reply(
@@ -226,15 +227,15 @@ async fn ended(link: &SessionLink, earlier: &[v1::EarlierSession]) {
 
 /// Grants the lease on an inode that the session is about to create under a reserved number. The log keeps a bucket's hint while
 /// reserved numbers are left in it. So this waits while hints of the session are being removed: no number may be used up then.
-async fn born(link: &SessionLink, ino: InodeNo) -> Result<(), NotLeading> {
+async fn grant_for_create(link: &SessionLink, ino: InodeNo) -> Result<(), NotLeading> {
     loop {
         let mut forgotten = {
             let mut tables = link.namespace.tables();
-            if !tables.hints.forgets_notes_of(link.session) {
-                tables.leases.born(link.session, ino);
+            if !tables.hints.is_removing_hints_of(link.session) {
+                tables.leases.grant_for_create(link.session, ino);
                 return Ok(());
             }
-            tables.hints.tell_when_noted()
+            tables.hints.watch_hints()
         };
         forgotten.changed().await.map_err(|_| NotLeading::default())?;
     }
@@ -243,7 +244,7 @@ async fn born(link: &SessionLink, ino: InodeNo) -> Result<(), NotLeading> {
 /// Records the hints that the log added for a session's reserved inode numbers.
 fn note_reserved(link: &SessionLink, range: &v1::InoRange) {
     let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
-    for first in (range.from..range.to).step_by(usize::try_from(NEIGHBOURS).unwrap_or(usize::MAX)) {
+    for first in (range.from..range.to).step_by(usize::try_from(INODES_PER_BUCKET).unwrap_or(usize::MAX)) {
         for kind in [Kind::Read, Kind::Write] {
             tables.leases.noted(link.session, kind, bucket_of(InodeNo(first)), now);
         }

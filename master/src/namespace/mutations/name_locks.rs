@@ -38,14 +38,14 @@ struct Line {
 struct Taken {
     names: Vec<Name>,
     /// For an asynchronous operation, its session. Such operations of one session share a turn.
-    told: Option<SessionId>,
+    async_session: Option<SessionId>,
     /// The number of names that it still waits for.
     awaits: usize,
 }
 
 impl NameLockTable {
-    /// Queues for names; `told`: the session, if this is an asynchronous operation. True: it holds all of them already.
-    pub fn take(&mut self, mut names: Vec<Name>, told: Option<SessionId>) -> (Turn, bool) {
+    /// Queues for names; `async_session`: the session, if this is an asynchronous operation. True: it holds all of them already.
+    pub fn take(&mut self, mut names: Vec<Name>, async_session: Option<SessionId>) -> (Turn, bool) {
         let turn = Turn(self.next);
         self.next += 1;
         names.sort_unstable();
@@ -54,14 +54,15 @@ impl NameLockTable {
         for name in &names {
             let line = self.lines.entry(name.clone()).or_default();
             let first = line.turns.front().and_then(|first| self.turns.get(first));
-            let shares = first.is_none_or(|first| told.is_some() && first.told == told);
+            let shares =
+                first.is_none_or(|first| async_session.is_some() && first.async_session == async_session);
             if shares && line.leading == line.turns.len() {
                 line.leading += 1;
                 awaits -= 1;
             }
             line.turns.push_back(turn);
         }
-        self.turns.insert(turn, Taken { names, told, awaits });
+        self.turns.insert(turn, Taken { names, async_session, awaits });
         (turn, awaits == 0)
     }
 
@@ -92,10 +93,10 @@ fn lead(line: &mut Line, turns: &mut BTreeMap<Turn, Taken>) -> Vec<Turn> {
     let mut first = None;
     for turn in &line.turns {
         let Some(taken) = turns.get_mut(turn) else { break };
-        if line.leading > 0 && (taken.told.is_none() || taken.told != first) {
+        if line.leading > 0 && (taken.async_session.is_none() || taken.async_session != first) {
             break;
         }
-        first = taken.told;
+        first = taken.async_session;
         line.leading += 1;
         taken.awaits -= 1;
         come.extend((taken.awaits == 0).then_some(*turn));
@@ -129,15 +130,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_session_s_programs_were_told_of_waits_for_others_alone() {
-        let (mut names, told) = (NameLockTable::default(), |session| Some(SessionId(session)));
+    fn asynchronous_operations_wait_only_for_other_sessions() {
+        let (mut names, async_session) = (NameLockTable::default(), |session| Some(SessionId(session)));
         let (other, _) = names.take(vec![name(1)], None);
-        let (make, first) = names.take(vec![name(1)], told(5));
-        let (rename, second) = names.take(vec![name(1), name(2)], told(5));
-        let (theirs, third) = names.take(vec![name(2)], told(6));
+        let (make, first) = names.take(vec![name(1)], async_session(5));
+        let (rename, second) = names.take(vec![name(1), name(2)], async_session(5));
+        let (theirs, third) = names.take(vec![name(2)], async_session(6));
         assert_eq!((first, second, third), (false, false, false));
         assert_eq!(names.give_back(other), [make, rename]);
-        assert!(names.take(vec![name(1)], told(5)).1);
+        assert!(names.take(vec![name(1)], async_session(5)).1);
         assert_eq!(names.give_back(make), [], "it is the other one's turn already");
         assert_eq!(names.give_back(rename), [theirs]);
     }
@@ -158,8 +159,8 @@ mod tests {
                     waits.remove(&turn);
                     names.give_back(turn)
                 } else {
-                    let told = Some(SessionId(which as u64)).filter(|_| which < 2);
-                    let (turn, first) = names.take(wanted.into_iter().map(name).collect(), told);
+                    let async_session = Some(SessionId(which as u64)).filter(|_| which < 2);
+                    let (turn, first) = names.take(wanted.into_iter().map(name).collect(), async_session);
                     waits.insert(turn);
                     if first { vec![turn] } else { Vec::new() }
                 };
@@ -169,7 +170,7 @@ mod tests {
                 }
                 let taken = |turn: &Turn| &names.turns[turn];
                 for (one, other) in has.iter().flat_map(|one| has.range(..one).map(move |other| (taken(one), taken(other)))) {
-                    let share = one.told.is_some() && one.told == other.told;
+                    let share = one.async_session.is_some() && one.async_session == other.async_session;
                     prop_assert!(share || !one.names.iter().any(|name| other.names.contains(name)), "two have one name");
                 }
             }

@@ -13,13 +13,13 @@ pub struct NameQueue {
 }
 
 impl NameQueue {
-    /// Queues for names; `told`: the session, if this is an asynchronous operation. None: it holds them already.
+    /// Queues for names; `async_session`: the session, if this is an asynchronous operation. None: it holds them already.
     pub fn take_names(
         &mut self,
         names: Vec<Name>,
-        told: Option<SessionId>,
+        async_session: Option<SessionId>,
     ) -> (Turn, Option<oneshot::Receiver<()>>) {
-        let (turn, first) = self.names.take(names, told);
+        let (turn, first) = self.names.take(names, async_session);
         let waiting = (!first).then(|| {
             let (sender, waiting) = oneshot::channel();
             self.turns.insert(turn, sender);

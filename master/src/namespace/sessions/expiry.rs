@@ -62,14 +62,14 @@ impl BackgroundJob for SessionExpiry {
                 not_before = now + ttl;
             }
             last = now;
-            namespace.tables().make_room();
+            namespace.tables().recall_surplus_leases();
             if now < not_before {
                 continue;
             }
             {
                 let mut tables = namespace.tables();
                 let before = now.saturating_sub(RECALL_WAIT);
-                tables.leases.end_untold(before, now);
+                tables.leases.end_undelivered(before, now);
                 tables.dispatch();
                 for id in tables.leases.overdue(before) {
                     tables.fence(id);

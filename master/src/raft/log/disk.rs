@@ -73,7 +73,7 @@ struct Open {
     end: u64,
     /// The last file and its start offset; None: not looked up yet.
     last: Option<(fs::File, u64)>,
-    room: Arc<DiskReserve>,
+    disk_reserve: Arc<DiskReserve>,
 }
 
 impl Open {
@@ -114,9 +114,9 @@ impl Open {
         if upto >= FILE_BYTES as u64 {
             // These bytes start a new file, which briefly has no preallocated blocks. If space is low, release the ballast for
             // it.
-            self.room.look();
+            self.disk_reserve.look();
         }
-        let held = self.room.hold(&file, upto + AHEAD_BYTES, SpaceLevel::None);
+        let held = self.disk_reserve.hold(&file, upto + AHEAD_BYTES, SpaceLevel::None);
         self.last = Some((file, begin));
         held
     }
@@ -135,11 +135,11 @@ fn closed() -> io::Error {
 }
 
 impl DiskLog {
-    /// Opens the log in a directory, which is created if missing. `room` is the disk's reserve.
+    /// Opens the log in a directory, which is created if missing. `disk_reserve` is the disk's reserve.
     ///
     /// # Errors
     /// When a file cannot be read or written, or holds damage that is not a torn last write.
-    pub fn open(dir: &Path, room: &Arc<DiskReserve>) -> io::Result<Self> {
+    pub fn open(dir: &Path, disk_reserve: &Arc<DiskReserve>) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         fs::File::open(dir.parent().unwrap_or(dir))?.sync_all()?;
         let files = log_files(dir)?;
@@ -174,7 +174,7 @@ impl DiskLog {
             )
         })?;
         let end = log.stat().open_chunk.global_end;
-        let open = Open { log, end, last: None, room: Arc::clone(room) };
+        let open = Open { log, end, last: None, disk_reserve: Arc::clone(disk_reserve) };
         Ok(Self { open: Arc::new(Mutex::new(Some(open))), committed: Arc::default() })
     }
 
@@ -349,9 +349,9 @@ mod tests {
     #[tokio::test]
     async fn the_file_that_is_written_has_blocks_ahead_of_its_end_also_after_a_new_one_began() {
         let dir = tempfile::tempdir().unwrap();
-        let room = Arc::new(DiskReserve::open(&dfs_env::Env::real(), dir.path(), 4 << 20));
+        let disk_reserve = Arc::new(DiskReserve::open(&dfs_env::Env::real(), dir.path(), 4 << 20));
         let place = dir.path().join("log");
-        let log = DiskLog::open(&place, &room).unwrap();
+        let log = DiskLog::open(&place, &disk_reserve).unwrap();
         let ahead = || {
             let file = fs::metadata(log_files(&place).unwrap().pop().unwrap()).unwrap();
             std::os::unix::fs::MetadataExt::blocks(&file) * 512 - file.len()
@@ -362,7 +362,7 @@ mod tests {
         }
         assert_eq!(log_files(&place).unwrap().len(), 2);
         log.close();
-        let log = DiskLog::open(&place, &room).unwrap();
+        let log = DiskLog::open(&place, &disk_reserve).unwrap();
         assert_eq!(indices(&log), (0..34).collect::<Vec<_>>());
     }
 

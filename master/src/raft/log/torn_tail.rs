@@ -47,12 +47,12 @@ pub(super) fn cut_torn_tail(path: &Path) -> io::Result<()> {
     {
         return Ok(());
     }
-    if let Some(behind) = find_record(&tail[1..]) {
+    if let Some(distance) = find_record(&tail[1..]) {
         return Err(invalid(format!(
             "the Raft log is damaged at byte {at} of {} ({error}) and whole entries follow at byte {}: refusing to drop \
              them; {REMEDY}",
             path.display(),
-            at + 1 + behind,
+            at + 1 + distance,
         )));
     }
     if !has_unwritten_sector(at, tail) {

@@ -32,7 +32,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// How long the log must stay unchanged before the proposals in flight count as appended.
-const QUIET: Duration = Duration::from_millis(20);
+const LOG_SETTLE_TIME: Duration = Duration::from_millis(20);
 /// How long another master may take to respond to a transfer message.
 const NOTE_TIME: Duration = Duration::from_millis(500);
 
@@ -87,8 +87,8 @@ impl Node {
     /// One line that says why it still leads, or that the lead was given up and the next leader is not known yet.
     pub async fn hand_over(&self, for_good: bool) -> Result<Option<String>, String> {
         let deadline = Instant::now() + Duration::from_millis(limits::HAND_OVER_MS);
-        let alone = timeout_at(deadline, self.changing.lock()).await;
-        let _alone = alone.map_err(|_| "the group of masters is being changed")?;
+        let guard = timeout_at(deadline, self.changing.lock()).await;
+        let _guard = guard.map_err(|_| "the group of masters is being changed")?;
         if !self.leadership().borrow().leading || self.voters().len() == 1 {
             return Ok(None);
         }
@@ -116,11 +116,11 @@ impl Node {
             if last.replace(now) == Some(now) {
                 break;
             }
-            tokio::time::sleep(QUIET).await;
+            tokio::time::sleep(LOG_SETTLE_TIME).await;
         }
         if for_good {
             stay.1 = false;
-            self.shared.elections.bar(Bar::Leaving);
+            self.shared.elections.bar(Bar::Transferring);
         }
         self.give_up_lead(to, &address).await?;
         drop(stay);

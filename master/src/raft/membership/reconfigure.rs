@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 const LEAVE_AGAIN: Duration = Duration::from_secs(2);
 
 /// How long the leader may need to learn that a responsive master is up to date.
-const HEARD_OF: Duration = Duration::from_secs(3);
+const PROGRESS_WAIT: Duration = Duration::from_secs(3);
 
 /// Why the group was not changed; one line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +71,7 @@ fn most(of: &BTreeSet<u64>, alive: &BTreeSet<u64>) -> bool {
 }
 
 /// Whether a master has nearly caught up with a log that ends at `last`.
-fn lacks_little(member: &Member, last: u64) -> bool {
+fn is_nearly_caught_up(member: &Member, last: u64) -> bool {
     member.matched > 0 && member.matched + limits::LEARNER_LAG_ENTRIES >= last
 }
 
@@ -153,7 +153,7 @@ impl Group {
     fn ready(&self, members: &[Member], last: u64) -> Option<u64> {
         let voters = self.voters();
         let mut learners = members.iter().filter(|member| !voters.contains(&member.id));
-        learners.find(|member| lacks_little(member, last)).map(|member| member.id)
+        learners.find(|member| is_nearly_caught_up(member, last)).map(|member| member.id)
     }
 }
 
@@ -216,7 +216,7 @@ impl Node {
     /// # Errors
     /// When it does not answer or cannot be taken in, or this master does not lead.
     pub async fn add_master(&self, address: &str) -> Result<(u64, bool), ChangeError> {
-        let _alone = self.changing.lock().await;
+        let _guard = self.changing.lock().await;
         self.leading()?;
         self.finish_change().await?;
         let refused = ChangeError::Refused;
@@ -235,23 +235,23 @@ impl Node {
     /// When the others would be without a majority; when this master does not lead, or no more: it hands over before it
     /// is removed.
     pub async fn remove_master(&self, id: u64) -> Result<bool, ChangeError> {
-        let alone = self.changing.lock().await;
+        let guard = self.changing.lock().await;
         self.leading()?;
         self.finish_change().await?;
         let group = self.group();
-        let until = Instant::now() + HEARD_OF;
+        let until = Instant::now() + PROGRESS_WAIT;
         let step = loop {
             let (alive, current) = self.alive(&group).await;
             match group.remove(id, &alive, &current) {
                 Ok(step) => break step,
                 // A master has just started, or this leader was just elected. The followers' progress will be known shortly.
-                Err(_) if alive != current && Instant::now() < until => sleep(HEARD_OF / 50).await,
+                Err(_) if alive != current && Instant::now() < until => sleep(PROGRESS_WAIT / 50).await,
                 Err(reason) => return Err(ChangeError::Refused(reason)),
             }
         };
         let Some(step) = step else { return Ok(false) };
         if id == self.id {
-            drop(alone);
+            drop(guard);
             return Err(self.hand_over_repeatedly(id).await);
         }
         self.carry_out(step).await?;
@@ -281,12 +281,12 @@ impl Node {
     ///
     /// # Errors
     /// When this master does not lead any more, or no majority agrees in time.
-    pub async fn tend_members(&self) -> Result<(), ChangeError> {
+    pub async fn maintain_members(&self) -> Result<(), ChangeError> {
         let group = self.group();
         if group.configs.len() == 1 && group.voters().len() == group.nodes.len() {
             return Ok(());
         }
-        let _alone = self.changing.lock().await;
+        let _guard = self.changing.lock().await;
         self.leading()?;
         self.finish_change().await?;
         let RaftStatus { members, last_log, .. } = self.status();
@@ -301,8 +301,8 @@ impl Node {
     }
 
     /// Keeps mutations accepted while a majority of the masters has free space, under a leader that has free space itself.
-    pub async fn tend_room(self: &Arc<Self>) {
-        let (group, short) = (self.group(), self.shared.room.level() != SpaceLevel::Plenty);
+    pub async fn manage_disk_space(self: &Arc<Self>) {
+        let (group, short) = (self.group(), self.shared.disk_reserve.level() != SpaceLevel::Plenty);
         let voters = group.voters();
         let asked = group.nodes.iter().filter(|(id, _)| voters.contains(id) && **id != self.id);
         let answers = join_all(asked.map(|(id, address)| self.probe(*id, address, 0))).await;
@@ -311,13 +311,13 @@ impl Node {
         let crowded = voters.len() - others - usize::from(short) <= voters.len() / 2;
         self.shared.crowded.store(crowded || (short && !roomy), Ordering::Release);
         if short && roomy && !crowded {
-            self.leave_to_one_with_room();
+            self.transfer_to_master_with_space();
         }
     }
 
     /// Transfers leadership in a separate task, because the caller is a leader job and is cancelled during the transfer.
-    fn leave_to_one_with_room(self: &Arc<Self>) {
-        if self.giving_way.swap(true, Ordering::AcqRel) {
+    fn transfer_to_master_with_space(self: &Arc<Self>) {
+        if self.yielding_leadership.swap(true, Ordering::AcqRel) {
             return;
         }
         let node = Arc::clone(self);
@@ -328,17 +328,17 @@ impl Node {
                 // Each attempt stalls the clients.
                 tokio::time::sleep(LEAVE_AGAIN).await;
             }
-            node.giving_way.store(false, Ordering::Release);
+            node.yielding_leadership.store(false, Ordering::Release);
         });
     }
 
     /// Whether this master's own disk has free space for mutations.
-    pub fn has_room(&self) -> bool {
-        self.shared.room.level() == SpaceLevel::Plenty
+    pub fn has_disk_space(&self) -> bool {
+        self.shared.disk_reserve.level() == SpaceLevel::Plenty
     }
 
     /// Discards the cached result of probing the other masters' free space.
-    pub fn forget_room(&self) {
+    pub fn invalidate_space_probe(&self) {
         self.shared.crowded.store(false, Ordering::Release);
     }
 
@@ -349,7 +349,8 @@ impl Node {
         });
         let answers: Vec<(u64, bool)> = join_all(asked).await.into_iter().flatten().collect();
         let RaftStatus { members, last_log, .. } = self.status();
-        let near = |id: u64| members.iter().any(|member| member.id == id && lacks_little(member, last_log));
+        let near =
+            |id: u64| members.iter().any(|member| member.id == id && is_nearly_caught_up(member, last_log));
         let mut alive = BTreeSet::from([self.id]);
         let mut current = alive.clone();
         for (id, joining) in answers {

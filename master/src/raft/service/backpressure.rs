@@ -73,7 +73,7 @@ impl Backlog {
 }
 
 /// Whether the backlog allows more entries, now or after a short wait.
-pub async fn has_room(shared: &ReplicaState, committed: Option<u64>) -> bool {
+pub async fn has_capacity(shared: &ReplicaState, committed: Option<u64>) -> bool {
     // Usually the backlog is below the limit even if none of it has been applied.
     if shared.backlog.bytes(None, committed) < MOST_BYTES {
         return true;
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::raft::codec::{self, AppendRow, AppendedRow, Body};
     use crate::raft::service::dispatch::dispatch;
-    use crate::raft::tests::{alone, auth};
+    use crate::raft::tests::{auth, single_master};
     use crate::raft::{Node, RaftConfig};
     use crate::storage::Storage;
     use crate::storage::raft_meta::{self, LogId, Vote};
@@ -123,10 +123,10 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_follower_with_too_much_to_apply_takes_the_heartbeat_alone() {
+    async fn a_follower_with_too_much_to_apply_accepts_only_the_heartbeat() {
         let home = tempfile::tempdir().unwrap();
         let place = Storage::Sim(SimStorage::new());
-        let settings = RaftConfig { storage: place, join: true, ..alone(home.path()) };
+        let settings = RaftConfig { storage: place, join: true, ..single_master(home.path()) };
         let node = Node::start(Env::real(), settings).await.unwrap();
         let auth = auth(1);
         let id = |index| LogId::new(CommittedLeaderId::new(1, 2), index);

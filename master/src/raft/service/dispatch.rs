@@ -25,8 +25,8 @@ fn stopped(error: impl std::fmt::Display) -> io::Error {
 }
 
 /// Refuses a write while the disk is full. The leader or the candidate retries.
-fn check_room(shared: &ReplicaState) -> io::Result<()> {
-    if shared.room.look() == SpaceLevel::None {
+fn check_disk_space(shared: &ReplicaState) -> io::Result<()> {
+    if shared.disk_reserve.look() == SpaceLevel::None {
         return Err(io::Error::new(io::ErrorKind::StorageFull, "this master's disk is full"));
     }
     Ok(())
@@ -66,7 +66,7 @@ pub async fn dispatch(
                 id: auth.id,
                 joining,
                 looks_at,
-                short: shared.room.level() != SpaceLevel::Plenty,
+                short: shared.disk_reserve.level() != SpaceLevel::Plenty,
             }))
         }
         Some(Body::Expect(row)) => {
@@ -96,12 +96,12 @@ async fn append(
     };
     let had_entries = !request.entries.is_empty();
     if had_entries {
-        check_room(shared)?;
+        check_disk_space(shared)?;
     }
     let (leader, commit, previous) = (request.vote, request.leader_commit, request.prev_log_id);
     // The log's first entries cannot be held back: there is no earlier entry to report as matched.
     let may_wait = had_entries && previous.is_some();
-    let held_back = may_wait && !backpressure::has_room(shared, commit.map(|id| id.index)).await;
+    let held_back = may_wait && !backpressure::has_capacity(shared, commit.map(|id| id.index)).await;
     if held_back {
         request.entries.clear();
     }
@@ -168,7 +168,7 @@ async fn vote(raft: &Raft, shared: &Arc<ReplicaState>, from: u64, row: VoteReque
     if !shared.joining.may_vote(last.as_ref()) {
         return Err(io::Error::other("this master is new here and does not vote before it has caught up"));
     }
-    check_room(shared)?;
+    check_disk_space(shared)?;
     if reconfigure::was_removed(&shared.applied().1, from, last.as_ref()) {
         return Ok(Body::Voted(codec::VotedRow { vote: row.vote, removed: true, ..Default::default() }));
     }

@@ -33,7 +33,7 @@ const REPLIES_MAX: usize = 256;
 /// The timeout for the next part of a checkpoint.
 const PART_TIME: Duration = Duration::from_secs(30);
 /// How soon a live leader reaches this master again after a checkpoint is installed.
-const HEARD_AGAIN: Duration = Duration::from_secs(2);
+const LEADER_CONTACT_TIME: Duration = Duration::from_secs(2);
 
 /// The service; serve it beside the master's others.
 pub struct RaftService {
@@ -157,7 +157,7 @@ fn install(
     let (answer, answered) = oneshot::channel();
     tokio::spawn(async move {
         drop(answer.send(raft.install_full_snapshot(vote, snapshot).await));
-        sleep(HEARD_AGAIN).await;
+        sleep(LEADER_CONTACT_TIME).await;
         drop(installing);
     });
     answered
@@ -188,7 +188,7 @@ impl RaftService {
     ) -> Result<checkpoint::Kept, Status> {
         let env = &self.shared.env;
         let short = || Status::resource_exhausted("this master's disk has no free space for a checkpoint");
-        if self.shared.room.look() != SpaceLevel::Plenty {
+        if self.shared.disk_reserve.look() != SpaceLevel::Plenty {
             return Err(short());
         }
         let shared = Arc::clone(&self.shared);
@@ -209,7 +209,7 @@ impl RaftService {
             part = next_part(&mut parts).await?;
         }
         // The new state store is built from it before the old one is deleted.
-        if !self.shared.room.has(2 * at) {
+        if !self.shared.disk_reserve.has(2 * at) {
             return Err(short());
         }
         let shared = Arc::clone(&self.shared);
@@ -223,7 +223,7 @@ impl RaftService {
 mod tests {
     use super::*;
     use crate::raft::codec::AppendRow;
-    use crate::raft::tests::{alone, auth, until};
+    use crate::raft::tests::{auth, single_master, until};
     use crate::raft::{Node, RaftConfig};
     use crate::storage::Storage;
     use crate::storage::checkpoint::CheckpointData;
@@ -237,7 +237,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let storage = SimStorage::new();
         let place = Storage::Sim(Arc::clone(&storage));
-        let settings = RaftConfig { storage: place, join: true, ..alone(home.path()) };
+        let settings = RaftConfig { storage: place, join: true, ..single_master(home.path()) };
         let node = Node::start(Env::real(), settings).await.unwrap();
         storage.set_sync_time(Duration::from_secs(3600));
         let open = |term| {
@@ -259,10 +259,10 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_master_wants_no_election_until_its_leader_is_heard_after_a_snapshot() {
+    async fn a_master_starts_no_election_after_a_checkpoint_until_its_leader_makes_contact() {
         let home = tempfile::tempdir().unwrap();
         let place = Storage::Sim(SimStorage::new());
-        let settings = RaftConfig { storage: place, ..alone(home.path()) };
+        let settings = RaftConfig { storage: place, ..single_master(home.path()) };
         let node = Node::start(Env::real(), settings).await.unwrap();
         let elections = &node.shared.elections;
         assert!(elections.allowed());

@@ -1,7 +1,7 @@
 //! Bit flip tests: a master either refuses a damaged file with a one-line error or rebuilds it from intact ones. It never opens
 //! data that differs from what was written.
 
-use super::{CACHE, alone, init, key, leads, register};
+use super::{CACHE, init, key, leads, register, single_master};
 use crate::error::StartError;
 use crate::raft::log::disk::DiskLog;
 use crate::raft::startup::{Opened, open_disk};
@@ -50,7 +50,7 @@ fn write_tree(files: &Files) -> tempfile::TempDir {
 /// A master's data directory with a purged log, two checkpoints and a state store, closed cleanly.
 async fn data() -> Files {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(Env::real(), alone(dir.path())).await.unwrap();
+    let node = Node::start(Env::real(), single_master(dir.path())).await.unwrap();
     leads(&node).await;
     init(&node).await;
     for part in 0..3 {
@@ -82,18 +82,18 @@ fn rows(kv: &dyn Kv) -> io::Result<Rows> {
 
 /// The contents of a data directory's log.
 #[derive(Clone, PartialEq, Debug)]
-struct Told {
+struct Detected {
     vote: Option<Vote>,
     ends: (Option<LogId>, Option<LogId>),
     entries: Vec<(LogId, StoredPayload)>,
 }
 
-fn log_of(log: &DiskLog) -> io::Result<Told> {
-    Ok(Told { vote: log.vote()?, ends: log.ends()?, entries: log.read(0, u64::MAX, usize::MAX)? })
+fn log_of(log: &DiskLog) -> io::Result<Detected> {
+    Ok(Detected { vote: log.vote()?, ends: log.ends()?, entries: log.read(0, u64::MAX, usize::MAX)? })
 }
 
 /// The state after every entry of the log.
-fn state_of(opened: &Opened, log: &Told) -> io::Result<Rows> {
+fn state_of(opened: &Opened, log: &Detected) -> io::Result<Rows> {
     let (applied, _) = opened.store.applied()?;
     let kv = MemKv::new();
     kv.apply(&write_set(rows(&*opened.store)?.into_iter().map(|(key, value)| (key, Some(value)))))?;
@@ -110,7 +110,7 @@ fn state_of(opened: &Opened, log: &Told) -> io::Result<Rows> {
 }
 
 /// Opens a directory. Returns its log and state, or the error line.
-fn open(dir: &Path) -> Result<(Told, Rows), String> {
+fn open(dir: &Path) -> Result<(Detected, Rows), String> {
     let refused = |line: String| {
         assert!(!line.is_empty() && !line.contains('\n'), "{line:?}");
         line
@@ -120,11 +120,11 @@ fn open(dir: &Path) -> Result<(Told, Rows), String> {
         Err(StartError::Usage(line) | StartError::Failed(line)) => return Err(refused(line)),
     };
     let log::LogStore::Disk(log) = &opened.log else { panic!("on disk") };
-    let told = log_of(log).and_then(|told| state_of(&opened, &told).map(|rows| (told, rows)));
+    let detected = log_of(log).and_then(|detected| state_of(&opened, &detected).map(|rows| (detected, rows)));
     opened.log.close();
     // A failed store may also fail to close.
     let _ = opened.store.close();
-    told.map_err(|error| refused(error.to_string()))
+    detected.map_err(|error| refused(error.to_string()))
 }
 
 fn flip(rng: &mut SmallRng, bytes: &mut [u8]) -> (usize, u8) {
@@ -152,13 +152,13 @@ fn pick<'f>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
+async fn a_thousand_flipped_bits_are_all_detected() {
     let files = data().await;
     let whole = write_tree(&files);
-    let (told, state) = open(whole.path()).unwrap();
-    assert!(told.entries.len() > 40 && state.len() > 120, "{} {}", told.entries.len(), state.len());
+    let (detected, state) = open(whole.path()).unwrap();
+    assert!(detected.entries.len() > 40 && state.len() > 120, "{} {}", detected.entries.len(), state.len());
     let mut rng = SmallRng::seed_from_u64(0xF11F);
-    let (mut refused, mut mended) = (BTreeMap::new(), BTreeMap::new());
+    let (mut refused, mut repaired) = (BTreeMap::new(), BTreeMap::new());
     // The log alone.
     for case in 0..500 {
         let (path, bytes) = pick(&mut rng, &files, |path| path.starts_with("log/") && path.ends_with(".wal"));
@@ -173,9 +173,9 @@ async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
         let dir = write_tree(&log);
         let found =
             DiskLog::open(&dir.path().join("log"), &Arc::new(DiskReserve::unlimited())).and_then(|log| {
-                let told = log_of(&log);
+                let detected = log_of(&log);
                 log.close();
-                told
+                detected
             });
         match found {
             Err(error) => {
@@ -183,8 +183,8 @@ async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
                 *refused.entry("log").or_insert(0) += 1;
             }
             Ok(found) => {
-                assert_eq!(found, told, "case {case}: {} {place:?}", path.display());
-                *mended.entry("log").or_insert(0) += 1;
+                assert_eq!(found, detected, "case {case}: {} {place:?}", path.display());
+                *repaired.entry("log").or_insert(0) += 1;
             }
         }
     }
@@ -202,8 +202,12 @@ async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
         assert!(verified.is_err(), "case {case}: {} {place:?}", path.display());
         *refused.entry("snapshot").or_insert(0) += 1;
         if case % 5 == 0 {
-            assert_eq!(open(dir.path()).unwrap(), (told.clone(), state.clone()), "case {case}: {place:?}");
-            *mended.entry("snapshot").or_insert(0) += 1;
+            assert_eq!(
+                open(dir.path()).unwrap(),
+                (detected.clone(), state.clone()),
+                "case {case}: {place:?}"
+            );
+            *repaired.entry("snapshot").or_insert(0) += 1;
         }
     }
     // The state store and the small files beside it. The next start rebuilds a store that failed in use.
@@ -228,10 +232,10 @@ async fn a_thousand_flipped_bits_are_noticed_and_none_is_believed() {
         }
         if let Ok(found) = found {
             assert_eq!(found.1, state, "case {case}: {name} {place:?}");
-            *mended.entry(kind).or_insert(0) += 1;
+            *repaired.entry(kind).or_insert(0) += 1;
         }
     }
-    println!("refused {refused:?}, right all the same {mended:?}");
+    println!("refused {refused:?}, right all the same {repaired:?}");
     assert_eq!(refused["snapshot"], 250);
     assert!(refused["log"] > 400, "{refused:?}");
 }

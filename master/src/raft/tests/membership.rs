@@ -31,7 +31,7 @@ async fn remove(cluster: &Cluster, id: u64) -> Result<bool, String> {
 
 async fn votes(cluster: &Cluster, id: u64) {
     for _ in 0..2_000 {
-        change(cluster, async |node| node.tend_members().await).await.unwrap();
+        change(cluster, async |node| node.maintain_members().await).await.unwrap();
         let leader = cluster.leader().await;
         let members = cluster.nodes[&leader].0.status().members;
         if members.iter().any(|member| member.id == id && member.voter) {
@@ -44,7 +44,7 @@ async fn votes(cluster: &Cluster, id: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_master_becomes_three_and_one_again_and_who_was_removed_disturbs_nobody() {
-    let mut cluster = Cluster::alone(15).await;
+    let mut cluster = Cluster::single_master(15).await;
     cluster.leader().await;
     init(&cluster.nodes[&1].0).await;
     cluster.register(1..60).await;

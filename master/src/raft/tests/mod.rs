@@ -56,7 +56,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
             opened.store,
             opened.snapshots,
             opened.joining,
-            opened.room,
+            opened.disk_reserve,
             u64::MAX,
         )
         .map_err(storage_error)?;
@@ -120,7 +120,7 @@ fn config(id: u64, peers: BTreeMap<u64, String>, storage: Storage, dir: &Path) -
     }
 }
 
-pub fn alone(dir: &Path) -> RaftConfig {
+pub fn single_master(dir: &Path) -> RaftConfig {
     config(1, BTreeMap::from([(1, "localhost:1".to_owned())]), Storage::Disk, dir)
 }
 
@@ -216,7 +216,7 @@ fn remove_state(dir: &Path) {
 async fn a_single_master_packs_commands_and_finds_everything_again_after_stop_and_kill() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("a");
-    let node = Node::start(Env::real(), alone(&dir)).await.unwrap();
+    let node = Node::start(Env::real(), single_master(&dir)).await.unwrap();
     leads(&node).await;
     node.confirm().await.unwrap();
     init(&node).await;
@@ -233,7 +233,7 @@ async fn a_single_master_packs_commands_and_finds_everything_again_after_stop_an
 
     let all: Vec<u64> = (1..501).collect();
     for dir in [&dir, &killed] {
-        let node = Node::start(Env::real(), alone(dir)).await.unwrap();
+        let node = Node::start(Env::real(), single_master(dir)).await.unwrap();
         leads(&node).await;
         assert_eq!(registered(&*node.kv()), all);
         register_all(&node, 501..502).await;
@@ -241,7 +241,7 @@ async fn a_single_master_packs_commands_and_finds_everything_again_after_stop_an
     }
     // Without the state store, from the log alone; the entry of the new leader is the only difference.
     remove_state(&killed);
-    let node = Node::start(Env::real(), alone(&killed)).await.unwrap();
+    let node = Node::start(Env::real(), single_master(&killed)).await.unwrap();
     leads(&node).await;
     let rebuilt = everything(&*node.kv());
     assert_eq!(registered(&*node.kv()).len(), 501);
@@ -252,7 +252,7 @@ async fn a_single_master_packs_commands_and_finds_everything_again_after_stop_an
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_older_one() {
     let home = tempfile::tempdir().unwrap();
-    let mut settings = alone(home.path());
+    let mut settings = single_master(home.path());
     settings.snapshot_every_entries = 20;
     let node = Node::start(Env::real(), settings.clone()).await.unwrap();
     leads(&node).await;
@@ -294,7 +294,7 @@ async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_olde
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_becomes_due_while_another_is_written_follows_it() {
     let home = tempfile::tempdir().unwrap();
-    let settings = RaftConfig { snapshot_every_entries: 1, ..alone(home.path()) };
+    let settings = RaftConfig { snapshot_every_entries: 1, ..single_master(home.path()) };
     let node = Node::start(Env::real(), settings).await.unwrap();
     leads(&node).await;
     init(&node).await;
@@ -312,7 +312,7 @@ async fn a_snapshot_that_becomes_due_while_another_is_written_follows_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_torn_log_tail_loses_nothing_acknowledged_and_damage_in_the_middle_is_refused() {
     let home = tempfile::tempdir().unwrap();
-    let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     leads(&node).await;
     init(&node).await;
     register_all(&node, 1..21).await;
@@ -322,7 +322,7 @@ async fn a_torn_log_tail_loses_nothing_acknowledged_and_damage_in_the_middle_is_
     let whole = fs::read(&file).unwrap();
     // A record of which only the beginning was written.
     fs::write(&file, [whole.as_slice(), &whole[whole.len() / 2..whole.len() / 2 + 3]].concat()).unwrap();
-    let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     leads(&node).await;
     assert_eq!(registered(&*node.kv()).len(), 20);
     node.shutdown().await;
@@ -335,7 +335,7 @@ async fn a_torn_log_tail_loses_nothing_acknowledged_and_damage_in_the_middle_is_
     for later in files.iter().filter(|path| path.extension().is_some_and(|e| e == "wal") && **path > file) {
         fs::remove_file(later).unwrap();
     }
-    let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     leads(&node).await;
     assert_eq!(registered(&*node.kv()).len(), 20);
     register_all(&node, 21..26).await;
@@ -344,7 +344,7 @@ async fn a_torn_log_tail_loses_nothing_acknowledged_and_damage_in_the_middle_is_
     let mut bytes = whole.clone();
     bytes[whole.len() / 2] ^= 4;
     fs::write(&file, bytes).unwrap();
-    match Node::start(Env::real(), alone(home.path())).await.err() {
+    match Node::start(Env::real(), single_master(home.path())).await.err() {
         Some(StartError::Failed(line)) => assert!(line.contains("damaged") && !line.contains('\n'), "{line}"),
         other => panic!("{other:?}"),
     }
@@ -353,20 +353,20 @@ async fn a_torn_log_tail_loses_nothing_acknowledged_and_damage_in_the_middle_is_
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_settings_and_foreign_directories_are_refused_in_one_line() {
     let home = tempfile::tempdir().unwrap();
-    let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
-    let busy = Node::start(Env::real(), alone(home.path())).await.err();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
+    let busy = Node::start(Env::real(), single_master(home.path())).await.err();
     assert!(matches!(busy, Some(StartError::Failed(line)) if line.contains("another process")));
     node.shutdown().await;
-    let mut other = alone(home.path());
+    let mut other = single_master(home.path());
     other.key = ClusterKey::new(b"fedcba9876543210").unwrap();
     other.cluster_id = other.key.cluster_id();
     assert!(
         matches!(Node::start(Env::real(), other).await.err(), Some(StartError::Usage(line)) if line.contains("cluster"))
     );
-    let mut nobody = alone(home.path());
+    let mut nobody = single_master(home.path());
     nobody.id = 2;
     assert!(matches!(Node::start(Env::real(), nobody).await.err(), Some(StartError::Usage(_))));
-    let mut hasty = alone(home.path());
+    let mut hasty = single_master(home.path());
     hasty.election = (Duration::from_millis(50), Duration::from_millis(90));
     assert!(matches!(Node::start(Env::real(), hasty).await.err(), Some(StartError::Usage(_))));
 }
@@ -375,7 +375,7 @@ async fn wrong_settings_and_foreign_directories_are_refused_in_one_line() {
 async fn a_master_whose_disk_does_not_sync_stops_by_itself() {
     let home = tempfile::tempdir().unwrap();
     let storage = SimStorage::new();
-    let settings = RaftConfig { storage: Storage::Sim(Arc::clone(&storage)), ..alone(home.path()) };
+    let settings = RaftConfig { storage: Storage::Sim(Arc::clone(&storage)), ..single_master(home.path()) };
     let node = Node::start(Env::real(), settings.clone()).await.unwrap();
     leads(&node).await;
     init(&node).await;
@@ -397,7 +397,7 @@ async fn a_master_whose_disk_does_not_sync_stops_by_itself() {
 async fn a_disk_that_stalls_for_a_while_is_waited_for() {
     let home = tempfile::tempdir().unwrap();
     let storage = SimStorage::new();
-    let settings = RaftConfig { storage: Storage::Sim(Arc::clone(&storage)), ..alone(home.path()) };
+    let settings = RaftConfig { storage: Storage::Sim(Arc::clone(&storage)), ..single_master(home.path()) };
     let node = Node::start(Env::real(), settings).await.unwrap();
     leads(&node).await;
     init(&node).await;
@@ -435,7 +435,7 @@ fn break_syncs(dir: &Path) -> std::os::fd::OwnedFd {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_master_never_goes_on_after_a_failed_fdatasync_of_its_log() {
     let home = tempfile::tempdir().unwrap();
-    let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     leads(&node).await;
     init(&node).await;
     register_all(&node, 1..4).await;
@@ -447,7 +447,7 @@ async fn a_master_never_goes_on_after_a_failed_fdatasync_of_its_log() {
     assert!(matches!(node.confirm().await, Err(NotLeader { .. })));
     node.shutdown().await;
     // The master restarts from what is on the disk.
-    let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     leads(&node).await;
     assert_eq!(registered(&*node.kv()), [1, 2, 3]);
     register_all(&node, 6..7).await;
@@ -462,7 +462,7 @@ pub struct Cluster {
     snapshot_every: u64,
     /// Simulated storage of each; empty: on disk.
     storage: BTreeMap<u64, Arc<SimStorage>>,
-    /// The first is alone, the others are to be added.
+    /// The first forms a group of one, and the others are to be added.
     joins: bool,
 }
 
@@ -476,7 +476,7 @@ impl Cluster {
     }
 
     /// A group of one; 2 and 3 may be started and added.
-    pub async fn alone(snapshot_every: u64) -> Self {
+    pub async fn single_master(snapshot_every: u64) -> Self {
         let mut cluster = Self::new(snapshot_every, false).await;
         cluster.joins = true;
         cluster.up(1).await;
@@ -723,7 +723,7 @@ async fn a_master_whose_state_and_snapshots_are_all_damaged_gets_everything_from
 #[tokio::test(flavor = "multi_thread")]
 async fn a_master_whose_snapshots_do_not_reach_its_log_makes_one_at_its_start() {
     let home = tempfile::tempdir().unwrap();
-    let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     leads(&node).await;
     init(&node).await;
     let snapshots = Checkpoints::open(home.path().join("snapshots")).unwrap();
@@ -749,7 +749,7 @@ async fn a_master_whose_snapshots_do_not_reach_its_log_makes_one_at_its_start() 
         fs::remove_file(entry.unwrap().path()).unwrap();
     }
     fs::write(path, bytes).unwrap();
-    let node = Node::start(Env::real(), alone(home.path())).await.unwrap();
+    let node = Node::start(Env::real(), single_master(home.path())).await.unwrap();
     assert!(newest() >= Some(purged), "{:?} and a log from {purged} on", newest());
     node.shutdown().await;
 }

@@ -21,7 +21,7 @@ use tonic::Status;
 const MESSAGE: &str = "raft message";
 const PART: &str = "raft snapshot part";
 
-/// The sender's range of feature levels. It follows the [`Envelope`] in the same bytes, so the proof covers it and a master that
+/// The sender's range of feature levels. It follows the [`Envelope`] in the same bytes, so the MAC covers it and a master that
 /// supports level 1 only skips it as unknown fields. Such a master sends none, which reads as 1 to 1.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct Levels {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn masters_of_different_histories_do_not_hear_each_other() {
+    fn masters_of_different_histories_reject_each_other() {
         let dir = tempfile::tempdir().unwrap();
         drop(identity::claim(dir.path(), "c", 2, false).unwrap());
         let of = |id, group| Auth { group: Arc::new(group), ..auth(id, b"0123456789abcdef") };
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_master_of_the_cluster_is_heard() {
+    fn only_a_master_of_the_cluster_is_accepted() {
         let (one, two) = (auth(1, b"0123456789abcdef"), auth(2, b"0123456789abcdef"));
         let message = one.seal(2, 7, Body::Probe(ProbeRow::default()));
         let envelope = two.open(message.clone()).unwrap();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_without_levels_is_heard_only_until_the_level_is_raised() {
+    fn a_master_without_levels_is_accepted_only_until_the_level_is_raised() {
         let (one, two) = (auth(1, b"0123456789abcdef"), auth(2, b"0123456789abcdef"));
         let probe = || Body::Probe(ProbeRow::default());
         let envelope = Envelope { from: 3, to: 1, call: 7, group: 0, body: Some(probe()) };

@@ -58,7 +58,7 @@ pub fn transfer_time(bytes: u64) -> Duration {
 
 /// Which of the two connections to a master a call uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub enum ConnectionKind {
     Control,
     /// Large appends.
     Bulk,
@@ -78,9 +78,9 @@ pub struct Network {
 struct Connections {
     env: Env,
     auth: Auth,
-    links: Mutex<BTreeMap<(u64, String, Lane), mpsc::Sender<Call>>>,
+    links: Mutex<BTreeMap<(u64, String, ConnectionKind), mpsc::Sender<Call>>>,
     /// When each master last responded, or was first called.
-    heard: Mutex<BTreeMap<u64, Instant>>,
+    last_contact: Mutex<BTreeMap<u64, Instant>>,
     elections: Arc<Elections>,
     joining: Arc<Joining>,
     rollback: Arc<RollbackCheck>,
@@ -110,7 +110,7 @@ impl Network {
             env: node.env.clone(),
             auth,
             links: Mutex::default(),
-            heard: Mutex::default(),
+            last_contact: Mutex::default(),
             elections: Arc::clone(&node.elections),
             joining: Arc::clone(&node.joining),
             rollback: Arc::clone(&node.rollback),
@@ -148,13 +148,13 @@ impl Network {
 
     /// Whether a master has not responded to calls for a while. A leader calls all masters continuously.
     pub fn is_silent(&self, id: u64) -> bool {
-        let heard = self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.get(&id).is_some_and(|heard| heard.elapsed() > SILENCE)
+        let last_contact = self.shared.last_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        last_contact.get(&id).is_some_and(|last_contact| last_contact.elapsed() > SILENCE)
     }
 
-    fn heard(&self, id: u64, answered: bool) {
-        let mut heard = self.shared.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = heard.entry(id).or_insert_with(Instant::now);
+    fn record_contact(&self, id: u64, answered: bool) {
+        let mut last_contact = self.shared.last_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = last_contact.entry(id).or_insert_with(Instant::now);
         if answered {
             *last = Instant::now();
         }
@@ -175,12 +175,12 @@ impl Network {
         self.shared.links.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    fn link(&self, id: u64, address: &str, lane: Lane) -> mpsc::Sender<Call> {
+    fn link(&self, id: u64, address: &str, connection_kind: ConnectionKind) -> mpsc::Sender<Call> {
         let mut links = self.shared.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let link = links.entry((id, address.to_owned(), lane)).or_insert_with(|| {
+        let link = links.entry((id, address.to_owned(), connection_kind)).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(CALLS_MAX);
             let (env, auth) = (self.shared.env.clone(), self.shared.auth.clone());
-            tokio::spawn(run_link(env, auth, id, address.to_owned(), lane, receiver));
+            tokio::spawn(run_link(env, auth, id, address.to_owned(), connection_kind, receiver));
             sender
         });
         link.clone()
@@ -206,7 +206,7 @@ impl Peer {
         &self.network.shared.marks
     }
 
-    /// Refuses to act as a leader or a candidate while this master's data directory is in doubt (`membership/rollback.rs`).
+    /// Refuses to act as a leader or a candidate while this master's data directory may have been rolled back (`membership/rollback.rs`).
     ///
     /// # Errors
     /// When it is.
@@ -224,16 +224,21 @@ impl Peer {
     /// # Errors
     /// When it cannot be reached, does not answer in time or refuses.
     pub async fn call(&self, body: Body, bound: Duration) -> io::Result<Body> {
-        self.call_on(Lane::Control, body, bound).await
+        self.call_on(ConnectionKind::Control, body, bound).await
     }
 
     /// [`Self::call`] on a given connection.
     ///
     /// # Errors
     /// As for [`Self::call`].
-    pub async fn call_on(&self, lane: Lane, body: Body, bound: Duration) -> io::Result<Body> {
+    pub async fn call_on(
+        &self,
+        connection_kind: ConnectionKind,
+        body: Body,
+        bound: Duration,
+    ) -> io::Result<Body> {
         let (reply, answer) = oneshot::channel();
-        let link = self.network.link(self.id, &self.address, lane);
+        let link = self.network.link(self.id, &self.address, connection_kind);
         let full = |_| unreachable(io::Error::other(format!("too many calls wait for master {}", self.id)));
         link.try_send(Call { body, reply }).map_err(full)?;
         let result = match timeout(bound, answer).await {
@@ -242,7 +247,7 @@ impl Peer {
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {bound:?}"))),
         };
         let joining = |error: &io::Error| [NOT_ADMITTED, LOG_MISSING].contains(&error.to_string().as_str());
-        self.network.heard(self.id, result.as_ref().err().is_none_or(joining));
+        self.network.record_contact(self.id, result.as_ref().err().is_none_or(joining));
         result
     }
 
@@ -325,11 +330,11 @@ async fn transfer<T>(
 async fn open_stream(
     env: &Env,
     address: &str,
-    lane: Lane,
+    connection_kind: ConnectionKind,
 ) -> io::Result<(mpsc::Sender<v1::RaftMessage>, Streaming<v1::RaftMessage>, Channel)> {
-    let queued = match lane {
-        Lane::Control => Duration::ZERO,
-        Lane::Bulk => transfer_time(limits::MESSAGE_MAX as u64),
+    let queued = match connection_kind {
+        ConnectionKind::Control => Duration::ZERO,
+        ConnectionKind::Bulk => transfer_time(limits::MESSAGE_MAX as u64),
     };
     let channel = rpc::connect_queued(env, address, Tuning::default(), queued).await?;
     let mut client = RaftClient::new(channel.clone())
@@ -352,33 +357,33 @@ async fn run_link(
     auth: Auth,
     to: u64,
     address: String,
-    lane: Lane,
+    connection_kind: ConnectionKind,
     mut calls: mpsc::Receiver<Call>,
 ) {
     // Each cause is logged once, until a call gets a response.
-    let mut told = String::new();
+    let mut last_logged = String::new();
     while let Some(first) = calls.recv().await {
-        match open_stream(&env, &address, lane).await {
+        match open_stream(&env, &address, connection_kind).await {
             Ok((sender, replies, _channel)) => {
                 let mut answered = false;
                 let served =
                     serve_stream(&auth, to, &sender, replies, first, &mut calls, &mut answered).await;
                 if answered {
-                    told.clear();
+                    last_logged.clear();
                 }
                 if let Err(error) = served {
                     let text = error.to_string();
-                    if text != told {
+                    if text != last_logged {
                         tracing::info!(master = to, %address, error = text, "lost the connection to a master");
-                        told = text;
+                        last_logged = text;
                     }
                 }
             }
             Err(error) => {
                 let text = error.to_string();
-                if text != told {
+                if text != last_logged {
                     tracing::info!(master = to, error = text, "cannot reach a master");
-                    told = text;
+                    last_logged = text;
                 }
                 let mut waiting = Some(first);
                 while let Some(call) = waiting {
@@ -403,14 +408,14 @@ async fn serve_stream(
 ) -> io::Result<()> {
     // Dropping this on return fails all pending calls.
     let mut waiting: BTreeMap<u64, oneshot::Sender<io::Result<Body>>> = BTreeMap::new();
-    let (mut number, mut next, mut heard) = (0, Some(first), Instant::now());
+    let (mut number, mut next, mut last_contact) = (0, Some(first), Instant::now());
     // The transfer time allowed for the messages sent since the stream was last idle.
     let mut in_transit = Duration::ZERO;
     loop {
         if let Some(call) = next.take() {
             number += 1;
             if waiting.is_empty() {
-                (heard, in_transit) = (Instant::now(), Duration::ZERO);
+                (last_contact, in_transit) = (Instant::now(), Duration::ZERO);
             }
             if waiting.len() >= CALLS_MAX {
                 // Read barriers go on at the speed of the nearest majority. They must not end the stream to a distant follower.
@@ -428,7 +433,7 @@ async fn serve_stream(
         tokio::select! {
             reply = replies.message() => match reply {
                 Ok(Some(message)) => {
-                    heard = Instant::now();
+                    last_contact = Instant::now();
                     *answered = true;
                     let envelope = auth.open(message).map_err(|status| io::Error::other(status.message().to_owned()))?;
                     if let Some(reply) = waiting.remove(&envelope.call) {
@@ -443,7 +448,7 @@ async fn serve_stream(
                 Some(call) => next = Some(call).filter(|call| !call.reply.is_closed()),
                 None => return Ok(()),
             },
-            () = sleep_until(heard + SILENCE + in_transit), if !waiting.is_empty() => return Err(io::Error::other("no answer")),
+            () = sleep_until(last_contact + SILENCE + in_transit), if !waiting.is_empty() => return Err(io::Error::other("no answer")),
         }
     }
 }

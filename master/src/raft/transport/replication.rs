@@ -8,7 +8,7 @@
 //! answer to an earlier request.
 
 use super::log_position;
-use super::network::{Lane, Peer, SILENCE, is_refusal, transfer_time};
+use super::network::{ConnectionKind, Peer, SILENCE, is_refusal, transfer_time};
 use crate::raft::codec::{self, AppendRow, Body};
 use crate::raft::voter::high_water_marks::Mark;
 use crate::raft::voter::joining::LOG_MISSING;
@@ -210,9 +210,9 @@ async fn send(peer: &Peer, mut row: AppendRow) -> io::Result<Outcome> {
     row.mark = peer.marks().row(peer.id());
     let leader = codec::vote(row.vote.as_ref())?;
     let (commit, last, bytes) = (raft_meta::log_id(row.commit.as_ref()), last_of(&row), bytes_of(&row));
-    let lane = if bytes > BULK_BYTES { Lane::Bulk } else { Lane::Control };
+    let connection_kind = if bytes > BULK_BYTES { ConnectionKind::Bulk } else { ConnectionKind::Control };
     let bound = 2 * SILENCE + transfer_time(bytes as u64);
-    let Body::Appended(answer) = peer.call_on(lane, Body::Append(row), bound).await? else {
+    let Body::Appended(answer) = peer.call_on(connection_kind, Body::Append(row), bound).await? else {
         return Err(files::invalid("an unexpected answer to an append"));
     };
     let matched = match answer.higher {

@@ -11,9 +11,9 @@ pub enum Bar {
     /// The others say that it was removed from the group.
     Removed = 2,
     /// It has transferred leadership and is stopping.
-    Leaving = 4,
+    Transferring = 4,
     /// Its disk is full.
-    NoRoom = 8,
+    DiskFull = 8,
     /// It has just started: it asks the others whether its directory is an older copy, or waits for their leader (`membership/rollback.rs`).
     Starting = 16,
 }

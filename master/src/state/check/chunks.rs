@@ -78,10 +78,10 @@ fn check_prepared(found: &Found, violations: &mut Violations) {
 }
 
 /// Checks that no chunk's replication factor is below that of a file that uses it, unless the file has a pending change.
-pub fn check_wishes(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
-    for ino in &found.reviews {
+pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
+    for ino in &found.pending_changes {
         let file = found.inodes.get(ino).is_some_and(Inode::is_file);
-        violations.unless(file, Subject::Row(keys::review(InodeNo(*ino))), || {
+        violations.unless(file, Subject::Row(keys::replication_change(InodeNo(*ino))), || {
             format!("inode {ino}, which is no file, is noted for its replicas")
         });
     }
@@ -94,21 +94,21 @@ pub fn check_wishes(found: &Found, cluster: &ClusterRow, violations: &mut Violat
             format!("chunk {chunk} is to have {} replicas", state.wanted_replicas)
         });
     }
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     for ((ino, _), slice) in &found.slices {
         let (Some(inode), Some(chunk)) = (found.inodes.get(ino), found.chunks.get(&slice.chunk)) else {
             continue;
         };
-        let (wish, wanted) = (replication_factor::of(cluster, &inode.attr), chunk.wanted_replicas);
-        if wish > wanted
+        let (factor, wanted) = (replication_factor::of(cluster, &inode.attr), chunk.wanted_replicas);
+        if factor > wanted
             && inode.is_file()
-            && !found.reviews.contains(ino)
-            && told.insert((*ino, slice.chunk))
+            && !found.pending_changes.contains(ino)
+            && reported.insert((*ino, slice.chunk))
         {
             violations.push(
                 Subject::Wish(*ino),
                 format!(
-                    "chunk {} is to have {wanted} replicas, inode {ino}, which uses it, wants {wish}",
+                    "chunk {} is to have {wanted} replicas, inode {ino}, which uses it, wants {factor}",
                     slice.chunk
                 ),
             );

@@ -9,7 +9,7 @@ use super::dedup::ended_sessions::second_of;
 use super::keys::{self, tag};
 use super::kv::Kv;
 use super::ops::namespace::orphan::Orphan;
-use super::read::version_of_review;
+use super::read::pending_change_version;
 use super::retention;
 use super::rows::{Inode, corrupt, decode, number};
 use dfs_proto::v1::{self, ChunkState, DentryRow, ExtentRow, NodeRow, SessionRow, SliceRow};
@@ -70,7 +70,7 @@ impl Check {
         check_counters(&found, cluster, &mut violations);
         let counts = namespace::check(&found, cluster, &mut violations);
         let mapped = chunks::check(&found, &mut violations);
-        chunks::check_wishes(&found, cluster, &mut violations);
+        chunks::check_replication_factors(&found, cluster, &mut violations);
         check_sessions(&found, &mut violations);
         let faults = faults::of(&found, cluster, &counts, &mapped, violations.subjects);
         Findings { problems: violations.texts, faults, mended: cluster.mended }
@@ -142,7 +142,7 @@ struct Found {
     /// Chunk numbers that are reserved for rewrites.
     reserved: BTreeSet<u64>,
     /// Files with a pending replication change.
-    reviews: BTreeSet<u64>,
+    pending_changes: BTreeSet<u64>,
     /// Prepared commits, by chunk and inode.
     prepared: BTreeSet<(u64, u64)>,
 }
@@ -209,9 +209,9 @@ impl Found {
             Some(tag::ENDED_AT) => {
                 self.ended_at.insert((at(0)?, at(1)?));
             }
-            Some(tag::REVIEW) => {
-                version_of_review(key, value)?;
-                self.reviews.insert(at(0)?);
+            Some(tag::REPLICATION_CHANGE) => {
+                pending_change_version(key, value)?;
+                self.pending_changes.insert(at(0)?);
             }
             Some(tag::RESERVED) => {
                 self.reserved.insert(at(0)?);

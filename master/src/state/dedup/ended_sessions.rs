@@ -38,7 +38,7 @@ pub fn known(state: &ApplyContext<'_>, earlier: &[v1::EarlierSession], seq: u64)
             continue;
         }
         let row: Option<v1::EndedRow> = state.tx.row(&keys::ended(session))?;
-        match row.filter(|row| tells(row, before, seq)) {
+        match row.filter(|row| determines_outcome(row, before, seq)) {
             Some(_) => {
                 if let Some(answer) = state.tx.row(&keys::answer(session, seq))? {
                     return Ok(Known::Answered(Box::new(answer)));
@@ -52,7 +52,7 @@ pub fn known(state: &ApplyContext<'_>, earlier: &[v1::EarlierSession], seq: u64)
 
 /// Whether the record of an ended session determines the outcome of mutation `seq`.
 #[must_use]
-pub fn tells(row: &v1::EndedRow, before: &v1::EarlierSession, seq: u64) -> bool {
+pub fn determines_outcome(row: &v1::EndedRow, before: &v1::EarlierSession, seq: u64) -> bool {
     row.nonce == before.nonce && row.lowest_unanswered <= seq
 }
 

@@ -3,7 +3,7 @@
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::dedup::ended_sessions;
 use crate::state::keys;
-use crate::state::lease_hints::{HintBuckets, NEIGHBOURS, bucket_of};
+use crate::state::lease_hints::{HintBuckets, INODES_PER_BUCKET, bucket_of};
 use crate::state::rows::{Inode, OpResult, number, refused};
 use bytes::Bytes;
 use dfs_proto::attr::GENERATION;
@@ -127,8 +127,8 @@ pub fn note_leases(s: &mut ApplyContext<'_>, op: &v1::NoteLeases) -> OpResult<Bo
 pub fn buckets_of(ranges: &[InoRange]) -> HintBuckets {
     let mut buckets = HintBuckets::default();
     for range in ranges {
-        for neighbours in range.from / NEIGHBOURS..range.to.div_ceil(NEIGHBOURS) {
-            buckets.add(bucket_of(InodeNo(neighbours * NEIGHBOURS)));
+        for block in range.from / INODES_PER_BUCKET..range.to.div_ceil(INODES_PER_BUCKET) {
+            buckets.add(bucket_of(InodeNo(block * INODES_PER_BUCKET)));
         }
     }
     buckets
@@ -145,10 +145,10 @@ pub fn reserve_inos(
     };
     let buckets = u64::from(op.buckets.clamp(1, RESERVED_BUCKETS_MAX));
     // Reserve whole buckets, so that no other session gets a number in them.
-    let from = s.cluster.next_ino.next_multiple_of(NEIGHBOURS);
-    let range = InoRange { from, to: from + buckets * NEIGHBOURS };
+    let from = s.cluster.next_ino.next_multiple_of(INODES_PER_BUCKET);
+    let range = InoRange { from, to: from + buckets * INODES_PER_BUCKET };
     s.cluster.next_ino = range.to;
-    for first in (range.from..range.to).step_by(usize::try_from(NEIGHBOURS).unwrap_or(usize::MAX)) {
+    for first in (range.from..range.to).step_by(usize::try_from(INODES_PER_BUCKET).unwrap_or(usize::MAX)) {
         for kind in [LeaseKind::LeaseRead, LeaseKind::LeaseWrite] {
             s.tx.put(keys::leased(by.session, kind as u64, bucket_of(InodeNo(first))), Vec::new());
         }

@@ -58,9 +58,12 @@ fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpR
         Some((key, value)) => number(&key, 1)? + decode::<ExtentRow>(&key, &value)?.length,
         None => 0,
     };
-    let behind = keys::extents(id, ByteOffset(row.extent.saturating_add(1)), ByteOffset(u64::MAX));
-    let behind = s.tx.collect(&behind, 1, |key, _| number(key, 1))?.first().copied();
-    if before > row.extent || behind.is_some_and(|behind| behind < end) || end > chunk.committed {
+    let next_extent = keys::extents(id, ByteOffset(row.extent.saturating_add(1)), ByteOffset(u64::MAX));
+    let next_extent = s.tx.collect(&next_extent, 1, |key, _| number(key, 1))?.first().copied();
+    if before > row.extent
+        || next_extent.is_some_and(|next_extent| next_extent < end)
+        || end > chunk.committed
+    {
         return Ok(None);
     }
     let more = length - old.map_or(0, |old| old.length);
@@ -143,7 +146,7 @@ pub fn chunk(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<Line> {
     chunk.chunk = id.get();
     // The cluster's counter stays: it sums the extents, not the chunks' counts.
     chunk.live = live(s, id)?;
-    replication_factor::set_right(s, &mut chunk);
+    replication_factor::clamp_factor(s, &mut chunk);
     let mut rows: Vec<Vec<u8>> = chunk.nodes.iter().map(|node| keys::replica(NodeId(*node), id)).collect();
     if chunk.phase() != Phase::Sealed {
         rows.push(keys::unsealed(SessionId(chunk.session), id));

@@ -28,7 +28,7 @@ pub use namespace::touched;
 type Line = Option<String>;
 
 /// Applies the command; see `Mend` in meta.proto.
-pub fn mend(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
+pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
     if op.faults.len() > MEND_FAULTS_MAX {
         return refused(ErrorCode::ErrorInvalid, "too many faults in one command");
     }
@@ -48,7 +48,7 @@ pub fn mend(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
             What::Nameless(op) => namespace::nameless(s, op)?,
             What::Counters(op) => counters(s, *op),
             What::Numbers(_) => numbers(s)?,
-            What::Wish(ino) => wish(s, InodeNo(*ino))?,
+            What::Wish(ino) => schedule_replication_change(s, InodeNo(*ino))?,
         });
     }
     s.cluster.mended += 1;
@@ -125,7 +125,7 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             let stays = s.tx.find_inode(InodeNo(ino))?.is_some();
             (stays, format!("orphan {ino}, which does not exist, is forgotten"))
         }
-        Some(tag::REVIEW) => {
+        Some(tag::REPLICATION_CHANGE) => {
             let ino = at(0)?;
             let stays = s.tx.find_inode(InodeNo(ino))?.is_some_and(|inode| inode.is_file());
             (stays, format!("inode {ino}, which is no file, is not noted for its replicas any more"))
@@ -200,7 +200,7 @@ fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
 }
 
 /// Records a pending replication change for a file whose factor exceeds that of one of its chunks. The leader completes it.
-fn wish(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<Line> {
+fn schedule_replication_change(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<Line> {
     let Some(inode) = s.tx.find_inode(ino)?.filter(Inode::is_file) else { return Ok(None) };
     if replication_factor::is_noted(s, ino)? || !replication_factor::lacks(s, &inode)? {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! Tests of asynchronous metadata operations: reserved inode numbers, preconditions and client timestamps.
 
 use super::*;
-use crate::state::lease_hints::{NEIGHBOURS, bucket_of};
+use crate::state::lease_hints::{INODES_PER_BUCKET, bucket_of};
 
 impl World {
     fn reserve(&self, buckets: u32) -> v1::InoRange {
@@ -29,8 +29,8 @@ fn numbers_are_given_in_their_order_by_the_session_that_has_them() {
     let mut w = World::new();
     let (first, second) = (w.reserve(1), w.reserve(2));
     assert_eq!(
-        (first.from % NEIGHBOURS, first.to - first.from, second.to - second.from),
-        (0, NEIGHBOURS, 2 * NEIGHBOURS)
+        (first.from % INODES_PER_BUCKET, first.to - first.from, second.to - second.from),
+        (0, INODES_PER_BUCKET, 2 * INODES_PER_BUCKET)
     );
     let try_one =
         |w: &World, name: &str, ino: u64| body(w.run(w.made(name, ino))).map(attr_of).map(|attr| attr.ino);
@@ -91,7 +91,7 @@ fn where_leases_were_is_forgotten_unless_the_session_may_make_inodes_there() {
 }
 
 #[test]
-fn what_has_changed_meanwhile_is_left_alone() {
+fn an_entry_that_changed_meanwhile_is_not_modified() {
     let w = World::new();
     let [a, b] = ["a", "b"].map(|name| w.make(&root(), ROOT, name, Kind::File, 0o644).unwrap().ino);
     let range = w.reserve(1);
@@ -124,13 +124,13 @@ fn what_has_changed_meanwhile_is_left_alone() {
 }
 
 #[test]
-fn it_was_done_when_the_program_was_told_but_never_in_the_future() {
+fn an_operation_has_the_time_of_its_acknowledgement_but_never_a_future_one() {
     let w = World::new();
     let range = w.reserve(1);
-    let told = w.made("a", range.from);
-    let time = told.behind.unwrap().made;
+    let acknowledged = w.made("a", range.from);
+    let time = acknowledged.behind.unwrap().made;
     w.clock.set(w.clock.get() + 50);
-    let attr = attr_of(body(w.run(v1::Command { now: Some(w.now()), ..told })).unwrap());
+    let attr = attr_of(body(w.run(v1::Command { now: Some(w.now()), ..acknowledged })).unwrap());
     assert_eq!((attr.ctime, attr.btime, w.attr(ROOT).unwrap().mtime), (time, time, time));
     let mut early = w.made("b", range.from + 1);
     early.behind.as_mut().unwrap().made = Some(Timestamp { seconds: i64::MAX, nanos: 0 });

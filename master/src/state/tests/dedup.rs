@@ -151,8 +151,10 @@ fn who_does_not_know_an_ended_session_is_not_answered_for_it() {
     let early = v1::Command { seq: done.seq - 1, lowest_unanswered: 0, ..w.again(&done, &[before]) };
     assert_eq!(code(body(w.run(early))), ErrorCode::ErrorIo);
     let stranger = v1::EarlierSession { nonce: 8, ..before };
-    let unheard_of = v1::EarlierSession { session: 99, ..before };
-    for earlier in [vec![stranger], vec![unheard_of], vec![before, stranger], vec![unheard_of, before]] {
+    let unknown_session = v1::EarlierSession { session: 99, ..before };
+    for earlier in
+        [vec![stranger], vec![unknown_session], vec![before, stranger], vec![unknown_session, before]]
+    {
         let other = w.again(&create(&w, "b"), &earlier);
         assert_eq!(code(body(w.run(other.clone()))), ErrorCode::ErrorIo);
         assert_eq!(code(body(w.run(other))), ErrorCode::ErrorIo, "for good");

@@ -63,7 +63,10 @@ fn open_asks_for_the_bits_of_owner_group_and_others() {
         ErrorCode::ErrorAccess,
         "the owner is the owner only"
     );
-    assert!(open(&user(5), true, true, false).is_ok(), "he may have made it so, and be writing");
+    assert!(
+        open(&user(5), true, true, false).is_ok(),
+        "the owner may have set this mode and still be writing"
+    );
     let dir = v1::Open { ino: ROOT, write: true, ..Default::default() };
     assert_eq!(check_open(&w.kv, &root(), &dir).unwrap().unwrap_err().code, ErrorCode::ErrorIsDir);
 }
@@ -238,7 +241,7 @@ fn times_follow_utimensat() {
 }
 
 #[test]
-fn a_read_that_is_told_late_leaves_alone_what_was_set_since() {
+fn a_late_access_time_update_keeps_a_time_set_since() {
     let (w, _, file) = world();
     let read = |atime, found| {
         let items = vec![v1::TouchItem { ino: file.ino, atime, found }];

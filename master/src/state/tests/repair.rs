@@ -116,7 +116,7 @@ impl World {
         check.findings()
     }
 
-    fn mend(&self, mended: u64, faults: &[v1::Fault]) -> FsResult<Vec<String>> {
+    fn repair_faults(&self, mended: u64, faults: &[v1::Fault]) -> FsResult<Vec<String>> {
         let op = v1::Mend { mended, faults: faults.to_vec() };
         self.system(system::Op::Mend(op)).map(|body| match body {
             system_answer::Body::Mended(mended) => mended.lines,
@@ -131,14 +131,14 @@ impl World {
             let Findings { faults, mut mended, .. } = self.findings();
             let before = lines.len();
             for faults in faults.chunks(MEND_FAULTS_MAX) {
-                lines.extend(self.mend(mended, faults).unwrap());
+                lines.extend(self.repair_faults(mended, faults).unwrap());
                 mended += 1;
             }
             if lines.len() == before {
                 return lines;
             }
         }
-        panic!("still not mended: {:?}", self.findings());
+        panic!("still not repaired: {:?}", self.findings());
     }
 
     /// Asserts that the check finds the damage, and that repair reports one line for each fault and leaves none.
@@ -155,7 +155,7 @@ impl World {
 }
 
 #[test]
-fn what_is_well_is_left_alone() {
+fn intact_rows_are_not_modified() {
     let s = sample();
     let findings = s.w.findings();
     assert_eq!((findings.problems, findings.faults), (vec![], vec![]));
@@ -181,7 +181,7 @@ fn what_is_well_is_left_alone() {
     }
     let faults: Vec<_> = faults.into_iter().map(|what| v1::Fault { what: Some(what) }).collect();
     for (mended, faults) in (0..).zip(faults.chunks(MEND_FAULTS_MAX)) {
-        assert_eq!(s.w.mend(mended, faults).unwrap(), Vec::<String>::new());
+        assert_eq!(s.w.repair_faults(mended, faults).unwrap(), Vec::<String>::new());
     }
     let mut after = rows(&s.w.kv);
     before.remove(&keys::cluster());
@@ -205,7 +205,7 @@ fn counters_of_the_cluster_and_of_chunks() {
     s.w.change::<v1::ClusterRow>(keys::cluster(), |row| row.files += 5);
     let findings = s.w.findings();
     s.w.make(&root(), s.dir, "new", Kind::File, 0o600).unwrap();
-    assert_eq!(s.w.mend(findings.mended, &findings.faults).unwrap().len(), 1);
+    assert_eq!(s.w.repair_faults(findings.mended, &findings.faults).unwrap().len(), 1);
     s.w.check();
 }
 
@@ -290,10 +290,14 @@ fn an_inode_that_changed_since_the_check_is_left_to_the_next_one() {
     s.w.change_attr(s.file, |attr| attr.nlink = 9);
     let findings = s.w.findings();
     s.w.link(&root(), s.file, ROOT, "third").unwrap();
-    assert_eq!(s.w.mend(findings.mended, &findings.faults).unwrap(), Vec::<String>::new());
+    assert_eq!(s.w.repair_faults(findings.mended, &findings.faults).unwrap(), Vec::<String>::new());
     assert_eq!(s.w.attr(s.file).unwrap().nlink, 10);
     s.w.heals("has nlink 10 and should have 3", &["nlink 3"]);
-    assert_eq!(code(s.w.mend(findings.mended, &findings.faults)), ErrorCode::ErrorConflict, "of before");
+    assert_eq!(
+        code(s.w.repair_faults(findings.mended, &findings.faults)),
+        ErrorCode::ErrorConflict,
+        "of before"
+    );
 }
 
 #[test]
@@ -401,7 +405,7 @@ fn extents_and_their_users() {
 }
 
 #[test]
-fn what_cannot_be_mended_is_told_and_left_alone() {
+fn unrepairable_damage_is_reported_and_not_modified() {
     let s = sample();
     s.w.put_raw(keys::chunk(ChunkId(s.sealed)), None);
     let lost = rows(&s.w.kv);
@@ -506,7 +510,7 @@ proptest! {
 
     /// Any corruption of redundant data is repaired to a consistent state, without removing file data or inodes.
     #[test]
-    fn damage_of_all_kinds_at_once_is_mended(damages in prop::collection::vec(damage(), 1..12)) {
+    fn damage_of_all_kinds_at_once_is_repaired(damages in prop::collection::vec(damage(), 1..12)) {
         let s = sample();
         damages.iter().for_each(|damage| inflict(&s.w, damage));
         let damaged = rows(&s.w.kv);

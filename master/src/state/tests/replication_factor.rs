@@ -1,58 +1,58 @@
-//! Tests that chunks follow the replication factors of their files, case by case and during a review.
+//! Tests that chunks follow the replication factors of their files, case by case and in races with the planner.
 
 use super::*;
-use crate::chunks::replication_factor::plan::{Looked, Noted, ReplicationReview, Todo};
+use crate::chunks::replication_factor::plan::{PendingChange, PlanOutcome, ReplicationPlanner, Todo};
 use crate::state::kv::{Each, Skip};
 use futures::executor::block_on;
 use proptest::prelude::*;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-/// The outcome of a review of some files.
+/// The outcome of planning for some files.
 pub struct Seen {
-    pub looked: Looked,
+    pub outcome: PlanOutcome,
     pub seals: Vec<ChunkId>,
 }
 
 impl World {
-    /// The first step of the review.
-    pub fn plan(&self, files: &[Noted]) -> Todo {
-        block_on(ReplicationReview::of(files).next(&self.kv)).unwrap().unwrap_or_default()
+    /// The first step of the planner.
+    pub fn plan(&self, files: &[PendingChange]) -> Todo {
+        block_on(ReplicationPlanner::of(files).next(&self.kv)).unwrap().unwrap_or_default()
     }
 
-    /// Reviews files as the leader does, and sets the factors of their chunks.
-    pub fn look(&self, files: &[Noted]) -> Seen {
-        let (mut review, mut seals) = (ReplicationReview::of(files), Vec::new());
-        while let Some(todo) = block_on(review.next(&self.kv)).unwrap() {
+    /// Checks files as the leader does, and sets the factors of their chunks.
+    pub fn update_files(&self, files: &[PendingChange]) -> Seen {
+        let (mut planner, mut seals) = (ReplicationPlanner::of(files), Vec::new());
+        while let Some(todo) = block_on(planner.next(&self.kv)).unwrap() {
             seals.extend(todo.seals);
-            self.tell(todo.wishes).unwrap();
+            self.set_factors(todo.wishes).unwrap();
         }
-        Seen { looked: review.end(), seals }
+        Seen { outcome: planner.end(), seals }
     }
 
-    pub fn reviewed(&self, files: impl IntoIterator<Item = Noted>) {
-        let file = |(ino, version): Noted| v1::ReviewedFile { ino: ino.get(), version };
+    pub fn mark_complete(&self, files: impl IntoIterator<Item = PendingChange>) {
+        let file = |(ino, version): PendingChange| v1::ReviewedFile { ino: ino.get(), version };
         let files = files.into_iter().map(file).collect();
         self.system(system::Op::Reviewed(v1::Reviewed { files })).unwrap();
     }
 
     /// Sets the factors of chunks; returns those left unchanged.
-    fn tell(&self, wishes: Vec<v1::Wish>) -> FsResult<Vec<u64>> {
+    fn set_factors(&self, wishes: Vec<v1::Wish>) -> FsResult<Vec<u64>> {
         match self.system(system::Op::SetWishes(v1::SetWishes { wishes }))? {
             system_answer::Body::Chunks(left) => Ok(left.chunks),
             other => panic!("{other:?}"),
         }
     }
 
-    fn noted(&self) -> Vec<Noted> {
-        reviews(&self.kv, InodeNo(0), 99).unwrap()
+    fn pending_changes(&self) -> Vec<PendingChange> {
+        pending_replication_changes(&self.kv, InodeNo(0), 99).unwrap()
     }
 
-    /// Reviews all pending changes once, as the leader does, and completes those that it can.
-    fn review(&self) -> Vec<ChunkId> {
-        let first = self.look(&self.noted());
-        let second = self.look(&first.looked.told);
-        self.reviewed(first.looked.done.iter().chain(&second.looked.done).copied());
+    /// Checks all pending changes once, as the leader does, and completes those that it can.
+    fn complete_changes(&self) -> Vec<ChunkId> {
+        let first = self.update_files(&self.pending_changes());
+        let second = self.update_files(&first.outcome.updated);
+        self.mark_complete(first.outcome.done.iter().chain(&second.outcome.done).copied());
         self.check();
         first.seals
     }
@@ -97,53 +97,60 @@ fn shared() -> (World, u64, u64, u64) {
     let (a, b, chunk) = (w.file_of("a"), w.file_of("b"), w.alloc(1)[0].chunk);
     w.write(a, 0, chunk, (0, 100));
     w.write(b, 0, chunk, (100, 100));
-    assert_eq!((w.wanted(chunk), w.noted()), (3, vec![]));
+    assert_eq!((w.wanted(chunk), w.pending_changes()), (3, vec![]));
     (w, a, b, chunk)
 }
 
 #[test]
-fn a_wish_for_more_is_noted_told_and_done() {
+fn a_higher_factor_is_recorded_applied_and_completed() {
     let (w, a, _, chunk) = shared();
     let version = w.set(a, 5).version;
-    assert_eq!((w.noted(), w.wanted(chunk)), (vec![(InodeNo(a), version)], 3));
+    assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![(InodeNo(a), version)], 3));
     w.check();
-    // The review needs no seal: the chunk jobs seal a chunk that needs more replicas.
-    assert_eq!(w.review(), vec![]);
-    assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 5));
+    // The planner needs no seal: the chunk jobs seal a chunk that needs more replicas.
+    assert_eq!(w.complete_changes(), vec![]);
+    assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 5));
     // New data gets the new factor at once.
     let next = w.alloc(1)[0].chunk;
     w.write(a, 100, next, (0, 10));
-    assert_eq!((w.noted(), w.wanted(next)), (vec![], 5));
+    assert_eq!((w.pending_changes(), w.wanted(next)), (vec![], 5));
     w.check();
 }
 
 #[test]
-fn a_wish_for_less_waits_for_the_seal_and_for_all_who_use_the_chunk() {
+fn a_lower_factor_waits_for_the_seal_and_for_all_users_of_the_chunk() {
     let (w, a, b, chunk) = shared();
     w.set(a, 1);
     w.set(b, 2);
-    assert_eq!((w.review(), w.wanted(chunk), w.noted().len()), (vec![ChunkId(chunk)], 3, 2));
+    assert_eq!(
+        (w.complete_changes(), w.wanted(chunk), w.pending_changes().len()),
+        (vec![ChunkId(chunk)], 3, 2)
+    );
     let joined = w.state(chunk).joined;
     let wish = v1::Wish { chunk, replicas: 2, joined };
-    assert_eq!(w.tell(vec![wish]).unwrap(), [chunk], "it is open");
+    assert_eq!(w.set_factors(vec![wish]).unwrap(), [chunk], "it is open");
     w.seal(chunk);
-    assert_eq!(w.tell(vec![v1::Wish { joined: joined - 1, ..wish }]).unwrap(), [chunk], "others have joined");
-    assert_eq!((w.review(), w.wanted(chunk), w.noted()), (vec![], 2, vec![]));
+    assert_eq!(
+        w.set_factors(vec![v1::Wish { joined: joined - 1, ..wish }]).unwrap(),
+        [chunk],
+        "others have joined"
+    );
+    assert_eq!((w.complete_changes(), w.wanted(chunk), w.pending_changes()), (vec![], 2, vec![]));
     w.set(b, 0);
-    w.review();
-    assert_eq!((w.wanted(chunk), w.noted()), (3, vec![]));
+    w.complete_changes();
+    assert_eq!((w.wanted(chunk), w.pending_changes()), (3, vec![]));
     w.set(a, 1);
-    w.review();
-    assert_eq!((w.wanted(chunk), w.noted()), (3, vec![]), "the other one wants that many");
+    w.complete_changes();
+    assert_eq!((w.wanted(chunk), w.pending_changes()), (3, vec![]), "the other one wants that many");
 }
 
 #[test]
-fn who_wants_more_raises_what_he_begins_to_use() {
+fn a_file_with_a_higher_factor_raises_the_chunks_that_it_begins_to_use() {
     let (w, a, _, chunk) = shared();
     let (more, less) = (w.file_of("more"), w.file_of("less"));
     w.set(more, 4);
     w.set(less, 1);
-    assert_eq!(w.noted(), vec![], "there is nothing to look at");
+    assert_eq!(w.pending_changes(), vec![], "there is nothing to look at");
     w.copy(a, less, 50);
     assert_eq!(w.wanted(chunk), 3);
     w.copy(a, more, 50);
@@ -156,63 +163,63 @@ fn who_wants_more_raises_what_he_begins_to_use() {
     w.seal(chunk);
     assert_eq!(w.wanted(chunk), 4);
     w.set(a, 3);
-    w.review();
-    assert_eq!((w.wanted(chunk), w.noted()), (3, vec![]));
+    w.complete_changes();
+    assert_eq!((w.wanted(chunk), w.pending_changes()), (3, vec![]));
 }
 
 #[test]
-fn a_file_that_goes_is_not_noted_any_more() {
+fn a_deleted_file_has_no_pending_change() {
     let (w, a, _, chunk) = shared();
     w.set(a, 5);
     w.unlink(&root(), ROOT, "a", false).unwrap();
-    assert_eq!(w.noted().len(), 1, "somebody may have it open");
+    assert_eq!(w.pending_changes().len(), 1, "somebody may have it open");
     w.reap_all();
-    assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 3));
-    w.reviewed([(InodeNo(a), 1)]);
+    assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 3));
+    w.mark_complete([(InodeNo(a), 1)]);
     w.check();
 }
 
 #[test]
-fn a_wish_that_changes_under_way_stays_noted() {
+fn a_factor_that_changes_meanwhile_stays_pending() {
     let (w, a, _, chunk) = shared();
     w.set(a, 5);
-    let noted = w.noted();
-    let first = w.look(&noted);
-    assert_eq!((first.looked.told.clone(), w.wanted(chunk)), (noted.clone(), 5));
+    let noted = w.pending_changes();
+    let first = w.update_files(&noted);
+    assert_eq!((first.outcome.updated.clone(), w.wanted(chunk)), (noted.clone(), 5));
     w.set(a, 6);
-    w.reviewed(noted);
-    assert_eq!(w.noted().len(), 1, "it was set again");
-    w.review();
-    assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 6));
+    w.mark_complete(noted);
+    assert_eq!(w.pending_changes().len(), 1, "it was set again");
+    w.complete_changes();
+    assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 6));
     // The xattr also sets the factor.
     w.seal(chunk);
     w.set_xattr(&root(), a, "user.dfs.replication", b"2").unwrap();
-    w.review();
-    assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 3));
+    w.complete_changes();
+    assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 3));
 }
 
 #[test]
-fn nothing_is_lowered_behind_the_back_of_who_joins() {
+fn a_factor_is_not_lowered_after_a_new_user_joins_the_chunk() {
     let (w, a, b, chunk) = shared();
     w.seal(chunk);
     let plan = |ino| {
         w.set(ino, 1);
-        w.plan(&w.noted()).wishes
+        w.plan(&w.pending_changes()).wishes
     };
     w.set(b, 1);
     let wishes = plan(a);
     assert_eq!(wishes.len(), 1);
     let late = w.file_of("late");
     w.copy(a, late, 10);
-    assert_eq!((w.tell(wishes).unwrap(), w.wanted(chunk)), (vec![chunk], 3));
+    assert_eq!((w.set_factors(wishes).unwrap(), w.wanted(chunk)), (vec![chunk], 3));
     w.check();
     // A slice that is cut in two is another user.
     w.set(late, 1);
     let wishes = plan(a);
     w.punch(a, 40, 10);
-    assert_eq!((w.tell(wishes).unwrap(), w.wanted(chunk)), (vec![chunk], 3));
-    w.review();
-    assert_eq!((w.wanted(chunk), w.noted()), (1, vec![]));
+    assert_eq!((w.set_factors(wishes).unwrap(), w.wanted(chunk)), (vec![chunk], 3));
+    w.complete_changes();
+    assert_eq!((w.wanted(chunk), w.pending_changes()), (1, vec![]));
 }
 
 #[test]
@@ -221,7 +228,7 @@ fn what_is_compacted_is_to_have_what_its_sources_are() {
     w.set(a, 2);
     w.set(b, 2);
     w.seal(chunk);
-    w.review();
+    w.complete_changes();
     assert_eq!(w.wanted(chunk), 2);
     let reserved = w.system(system::Op::ReserveChunk(v1::ReserveChunk {})).unwrap();
     let system_answer::Body::Chunks(list) = reserved else { panic!("{reserved:?}") };
@@ -236,20 +243,23 @@ fn what_is_compacted_is_to_have_what_its_sources_are() {
     assert_eq!(w.wanted(to), 2);
     let joined = w.state(to).joined;
     w.set(b, 5);
-    w.review();
+    w.complete_changes();
     relocate(100, None);
     assert_eq!((w.wanted(to), w.state(to).joined > joined), (5, true));
 }
 
 #[test]
-fn wishes_out_of_range_and_for_nothing_are_refused() {
+fn invalid_factor_changes_are_refused() {
     let (w, _, _, chunk) = shared();
     for replicas in [0, 10] {
-        assert_eq!(code(w.tell(vec![v1::Wish { chunk, replicas, joined: 0 }])), ErrorCode::ErrorInvalid);
+        assert_eq!(
+            code(w.set_factors(vec![v1::Wish { chunk, replicas, joined: 0 }])),
+            ErrorCode::ErrorInvalid
+        );
     }
     let many = vec![v1::Wish { chunk, replicas: 1, joined: 0 }; REAP_ROWS_MAX + 1];
-    assert_eq!(code(w.tell(many)), ErrorCode::ErrorInvalid);
-    assert_eq!(w.tell(vec![v1::Wish { chunk: 99, replicas: 1, joined: 0 }]), Ok(vec![]));
+    assert_eq!(code(w.set_factors(many)), ErrorCode::ErrorInvalid);
+    assert_eq!(w.set_factors(vec![v1::Wish { chunk: 99, replicas: 1, joined: 0 }]), Ok(vec![]));
     assert_eq!(w.wanted(chunk), 3);
 }
 
@@ -264,7 +274,7 @@ fn entries_of_the_first_version_do_what_they_did() {
         let (writes, _) = apply(&old, &batch).unwrap();
         old.apply(&writes).unwrap();
     }
-    assert_eq!(reviews(&old, InodeNo(0), 9).unwrap(), vec![]);
+    assert_eq!(pending_replication_changes(&old, InodeNo(0), 9).unwrap(), vec![]);
     let state = chunk_state(&old, ChunkId(chunk)).unwrap().unwrap();
     assert_eq!((state.wanted_replicas, state.joined), (3, 0));
     assert_eq!(check_invariants(&old), Vec::<String>::new(), "nothing was promised then");
@@ -272,12 +282,12 @@ fn entries_of_the_first_version_do_what_they_did() {
     let mut now = World::over(old, 2_000_000);
     now.session = now.open_session();
     now.set(a, 4);
-    now.review();
-    assert_eq!((now.wanted(chunk), now.noted()), (4, vec![]));
+    now.complete_changes();
+    assert_eq!((now.wanted(chunk), now.pending_changes()), (4, vec![]));
 }
 
 #[test]
-fn damage_of_wishes_is_found_and_mended() {
+fn corrupt_replication_factors_are_found_and_repaired() {
     let (w, a, b, chunk) = shared();
     w.set(a, 5);
     let edit = |wanted| {
@@ -285,7 +295,7 @@ fn damage_of_wishes_is_found_and_mended() {
         let row = (keys::chunk(ChunkId(chunk)), Some(prost::Message::encode_to_vec(&state)));
         w.kv.apply(&write_set([row])).unwrap();
     };
-    let mend = |mended| {
+    let repair_all = |mended| {
         let mut check = Check::default();
         let (from, to) = keys::everything();
         w.kv.scan(&from, &to, &mut |key, value| {
@@ -301,17 +311,17 @@ fn damage_of_wishes_is_found_and_mended() {
     };
     // Only the file without a pending change is a fault.
     edit(2);
-    mend(0);
-    assert_eq!(w.noted().len(), 2);
-    w.review();
-    assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 5));
+    repair_all(0);
+    assert_eq!(w.pending_changes().len(), 2);
+    w.complete_changes();
+    assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 5));
     edit(0);
-    mend(1);
-    w.review();
-    assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 5));
-    w.kv.apply(&write_set([(keys::review(InodeNo(ROOT)), Some(vec![0; 8]))])).unwrap();
-    mend(2);
-    assert_eq!(w.noted(), vec![]);
+    repair_all(1);
+    w.complete_changes();
+    assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 5));
+    w.kv.apply(&write_set([(keys::replication_change(InodeNo(ROOT)), Some(vec![0; 8]))])).unwrap();
+    repair_all(2);
+    assert_eq!(w.pending_changes(), vec![]);
     // Listing intact files as faults changes nothing.
     let op = v1::Mend {
         mended: 3,
@@ -323,12 +333,12 @@ fn damage_of_wishes_is_found_and_mended() {
     w.set(a, 1);
     w.set(b, 1);
     w.seal(chunk);
-    w.review();
+    w.complete_changes();
     assert_eq!(w.wanted(chunk), 1);
     w.kv.apply(&write_set([(keys::inode(InodeNo(a)), None)])).unwrap();
-    mend(4);
-    w.review();
-    assert_eq!((w.noted(), w.wanted(chunk)), (vec![], 3));
+    repair_all(4);
+    w.complete_changes();
+    assert_eq!((w.pending_changes(), w.wanted(chunk)), (vec![], 3));
 }
 
 /// A store that changes while the leader reads it: each queued command is applied after a given number of reads.
@@ -362,17 +372,17 @@ impl Racing {
         self.run(v1::Command { body, ..Default::default() });
     }
 
-    fn look(&self, files: &[Noted]) -> Looked {
-        let mut review = ReplicationReview::of(files);
-        while let Some(todo) = block_on(review.next(self)).unwrap() {
+    fn update_files(&self, files: &[PendingChange]) -> PlanOutcome {
+        let mut planner = ReplicationPlanner::of(files);
+        while let Some(todo) = block_on(planner.next(self)).unwrap() {
             self.system(system::Op::SetWishes(v1::SetWishes { wishes: todo.wishes }));
         }
-        review.end()
+        planner.end()
     }
 
-    fn review(&self) {
-        let first = self.look(&reviews(self, InodeNo(0), 99).unwrap());
-        let second = self.look(&first.told);
+    fn complete_changes(&self) {
+        let first = self.update_files(&pending_replication_changes(self, InodeNo(0), 99).unwrap());
+        let second = self.update_files(&first.updated);
         let done = first.done.into_iter().chain(second.done);
         let files = done.map(|(ino, version)| v1::ReviewedFile { ino: ino.get(), version }).collect();
         self.system(system::Op::Reviewed(v1::Reviewed { files }));
@@ -432,9 +442,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
     /// Any set, copy, cut or compaction may run between two reads of the leader. After every command, no chunk's factor is below
-    /// that of a file without a pending change. Once all is quiet, each chunk's factor is the highest among its files.
+    /// that of a file without a pending change. Once no change is pending, each chunk's factor is the highest among its files.
     #[test]
-    fn a_review_may_be_overtaken_by_anything(
+    fn the_planner_may_race_with_any_mutation(
         before in prop::collection::vec(race(), 0..12),
         during in prop::collection::vec((0_usize..12, race()), 0..16),
     ) {
@@ -482,21 +492,21 @@ proptest! {
         let coming = during.iter().map(|(reads, race)| (*reads, command(race))).collect();
         let racing = Racing { kv: Arc::new(w.kv), coming: Mutex::new(coming) };
         while !racing.coming.lock().unwrap().is_empty() {
-            racing.review();
+            racing.complete_changes();
         }
         for (seq, (ino, replicas)) in (1_000_000..).zip(inos.iter().zip([1, 2, 4, 1])) {
             let op = v1::SetAttr { ino: *ino, replicas: Some(replicas), ..Default::default() };
             let body = Some(command::Body::Mutation(v1::Mutation { op: Some(mutation::Op::SetAttr(op)) }));
             racing.run(v1::Command { session: w.session, seq, lowest_unanswered: seq, cred: Some(root()), body, ..Default::default() });
         }
-        racing.review();
-        prop_assert_eq!(reviews(&*racing.kv, InodeNo(0), 99).unwrap(), vec![]);
+        racing.complete_changes();
+        prop_assert_eq!(pending_replication_changes(&*racing.kv, InodeNo(0), 99).unwrap(), vec![]);
         for chunk in super::chunks(&*racing.kv, ChunkId(0), 99).unwrap().iter().filter(|chunk| chunk.live > 0) {
             let users = inos.iter().zip([1, 2, 4, 1]).filter(|(ino, _)| {
                 let slices = super::slices(&*racing.kv, InodeNo(**ino), dfs_proto::ByteOffset(0), 999).unwrap();
                 slices.iter().any(|(_, slice)| slice.chunk == chunk.chunk)
             });
-            prop_assert_eq!(Some(chunk.wanted_replicas), users.map(|(_, wish)| wish).max());
+            prop_assert_eq!(Some(chunk.wanted_replicas), users.map(|(_, factor)| factor).max());
         }
     }
 }

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_that_reads_a_file_is_no_hit() {
+    fn a_query_that_reads_a_file_is_no_hit() {
         let watch = Watch::default();
         let ask = |reads: bool| {
             for _ in 0..EVERY {

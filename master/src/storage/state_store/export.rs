@@ -17,7 +17,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// An export that retains more bytes than this stops pausing, because its memory grows the longer it takes.
-const PATIENT_BYTES: usize = 32 << 20;
+const PAUSE_BYTES_MAX: usize = 32 << 20;
 
 /// About what a pre-image takes in memory besides its key and value, and what a gap takes.
 const ENTRY_BYTES: usize = 128;
@@ -39,7 +39,7 @@ struct Export {
     /// Ranges that had no rows when the export began, except those in `kept`. Maps each start to its exclusive end. They do not
     /// overlap, and none begins below the cursor.
     gaps: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The state has changed since [`Exports::should_give_way`] was last asked.
+    /// The state has changed since [`Exports::should_pause`] was last asked.
     changed: bool,
 }
 
@@ -111,10 +111,10 @@ impl Exports {
     }
 
     /// Whether the export should pause: the state has changed since the last call, and the export retains little memory.
-    pub fn should_give_way(&self, number: u64) -> bool {
+    pub fn should_pause(&self, number: u64) -> bool {
         let mut active = self.active();
         let Some(export) = active.get_mut(&number) else { return false };
-        std::mem::take(&mut export.changed) && export.remembered_bytes() <= PATIENT_BYTES
+        std::mem::take(&mut export.changed) && export.remembered_bytes() <= PAUSE_BYTES_MAX
     }
 }
 
@@ -324,17 +324,17 @@ mod tests {
     #[test]
     fn an_export_gives_way_to_changes_unless_it_has_much_to_remember() {
         let (kv, exports) = (MemKv::new(), Exports::default());
-        exports.apply(&kv, numbered(2, 0..40, Some(&vec![7; PATIENT_BYTES / 32]))).unwrap();
+        exports.apply(&kv, numbered(2, 0..40, Some(&vec![7; PAUSE_BYTES_MAX / 32]))).unwrap();
         exports.begin(1);
-        assert!(!exports.should_give_way(1), "nothing has changed");
+        assert!(!exports.should_pause(1), "nothing has changed");
         exports.apply(&kv, numbered(2, 0..20, None)).unwrap();
-        assert!(exports.should_give_way(1));
-        assert!(!exports.should_give_way(1), "nothing has changed since");
+        assert!(exports.should_pause(1));
+        assert!(!exports.should_pause(1), "nothing has changed since");
         exports.apply(&kv, numbered(2, 20..40, None)).unwrap();
-        assert!(!exports.should_give_way(1), "it remembers too much");
-        exports.next(&kv, 1, PATIENT_BYTES / 2).unwrap();
+        assert!(!exports.should_pause(1), "it remembers too much");
+        exports.next(&kv, 1, PAUSE_BYTES_MAX / 2).unwrap();
         exports.apply(&kv, numbered(2, [0], Some(b"new"))).unwrap();
-        assert!(exports.should_give_way(1), "what it has read it has forgotten");
+        assert!(exports.should_pause(1), "what it has read it has forgotten");
     }
 
     #[test]

@@ -39,7 +39,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 const MANY_ROWS: usize = 10_000;
 
 /// How long to wait for sled to take a part before checking whether it has failed.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The on-disk state store: a table in memory, and a thread that writes it to sled.
 pub struct Memtable {
@@ -53,11 +53,11 @@ struct MemtableCore {
     /// Held while rows are flushed from the tables to the store.
     writing: Mutex<()>,
     /// How many bytes of the current flush the store has taken; None: no flush is running.
-    underway: Mutex<Option<u64>>,
+    flush_progress: Mutex<Option<u64>>,
     /// Notified when the store has taken a part.
     taken: Condvar,
     /// While the store waits for free space, unflushed rows stay in memory. The log has them too.
-    room: Arc<DiskReserve>,
+    disk_reserve: Arc<DiskReserve>,
     /// A write to the store failed: all further writes are refused.
     failed: AtomicBool,
     stop: AtomicBool,
@@ -66,9 +66,9 @@ struct MemtableCore {
 /// The backpressure limit: how many bytes may be applied after a flush began before the caller must wait. `full` is the flush
 /// threshold. The limit is a twelfth of it during sled's first part, plus three bytes for every four that sled has taken. The
 /// rest is for writes between two flushes, so that no caller waits longer than one part takes.
-fn most_besides(full: u64, underway: Option<u64>) -> u64 {
+fn backpressure_limit(full: u64, flush_progress: Option<u64>) -> u64 {
     let most = full / 2 * 3;
-    underway.map_or(most, |taken| most.min(full / 12 + taken / 4 * 3))
+    flush_progress.map_or(most, |taken| most.min(full / 12 + taken / 4 * 3))
 }
 
 #[derive(Default)]
@@ -77,8 +77,8 @@ struct Tables {
     active: WriteSet,
     bytes: u64,
     /// The rows being flushed to the store, and their size.
-    leaving: Arc<WriteSet>,
-    leaving_bytes: u64,
+    flushing: Arc<WriteSet>,
+    flushing_bytes: u64,
 }
 
 fn size(value: &Write) -> u64 {
@@ -97,18 +97,18 @@ impl Tables {
 }
 
 impl Memtable {
-    /// Puts a memtable in front of a store. `room` is the disk's reserve.
+    /// Puts a memtable in front of a store. `disk_reserve` is the disk's reserve.
     ///
     /// # Errors
     /// When no thread can be started.
-    pub fn new(store: SledKv, room: Arc<DiskReserve>) -> io::Result<Self> {
+    pub fn new(store: SledKv, disk_reserve: Arc<DiskReserve>) -> io::Result<Self> {
         let inner = Arc::new(MemtableCore {
             store,
             tables: RwLock::default(),
             writing: Mutex::new(()),
-            underway: Mutex::new(None),
+            flush_progress: Mutex::new(None),
             taken: Condvar::new(),
-            room,
+            disk_reserve,
             failed: AtomicBool::new(false),
             stop: AtomicBool::new(false),
         });
@@ -126,7 +126,7 @@ impl Memtable {
     /// # Errors
     /// When a row cannot be read or written; then the old rows remain.
     pub fn replace(&self, rows: &mut dyn Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>>) -> io::Result<()> {
-        let _alone = self.inner.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.inner.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.inner.check()?;
         // Readers go on seeing the old rows, all of them, until the new ones are there.
         self.inner.store.replace(rows)?;
@@ -136,23 +136,27 @@ impl Memtable {
 
     /// Whether the next write must wait for a flush.
     #[must_use]
-    pub fn is_crowded(&self) -> bool {
-        self.inner.is_crowded(*self.inner.underway())
+    pub fn needs_backpressure(&self) -> bool {
+        self.inner.needs_backpressure(*self.inner.flush_progress())
     }
 
-    fn wait_for_room(&self) -> io::Result<()> {
-        let mut underway = self.inner.underway();
-        while self.inner.is_crowded(*underway) {
+    fn wait_for_capacity(&self) -> io::Result<()> {
+        let mut flush_progress = self.inner.flush_progress();
+        while self.inner.needs_backpressure(*flush_progress) {
             self.inner.check()?;
             if self.inner.stop.load(Ordering::Acquire) {
                 return Err(io::Error::new(io::ErrorKind::NotConnected, "the state store is closed"));
             }
-            if underway.is_none() {
+            if flush_progress.is_none() {
                 // The disk may have less spare space than at the last write.
-                self.hurry();
+                self.wake_writer();
             }
-            underway =
-                self.inner.taken.wait_timeout(underway, LOOK).unwrap_or_else(PoisonError::into_inner).0;
+            flush_progress = self
+                .inner
+                .taken
+                .wait_timeout(flush_progress, POLL_INTERVAL)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         Ok(())
     }
@@ -160,8 +164,8 @@ impl Memtable {
     /// Applies a very large batch: flushes the active table, then makes the batch the active table.
     fn apply_many(&self, rows: WriteSet) -> io::Result<()> {
         let bytes: u64 = rows.iter().map(|(key, value)| key.len() as u64 + size(value)).sum();
-        self.inner.write_out_if_there_is_room()?;
-        self.wait_for_room()?;
+        self.inner.flush_if_space()?;
+        self.wait_for_capacity()?;
         let mut tables = self.inner.tables.write().unwrap_or_else(PoisonError::into_inner);
         if tables.active.is_empty() {
             (tables.active, tables.bytes) = (rows, bytes);
@@ -175,7 +179,7 @@ impl Memtable {
     }
 
     /// Wakes the writer.
-    fn hurry(&self) {
+    fn wake_writer(&self) {
         if let Some(writer) = &self.writer {
             writer.thread().unpark();
         }
@@ -186,9 +190,9 @@ impl Memtable {
         self.inner.store.cache_hits()
     }
 
-    /// Makes the next start build the store again; see [`SledKv::distrust`].
-    pub fn distrust(&self) {
-        self.inner.store.distrust();
+    /// Makes the next start build the store again; see [`SledKv::mark_for_rebuild`].
+    pub fn mark_for_rebuild(&self) {
+        self.inner.store.mark_for_rebuild();
     }
 
     /// Writes what is left and closes the store; see [`SledKv::close`].
@@ -198,11 +202,11 @@ impl Memtable {
     pub fn close(&self) -> io::Result<()> {
         self.inner.stop.store(true, Ordering::Release);
         // Rows that the disk has no space for are replayed from the log at the next start.
-        let written = self.inner.write_out_if_there_is_room();
+        let written = self.inner.flush_if_space();
         if let Err(error) = &written {
             tracing::error!(%error, "cannot flush the memtable to the state store");
             // Closing the store would mark it clean.
-            self.distrust();
+            self.mark_for_rebuild();
             return written;
         }
         self.inner.store.close()
@@ -225,8 +229,8 @@ impl MemtableCore {
     fn write_until_stopped(&self) {
         while !self.stop.load(Ordering::Acquire) {
             // Retry sooner while rows wait for free space, because mutations are refused until they are flushed.
-            thread::park_timeout(if self.room.is_owed() { LOOK } else { LONGEST });
-            if let Err(error) = self.write_out_if_there_is_room() {
+            thread::park_timeout(if self.disk_reserve.is_store_waiting() { POLL_INTERVAL } else { LONGEST });
+            if let Err(error) = self.flush_if_space() {
                 tracing::error!(%error, "cannot write the state store");
                 return;
             }
@@ -238,23 +242,23 @@ impl MemtableCore {
     /// # Errors
     /// `StorageFull` when there is none; whatever else goes wrong shows when it is written.
     fn hold(&self) -> io::Result<()> {
-        let taken = self.underway().unwrap_or(0);
+        let taken = self.flush_progress().unwrap_or(0);
         let (rows, bytes) = {
             let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
-            let left = tables.leaving_bytes.saturating_sub(taken);
-            let rows_left = tables.leaving.len() as u64 * left / tables.leaving_bytes.max(1);
+            let left = tables.flushing_bytes.saturating_sub(taken);
+            let rows_left = tables.flushing.len() as u64 * left / tables.flushing_bytes.max(1);
             (tables.active.len() as u64 + rows_left, tables.bytes + left)
         };
-        match self.store.hold(&self.room, rows, bytes) {
+        match self.store.hold(&self.disk_reserve, rows, bytes) {
             Err(error) if is_full(&error) => {
-                if self.room.owe(true) {
+                if self.disk_reserve.set_store_waiting(true) {
                     tracing::warn!(%error, "the state store waits for free disk space");
                 }
                 Err(error)
             }
             Err(_) => Ok(()),
             Ok(()) => {
-                if self.room.owe(false) {
+                if self.disk_reserve.set_store_waiting(false) {
                     tracing::info!("the state store has free disk space again");
                 }
                 Ok(())
@@ -263,7 +267,7 @@ impl MemtableCore {
     }
 
     /// Flushes the rows applied before the call, or leaves them in memory if the disk has no space.
-    fn write_out_if_there_is_room(&self) -> io::Result<()> {
+    fn flush_if_space(&self) -> io::Result<()> {
         self.write_out().or_else(|error| {
             self.check()?;
             if is_full(&error) { Ok(()) } else { Err(error) }
@@ -273,36 +277,36 @@ impl MemtableCore {
     /// Flushes the rows applied before the call to the store.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room: nothing has changed then, and it may be tried again. After any other one nothing more is taken.
+    /// `StorageFull` when there is no space: nothing has changed then, and it may be tried again. After any other one nothing more is taken.
     fn write_out(&self) -> io::Result<()> {
-        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.check()?;
         self.hold()?;
-        let (leaving, bytes) = {
+        let (flushing, bytes) = {
             let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
             if tables.active.is_empty() {
                 return Ok(());
             }
-            tables.leaving = Arc::new(std::mem::take(&mut tables.active));
-            tables.leaving_bytes = std::mem::take(&mut tables.bytes);
-            (Arc::clone(&tables.leaving), tables.leaving_bytes)
+            tables.flushing = Arc::new(std::mem::take(&mut tables.active));
+            tables.flushing_bytes = std::mem::take(&mut tables.bytes);
+            (Arc::clone(&tables.flushing), tables.flushing_bytes)
         };
-        let rows = leaving.len() as u64;
-        self.tell(Some(0));
-        // sled may panic. Whatever goes wrong, `leaving` stays where readers see it.
-        let fails = FailsUnlessForgotten(&self.failed);
+        let rows = flushing.len() as u64;
+        self.publish_progress(Some(0));
+        // sled may panic. Whatever goes wrong, `flushing` stays where readers see it.
+        let fails = FailOnDrop(&self.failed);
         let mut begun = Instant::now();
-        self.store.apply_in_parts(&leaving, &mut |taken| {
-            let underway = Some(bytes * taken as u64 / rows);
-            self.tell(underway);
+        self.store.apply_in_parts(&flushing, &mut |taken| {
+            let flush_progress = Some(bytes * taken as u64 / rows);
+            self.publish_progress(flush_progress);
             // sled may have released the preallocated blocks, because it truncates unused space at the end of its file. (`close`
             // sets `stop` before it waits for this batch, and only then waits for the store.)
-            while taken < leaving.len() && !self.stop.load(Ordering::Acquire) && self.hold().is_err() {
-                thread::sleep(LOOK);
+            while taken < flushing.len() && !self.stop.load(Ordering::Acquire) && self.hold().is_err() {
+                thread::sleep(POLL_INTERVAL);
             }
             // sled blocks readers while it takes a part. Without a pause they would get one row between two parts, and an entry
             // needs hundreds. No pause is needed under backpressure: a blocked caller reads nothing.
-            if !self.is_crowded(underway) {
+            if !self.needs_backpressure(flush_progress) {
                 thread::sleep(begun.elapsed().min(LONGEST_PAUSE));
             }
             begun = Instant::now();
@@ -310,30 +314,30 @@ impl MemtableCore {
         std::mem::forget(fails);
         {
             let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
-            (tables.leaving, tables.leaving_bytes) = (Arc::default(), 0);
+            (tables.flushing, tables.flushing_bytes) = (Arc::default(), 0);
         }
-        self.tell(None);
+        self.publish_progress(None);
         Ok(())
     }
 
-    fn underway(&self) -> MutexGuard<'_, Option<u64>> {
-        self.underway.lock().unwrap_or_else(PoisonError::into_inner)
+    fn flush_progress(&self) -> MutexGuard<'_, Option<u64>> {
+        self.flush_progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tell(&self, underway: Option<u64>) {
-        *self.underway() = underway;
+    fn publish_progress(&self, flush_progress: Option<u64>) {
+        *self.flush_progress() = flush_progress;
         self.taken.notify_all();
     }
 
     /// The flush threshold in bytes.
     fn full(&self) -> u64 {
-        (self.room.spare.load(Ordering::Relaxed) / OF_SPARE).clamp(LEAST_BYTES, FULL_BYTES)
+        (self.disk_reserve.spare.load(Ordering::Relaxed) / OF_SPARE).clamp(LEAST_BYTES, FULL_BYTES)
     }
 
-    fn is_crowded(&self, underway: Option<u64>) -> bool {
+    fn needs_backpressure(&self, flush_progress: Option<u64>) -> bool {
         let bytes = self.tables.read().unwrap_or_else(PoisonError::into_inner).bytes;
-        let most = most_besides(self.full(), underway);
-        bytes >= if self.room.is_owed() { most.max(HELD_BYTES) } else { most }
+        let most = backpressure_limit(self.full(), flush_progress);
+        bytes >= if self.disk_reserve.is_store_waiting() { most.max(HELD_BYTES) } else { most }
     }
 
     fn check(&self) -> io::Result<()> {
@@ -359,7 +363,7 @@ struct Frozen<'a> {
 impl Frozen<'_> {
     fn read<T>(&self, read: impl FnOnce(Over<'_>) -> io::Result<T>) -> io::Result<T> {
         let result =
-            read(Over { layers: &[&self.tables.active, &self.tables.leaving], base: &self.inner.store });
+            read(Over { layers: &[&self.tables.active, &self.tables.flushing], base: &self.inner.store });
         if let Err(error) = &result
             && error.kind() == io::ErrorKind::InvalidData
             && !self.inner.failed.swap(true, Ordering::AcqRel)
@@ -396,9 +400,9 @@ impl Kv for Frozen<'_> {
     }
 }
 
-struct FailsUnlessForgotten<'f>(&'f AtomicBool);
+struct FailOnDrop<'f>(&'f AtomicBool);
 
-impl Drop for FailsUnlessForgotten<'_> {
+impl Drop for FailOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
@@ -425,10 +429,10 @@ impl Kv for Memtable {
         self.inner.check()?;
         if writes.len() >= MANY_ROWS {
             self.apply_many(writes)?;
-            self.hurry();
+            self.wake_writer();
             return Ok(());
         }
-        self.wait_for_room()?;
+        self.wait_for_capacity()?;
         let bytes = {
             let mut tables = self.inner.tables.write().unwrap_or_else(PoisonError::into_inner);
             for (key, value) in writes {
@@ -436,14 +440,14 @@ impl Kv for Memtable {
             }
             tables.bytes
         };
-        let waited = self.inner.room.is_owed();
+        let waited = self.inner.disk_reserve.is_store_waiting();
         let hurries = match self.inner.hold() {
             Ok(()) => bytes >= self.inner.full(),
             // Mutations are refused until the writer has flushed this, so it must not sleep for its full interval.
             Err(_) => !waited,
         };
         if hurries {
-            self.hurry();
+            self.wake_writer();
         }
         Ok(())
     }
@@ -477,8 +481,9 @@ mod tests {
     /// Opens a memtable on a disk whose free bytes are `free`.
     fn open_with(dir: &std::path::Path, free: &Arc<AtomicU64>) -> Memtable {
         let left = Arc::clone(free);
-        let room = DiskReserve::over(dir, 4 << 20, Box::new(move || Ok(left.load(Ordering::Relaxed))));
-        Memtable::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(room)).unwrap()
+        let disk_reserve =
+            DiskReserve::over(dir, 4 << 20, Box::new(move || Ok(left.load(Ordering::Relaxed))));
+        Memtable::new(SledKv::open(dir, CACHE).unwrap().0, Arc::new(disk_reserve)).unwrap()
     }
 
     /// sled's own threads may have the files open for a moment after it was dropped.
@@ -511,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_applies_more_than_the_store_takes_waits_for_it_part_by_part() {
+    fn a_writer_that_outpaces_the_store_waits_for_it_part_by_part() {
         const BATCH: u64 = 100;
         const BATCHES: u64 = 4 * FULL_BYTES / (BATCH * 1000);
         let dir = tempfile::tempdir().unwrap();
@@ -519,7 +524,7 @@ mod tests {
         let mut waited = 0;
         for batch in 0..BATCHES {
             let key = |row: u64| (batch * BATCH + row).to_be_bytes().to_vec();
-            waited += usize::from(kv.is_crowded());
+            waited += usize::from(kv.needs_backpressure());
             kv.apply(&write_set((0..BATCH).map(|row| (key(row), Some(vec![1; 1000]))))).unwrap();
             let bytes = kv.inner.tables.read().unwrap().bytes;
             assert!(bytes < 2 * FULL_BYTES, "{bytes} wait");
@@ -533,7 +538,7 @@ mod tests {
         .unwrap();
         assert_eq!(seen, BATCHES * BATCH);
         kv.close().unwrap();
-        assert!(!kv.is_crowded());
+        assert!(!kv.needs_backpressure());
     }
 
     #[test]
@@ -559,8 +564,8 @@ mod tests {
             kv.apply(&write_set([(row.to_be_bytes().to_vec(), Some(vec![1; 1000]))])).unwrap();
         };
         (0..1000).for_each(write);
-        kv.inner.room.spare.store(0, Ordering::Relaxed);
-        assert!(kv.is_crowded());
+        kv.inner.disk_reserve.spare.store(0, Ordering::Relaxed);
+        assert!(kv.needs_backpressure());
         // This write waits for the writer, which must wake before its interval ends.
         let begun = Instant::now();
         write(1000);
@@ -585,10 +590,10 @@ mod tests {
         assert_eq!(kv.get(&[2]).unwrap().map(|value| value.len()), Some(4 << 20));
         // Free space exceeds the reserve but is too little for the rows: mutations stay refused until they are flushed.
         free.store(6 << 20, Ordering::Relaxed);
-        assert_eq!(kv.inner.room.look(), SpaceLevel::Short);
+        assert_eq!(kv.inner.disk_reserve.look(), SpaceLevel::Short);
         free.store(1 << 40, Ordering::Relaxed);
         kv.flush().unwrap();
-        assert_eq!(kv.inner.room.look(), SpaceLevel::Plenty);
+        assert_eq!(kv.inner.disk_reserve.look(), SpaceLevel::Plenty);
         free.store(0, Ordering::Relaxed);
         write(4, 32 << 20);
         kv.close().unwrap();
@@ -601,16 +606,16 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_room_leaves_soon_after_there_is_some() {
+    fn rows_that_wait_for_space_are_flushed_soon_after_there_is_some() {
         let dir = tempfile::tempdir().unwrap();
         let free = Arc::new(AtomicU64::new(0));
         let kv = open_with(dir.path(), &free);
         // More than the store has blocks for.
         kv.apply(&write_set([(vec![1], Some(vec![1; 4 << 20]))])).unwrap();
-        assert!(kv.inner.room.is_owed());
+        assert!(kv.inner.disk_reserve.is_store_waiting());
         free.store(1 << 40, Ordering::Relaxed);
         let begun = Instant::now();
-        while kv.inner.room.is_owed() {
+        while kv.inner.disk_reserve.is_store_waiting() {
             assert!(begun.elapsed() < LONGEST / 2, "the writer sleeps while changes are refused");
             thread::sleep(Duration::from_millis(1));
         }
@@ -647,16 +652,16 @@ mod tests {
                         // As while the writer is at work.
                         kv.inner.write_out().unwrap();
                         let mut tables = kv.inner.tables.write().unwrap();
-                        tables.leaving = Arc::new(writes.clone());
+                        tables.flushing = Arc::new(writes.clone());
                         twin.apply(&writes).unwrap();
                         drop(tables);
                         for key in 0..24 {
                             prop_assert_eq!(kv.get(&[key]).unwrap(), twin.get(&[key]).unwrap());
                         }
                         prop_assert_eq!(rows(&kv, from, to), rows(&twin, from, to));
-                        let leaving = Arc::clone(&kv.inner.tables.read().unwrap().leaving);
-                        kv.inner.store.apply(&leaving).unwrap();
-                        kv.inner.tables.write().unwrap().leaving = Arc::default();
+                        let flushing = Arc::clone(&kv.inner.tables.read().unwrap().flushing);
+                        kv.inner.store.apply(&flushing).unwrap();
+                        kv.inner.tables.write().unwrap().flushing = Arc::default();
                     }
                     _ => {}
                 }

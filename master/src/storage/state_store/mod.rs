@@ -106,9 +106,9 @@ impl StateStore {
     }
 
     /// Whether the next write must wait for a flush.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn needs_backpressure(&self) -> bool {
         match self {
-            Self::Disk(store) => store.is_crowded(),
+            Self::Disk(store) => store.needs_backpressure(),
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(_) => false,
         }
@@ -123,9 +123,9 @@ impl StateStore {
         }
     }
 
-    pub(crate) fn distrust(&self) {
+    pub(crate) fn mark_for_rebuild(&self) {
         match self {
-            Self::Disk(store) => store.distrust(),
+            Self::Disk(store) => store.mark_for_rebuild(),
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(_) => {}
         }

@@ -25,7 +25,7 @@ const REMOVED: u32 = u32::MAX;
 /// Writes the journal into a store's directory.
 ///
 /// # Errors
-/// When there is no room, most often; then there is no file.
+/// Most often when the disk is full. No file is left then.
 pub fn put(dir: &Path, writes: &WriteSet) -> io::Result<()> {
     let path = dir.join(UNFINISHED);
     let written = fs::write(&path, encode(writes)?).and_then(|()| fs::rename(&path, dir.join(FILE)));
@@ -61,8 +61,8 @@ fn encode(writes: &WriteSet) -> io::Result<Vec<u8>> {
         let length = u32::try_from(bytes.len()).ok().filter(|length| *length < END);
         length.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a row of 4 GiB"))
     };
-    let room = writes.iter().map(|(key, value)| 8 + key.len() + value.as_ref().map_or(0, Vec::len));
-    let mut bytes = Vec::with_capacity(room.sum::<usize>() + 8);
+    let lengths = writes.iter().map(|(key, value)| 8 + key.len() + value.as_ref().map_or(0, Vec::len));
+    let mut bytes = Vec::with_capacity(lengths.sum::<usize>() + 8);
     for (key, value) in writes {
         bytes.extend(length(key)?.to_le_bytes());
         bytes.extend(value.as_ref().map_or(Ok(REMOVED), |value| length(value))?.to_le_bytes());

@@ -31,8 +31,8 @@ const OF_A_ROW: u64 = 256;
 const OWN_BYTES: u64 = 512 << 10;
 /// sled releases its files on its own threads, shortly after the last handle is dropped. The timeout for that, and the polling
 /// interval.
-const LET_GO: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The contents of `STATE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,12 +78,12 @@ impl Ends {
         let Some(table) = from.first().copied() else { return false };
         let is_one_table =
             to.first() == Some(&table) || table.checked_add(1).is_some_and(|next| to == [next]);
-        is_one_table && is_behind(&self.0.read().unwrap_or_else(PoisonError::into_inner), from)
+        is_one_table && is_past_end(&self.0.read().unwrap_or_else(PoisonError::into_inner), from)
     }
 }
 
 /// Whether a key is beyond the end of its table.
-fn is_behind(ends: &BTreeMap<u8, Vec<u8>>, key: &[u8]) -> bool {
+fn is_past_end(ends: &BTreeMap<u8, Vec<u8>>, key: &[u8]) -> bool {
     key.first().is_some_and(|table| ends.get(table).is_none_or(|end| end.as_slice() < key))
 }
 
@@ -93,7 +93,7 @@ pub struct SledKv {
     cache_bytes: u64,
     /// None once closed.
     opened: RwLock<Option<Opened>>,
-    questions: Watch,
+    reads: Watch,
 }
 
 fn boot_id() -> String {
@@ -157,7 +157,7 @@ impl SledKv {
             }
         });
         let store =
-            Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), questions: Watch::default() };
+            Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), reads: Watch::default() };
         let opened = usable.and_then(|generation| {
             if !store.path(generation).is_dir() {
                 return Err("its directory is missing".to_owned());
@@ -189,10 +189,12 @@ impl SledKv {
             .path(self.path(generation))
             .cache_capacity(self.cache_bytes)
             .flush_every_ms(Some(1000));
-        let deadline = Instant::now() + LET_GO;
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
         let db = loop {
             match guarded(|| config.open().map_err(sled_error)) {
-                Err(error) if is_locked(&error) && Instant::now() < deadline => std::thread::sleep(LOOK),
+                Err(error) if is_locked(&error) && Instant::now() < deadline => {
+                    std::thread::sleep(POLL_INTERVAL);
+                }
                 opened => break opened?,
             }
         };
@@ -232,12 +234,12 @@ impl SledKv {
 
     /// Runs a read, and samples it for the cache statistics.
     fn ask<T>(&self, ask: impl FnOnce(&Opened) -> io::Result<T>) -> io::Result<T> {
-        self.questions.of(|| self.with_opened(ask))
+        self.reads.of(|| self.with_opened(ask))
     }
 
     /// The cache hits among the sampled lookups.
     pub fn cache_hits(&self) -> CacheHits {
-        self.questions.hits()
+        self.reads.hits()
     }
 
     fn with_opened<T>(&self, act: impl FnOnce(&Opened) -> io::Result<T>) -> io::Result<T> {
@@ -248,7 +250,7 @@ impl SledKv {
         };
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) {
             // The next start builds it again.
-            self.distrust();
+            self.mark_for_rebuild();
         }
         result
     }
@@ -287,7 +289,7 @@ impl SledKv {
     }
 
     /// Marks the store as failed, so that the next start rebuilds it.
-    pub fn distrust(&self) {
+    pub fn mark_for_rebuild(&self) {
         if self.opened.read().unwrap_or_else(PoisonError::into_inner).is_none() {
             // The store is closed and refused a late call. That is not a failure.
             return;
@@ -306,12 +308,12 @@ impl SledKv {
     /// Preallocates blocks in sled's file for `rows` unwritten rows that total `bytes`.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room for them.
-    pub fn hold(&self, room: &DiskReserve, rows: u64, bytes: u64) -> io::Result<()> {
+    /// `StorageFull` when there is no space for them.
+    pub fn hold(&self, disk_reserve: &DiskReserve, rows: u64, bytes: u64) -> io::Result<()> {
         self.with_opened(|opened| {
             let written = opened.file.metadata()?.len();
             // Leave some free space for the log.
-            room.hold(
+            disk_reserve.hold(
                 &opened.file,
                 written + OWN_BYTES + rows * OF_A_ROW + bytes * OF_A_BYTE,
                 SpaceLevel::Short,
@@ -342,7 +344,7 @@ impl SledKv {
             redo_journal::remove(&dir)
         });
         // A failed batch may be partly applied.
-        applied.inspect_err(|_| self.distrust())
+        applied.inspect_err(|_| self.mark_for_rebuild())
     }
 
     /// Flushes, fsyncs and closes the store, so that even a power loss leaves it usable.
@@ -385,13 +387,13 @@ fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)
         match value {
             Some(value) => {
                 // Raise the bound before the row is written, so that lookups find it.
-                if let Some(table) = key.first().copied().filter(|_| is_behind(&ends, key)) {
+                if let Some(table) = key.first().copied().filter(|_| is_past_end(&ends, key)) {
                     ends.insert(table, key.to_vec());
                 }
                 batch.insert(key.as_slice(), value.as_slice());
             }
             // The row was created and removed before it reached sled.
-            None if is_behind(&ends, key) => {}
+            None if is_past_end(&ends, key) => {}
             None => batch.remove(key.as_slice()),
         }
     }
@@ -512,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_believed_after_a_kill_or_a_clean_stop_but_not_after_a_power_loss() {
+    fn a_store_is_trusted_after_a_kill_or_a_clean_stop_but_not_after_a_power_loss() {
         let dir = tempfile::tempdir().unwrap();
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert_eq!(usable, Err("there is none yet".to_owned()));
@@ -542,20 +544,20 @@ mod tests {
         store.replace(&mut std::iter::once(Ok((vec![1], vec![2])))).unwrap();
         std::thread::scope(|scope| {
             let next = scope.spawn(|| SledKv::open(dir.path(), CACHE).unwrap());
-            std::thread::sleep(4 * LOOK);
+            std::thread::sleep(4 * POLL_INTERVAL);
             drop(store);
             assert_eq!(next.join().unwrap().1, Ok(()));
         });
     }
 
     #[test]
-    fn a_failed_or_damaged_or_never_filled_store_is_not_believed() {
+    fn a_failed_or_damaged_or_never_filled_store_is_not_trusted() {
         let dir = tempfile::tempdir().unwrap();
         drop(SledKv::open(dir.path(), CACHE).unwrap());
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert!(usable.is_err(), "it was never filled");
         store.replace(&mut (0..=255_u8).map(|key| Ok((vec![key], vec![key; 1000])))).unwrap();
-        store.distrust();
+        store.mark_for_rebuild();
         drop(store);
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         assert!(usable.is_err());
@@ -572,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_looked_for_behind_the_end_of_a_table_until_there_is_something() {
+    fn lookups_past_the_end_of_a_table_are_skipped_until_it_grows() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         store.replace(&mut [2, 7].map(|table| Ok((vec![table, 5], vec![1]))).into_iter()).unwrap();
@@ -593,16 +595,16 @@ mod tests {
     }
 
     #[test]
-    fn who_looks_after_room_is_asked_before_a_long_batch_is_taken_at_once() {
+    fn the_progress_callback_runs_before_a_long_batch_is_applied_at_once() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
         // A directory of this name makes writing the redo journal fail.
         fs::create_dir(dir.path().join("state-1/PARTS.tmp")).unwrap();
         let rows = write_set((0..2_000_u32).map(|key| (key.to_be_bytes().to_vec(), Some(vec![1]))));
-        let mut told = Vec::new();
+        let mut progress = Vec::new();
         let there = || store.get(&0_u32.to_be_bytes()).unwrap().is_some();
-        store.apply_in_parts(&rows, &mut |taken| told.push((taken, there()))).unwrap();
-        assert_eq!((told, there()), (vec![(0, false)], true));
+        store.apply_in_parts(&rows, &mut |taken| progress.push((taken, there()))).unwrap();
+        assert_eq!((progress, there()), (vec![(0, false)], true));
     }
 
     /// Leaves the store as a kill between two parts of a batch would.
@@ -633,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_lacks_a_part_is_not_believed_if_that_is_damaged() {
+    fn a_store_that_lacks_a_part_is_not_trusted_if_that_part_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         killed_between_parts(dir.path());
         let path = dir.path().join("state-2/PARTS");

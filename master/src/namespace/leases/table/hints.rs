@@ -4,7 +4,7 @@
 //! has a hint for it. `unused_hints.rs` removes hints that cover no lease.
 
 use super::{Kind, LeaseTable, What};
-use crate::state::lease_hints::{HintBuckets, MANY_BUCKETS, bucket_of, neighbours_of};
+use crate::state::lease_hints::{HintBuckets, MANY_BUCKETS, bucket_group, bucket_of};
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,10 +63,10 @@ impl LeaseTable {
         if noted.has(bucket) {
             return true;
         }
-        // If this hint is already requested, so are its neighbours.
+        // If this hint is already requested, so is the rest of its group.
         if !self.actions.notes.contains(&(session, kind, bucket)) {
             let wanted = match kind {
-                Kind::Read if noted.count() >= MANY_BUCKETS => neighbours_of(bucket),
+                Kind::Read if noted.count() >= MANY_BUCKETS => bucket_group(bucket),
                 Kind::Read | Kind::Write => bucket..bucket + 1,
             };
             let lacking = wanted.filter(|bucket| !noted.has(*bucket));

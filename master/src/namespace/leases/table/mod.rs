@@ -41,7 +41,7 @@ use dfs_env::defect::{self, Defect};
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
-use unused_hints::Look;
+use unused_hints::HintScan;
 
 pub use hints::LeaseHints;
 
@@ -79,7 +79,7 @@ impl What {
     }
 
     /// Whether another session's lease conflicts with this claim.
-    fn is_barred_by(self, lease: Kind) -> bool {
+    fn conflicts_with(self, lease: Kind) -> bool {
         match self {
             Self::Change | Self::Names | Self::Take(Kind::Write) => true,
             Self::See | Self::Take(Kind::Read) => lease == Kind::Write,
@@ -106,7 +106,7 @@ impl What {
     }
 
     /// Whether other sessions may be granted this kind of lease while the claim exists.
-    fn lets_others_take(self, kind: Kind) -> bool {
+    fn allows_grant(self, kind: Kind) -> bool {
         match self {
             Self::Change | Self::Names | Self::Take(Kind::Write) => false,
             Self::See | Self::Take(Kind::Read) => kind == Kind::Read,
@@ -211,7 +211,7 @@ pub struct LeaseTable {
     /// Sessions from before the election that have not reclaimed their leases.
     unclaimed: BTreeMap<SessionId, LeaseHints>,
     /// The position of the scan for unused hints.
-    look: Option<Look>,
+    look: Option<HintScan>,
     stamps: Vec<Stamp>,
     changes: u64,
     next_claim: u64,
@@ -419,7 +419,7 @@ impl LeaseTable {
     #[must_use]
     pub fn is_hidden(&self, session: SessionId, ino: InodeNo) -> bool {
         self.writer(ino).is_some_and(|writer| writer != session)
-            || self.unclaimed_bar(session, What::See, ino)
+            || self.unreclaimed_may_conflict(session, What::See, ino)
     }
 
     /// Whether another session may have changed an inode since then.
@@ -448,7 +448,7 @@ impl LeaseTable {
     }
 
     /// Ends leases that were recalled before `before` and never sent to their holders: the responses that carried them are lost.
-    pub fn end_untold(&mut self, before: Duration, now: Duration) {
+    pub fn end_undelivered(&mut self, before: Duration, now: Duration) {
         let late = self.recalled.iter().filter(|(_, recalled)| recalled.since < before).map(|(of, _)| *of);
         for (session, ino) in late.collect::<Vec<_>>() {
             if self.lease(session, ino).is_some_and(|lease| lease.sent.is_none()) {
@@ -488,7 +488,7 @@ impl LeaseTable {
 
     /// Grants the write lease on an inode that a session is about to create under a reserved number. No other session can know of
     /// the inode yet.
-    pub fn born(&mut self, session: SessionId, ino: InodeNo) {
+    pub fn grant_for_create(&mut self, session: SessionId, ino: InodeNo) {
         let known = self.nodes.get(&ino).is_some_and(|node| !node.leases.is_empty());
         if self.holders.contains_key(&session) && !known {
             let kind = Kind::Write;
@@ -636,7 +636,7 @@ impl LeaseTable {
                 continue;
             }
             passes &= !self.recall_others(session, what, *ino, now);
-            passes &= !self.unclaimed_bar(session, what, *ino);
+            passes &= !self.unreclaimed_may_conflict(session, what, *ino);
             if let What::Take(kind) = what {
                 passes &= self.is_noted(session, *ino, kind);
             }
@@ -684,7 +684,7 @@ impl LeaseTable {
         let both_flush = what.is_change() && own.is_some_and(|lease| lease.flushing);
         let bars = |lease: &&Lease| {
             lease.session != session
-                && what.is_barred_by(lease.kind)
+                && what.conflicts_with(lease.kind)
                 && !(both_flush && lease.flushing)
                 && !(what == What::Names && lease.session == SEALING)
         };
@@ -713,12 +713,12 @@ impl LeaseTable {
     }
 
     /// Whether a session that has not reclaimed yet may hold a conflicting lease.
-    fn unclaimed_bar(&self, session: SessionId, what: What, ino: InodeNo) -> bool {
+    fn unreclaimed_may_conflict(&self, session: SessionId, what: What, ino: InodeNo) -> bool {
         let bucket = bucket_of(ino);
         let bars = |notes: &LeaseHints| {
             [Kind::Read, Kind::Write]
                 .into_iter()
-                .any(|kind| what.is_barred_by(kind) && notes.of(kind).has(bucket))
+                .any(|kind| what.conflicts_with(kind) && notes.of(kind).has(bucket))
         };
         // If this session holds the write lease, no other session holds any.
         !self.unclaimed.is_empty()
@@ -728,7 +728,8 @@ impl LeaseTable {
 
     /// Whether a session could be given a lease at once.
     fn is_free(&self, session: SessionId, ino: InodeNo, kind: Kind) -> bool {
-        !self.unclaimed_bar(session, What::Take(kind), ino) && self.others_allow(session, ino, kind, |_| true)
+        !self.unreclaimed_may_conflict(session, What::Take(kind), ino)
+            && self.others_allow(session, ino, kind, |_| true)
     }
 
     /// Whether a session may have been given a lease before the election: nothing in this term contradicts it.
@@ -745,8 +746,8 @@ impl LeaseTable {
         counts: impl Fn(&ClaimId) -> bool,
     ) -> bool {
         let Some(node) = self.nodes.get(&ino) else { return true };
-        let bars = |lease: &Lease| lease.session != session && What::Take(kind).is_barred_by(lease.kind);
-        let refuses = |claim: &Claim| claim.session != session && !claim.what.lets_others_take(kind);
+        let bars = |lease: &Lease| lease.session != session && What::Take(kind).conflicts_with(lease.kind);
+        let refuses = |claim: &Claim| claim.session != session && !claim.what.allows_grant(kind);
         let mut claims = node.claims.iter().filter(|id| counts(id)).filter_map(|id| self.claims.get(id));
         !node.leases.iter().any(bars) && !claims.any(refuses)
     }

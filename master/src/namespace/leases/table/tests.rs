@@ -1,7 +1,7 @@
 //! Model tests of the lease table against three caching clients, one message at a time.
 
 use super::*;
-use crate::state::lease_hints::{BUCKETS, MANY_BUCKETS, NEIGHBOURS};
+use crate::state::lease_hints::{BUCKETS, INODES_PER_BUCKET, MANY_BUCKETS};
 use proptest::prelude::*;
 use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -73,7 +73,7 @@ fn a_look_leaves_the_writer_a_read_lease_and_a_flush_passes_those_who_wait_for_i
     let (grant, _) = leases.sent(a, &[ino]);
     assert_eq!(leases.take_actions().recalls, [Recall { session: a, ino, grant, keep: Some(Kind::Read) }]);
     let (take, passed) = leases.claim(c, What::Take(Kind::Write), vec![ino], NOW);
-    assert!(!passed && leases.take_actions().recalls.is_empty(), "the question comes first");
+    assert!(!passed && leases.take_actions().recalls.is_empty(), "the query comes first");
     let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW);
     assert!(passed, "or nobody would ever go on");
     leases.end(flush, NOW);
@@ -157,12 +157,12 @@ fn nothing_is_given_beyond_the_limit_nor_before_the_log_knows() {
 }
 
 #[test]
-fn for_who_reads_in_many_places_the_log_notes_those_beside_too() {
+fn a_session_that_reads_many_buckets_gets_hints_for_whole_groups() {
     let mut leases = LeaseTable::new(9, []);
-    let ([a, ..], far) = (SESSIONS, InodeNo(NEIGHBOURS * u64::from(BUCKETS - 1)));
+    let ([a, ..], far) = (SESSIONS, InodeNo(INODES_PER_BUCKET * u64::from(BUCKETS - 1)));
     leases.assert_session(a, [], NOW);
     for bucket in 0..MANY_BUCKETS {
-        assert!(!leases.is_noted(a, InodeNo(NEIGHBOURS * u64::from(bucket)), Kind::Read));
+        assert!(!leases.is_noted(a, InodeNo(INODES_PER_BUCKET * u64::from(bucket)), Kind::Read));
         assert_eq!(leases.take_actions().notes, [(a, Kind::Read, bucket)]);
         leases.noted(a, Kind::Read, bucket, NOW);
     }
@@ -171,7 +171,7 @@ fn for_who_reads_in_many_places_the_log_notes_those_beside_too() {
     assert!(notes.len() > 1 && notes.contains(&(a, Kind::Read, BUCKETS - 1)), "{notes:?}");
     leases.noted(a, Kind::Read, BUCKETS - 2, NOW);
     assert!(!leases.is_noted(a, far, Kind::Read));
-    assert_eq!(leases.take_actions().notes.len(), notes.len() - 1, "what it knows it is not told again");
+    assert_eq!(leases.take_actions().notes.len(), notes.len() - 1, "a delivered recall is not sent again");
     assert!(!leases.is_noted(a, far, Kind::Write));
     assert_eq!(leases.take_actions().notes, [(a, Kind::Write, BUCKETS - 1)]);
 }
@@ -289,7 +289,7 @@ fn those_who_flush_before_they_give_back_do_not_wait_for_each_other() {
     let (change, _) = leases.claim(c, What::Change, vec![ino], NOW);
     leases.flushing(a, ino, grants[0], NOW);
     let (flush, passed) = leases.claim(a, What::Change, vec![ino], NOW);
-    assert!(!passed, "the other one may still believe in what it has");
+    assert!(!passed, "the other one may still rely on its lease");
     let (other, passed) = leases.claim(b, What::Change, vec![ino], NOW);
     assert!(!passed);
     assert!(leases.take_actions().passed.is_empty());
@@ -304,45 +304,45 @@ fn those_who_flush_before_they_give_back_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn a_lease_that_nobody_was_told_of_does_not_hold_others_up_for_ever() {
+fn an_undelivered_lease_does_not_block_others_for_ever() {
     let (mut leases, [a, b, _], [ino, _]) = (table(), SESSIONS, INOS);
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
     let (change, passed) = leases.claim(b, What::Change, vec![ino], NOW);
     assert!(!passed);
-    leases.end_untold(NOW, NOW);
+    leases.end_undelivered(NOW, NOW);
     assert!(leases.take_actions().passed.is_empty(), "the answer may be on its way");
-    leases.end_untold(NOW * 2, NOW * 2);
+    leases.end_undelivered(NOW * 2, NOW * 2);
     assert_eq!(leases.take_actions().passed, [change]);
     assert_eq!(leases.sent(a, &[ino]).1, [], "too late");
 }
 
 #[test]
-fn who_says_after_a_lost_stream_that_it_holds_less_lets_questions_pass() {
+fn a_reclaim_of_a_weaker_lease_unblocks_queries() {
     let (mut leases, [a, b, _], [ino, _]) = (table(), SESSIONS, INOS);
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
     leases.sent(a, &[ino]);
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     leases.sent(a, &[ino]);
-    let (question, passed) = leases.claim(b, What::See, vec![ino], NOW);
+    let (query_claim, passed) = leases.claim(b, What::See, vec![ino], NOW);
     assert!(!passed, "somebody may write");
     drop(leases.take_actions());
     leases.assert_session(a, [(ino, Kind::Read)], NOW);
     let actions = leases.take_actions();
-    assert_eq!((actions.passed, actions.recalls), (vec![question], vec![]), "the grant to write was lost");
+    assert_eq!((actions.passed, actions.recalls), (vec![query_claim], vec![]), "the grant to write was lost");
     assert!(leases.overdue(NOW * 2).is_empty());
 }
 
 #[test]
-fn a_question_that_is_being_answered_does_not_cost_a_reader_his_lease_after_an_election() {
+fn a_running_query_does_not_cost_a_reader_its_lease_after_an_election() {
     let ([a, b, c], [ino, _]) = (SESSIONS, INOS);
     let mut reads = LeaseHints::default();
     reads.add(Kind::Read, bucket_of(ino));
     let mut leases = LeaseTable::new(1000, [(a, everywhere()), (b, reads)]);
     begin(&mut leases, c);
-    let (question, passed) = leases.claim(c, What::See, vec![ino], NOW);
+    let (query_claim, passed) = leases.claim(c, What::See, vec![ino], NOW);
     assert!(!passed, "somebody may write");
     leases.assert_session(a, [], NOW);
-    assert_eq!(leases.take_actions().passed, [question]);
+    assert_eq!(leases.take_actions().passed, [query_claim]);
     leases.assert_session(b, [(ino, Kind::Read)], NOW);
     assert_eq!((leases.take_actions().recalls, leases.held(b, ino)), (vec![], Some(Kind::Read)));
     assert!(!leases.claim(c, What::Change, vec![ino], NOW).1, "somebody caches it");
@@ -599,17 +599,13 @@ impl World {
 
     fn check(&self) {
         for ino in INOS {
-            let believes = |who: usize| self.beliefs[who].get(&ino).filter(|belief| !belief.flushing);
-            let believers: Vec<(usize, &Belief)> =
-                (0..3).filter_map(|who| believes(who).map(|belief| (who, belief))).collect();
-            if believers.iter().any(|(_, belief)| belief.kind == Kind::Write) {
-                assert_eq!(
-                    believers.len(),
-                    1,
-                    "somebody holds a write lease and is not alone: {believers:?}"
-                );
+            let assumed = |who: usize| self.beliefs[who].get(&ino).filter(|belief| !belief.flushing);
+            let assumed_holders: Vec<(usize, &Belief)> =
+                (0..3).filter_map(|who| assumed(who).map(|belief| (who, belief))).collect();
+            if assumed_holders.iter().any(|(_, belief)| belief.kind == Kind::Write) {
+                assert_eq!(assumed_holders.len(), 1, "a write lease is not exclusive: {assumed_holders:?}");
             }
-            for (who, belief) in &believers {
+            for (who, belief) in &assumed_holders {
                 assert_eq!(belief.version, self.versions[&ino], "client {who} caches what is old");
                 let noted = |kind: Kind| self.log[*who].of(kind).has(bucket_of(ino));
                 assert!(
@@ -618,7 +614,7 @@ impl World {
                 );
             }
             for (who, what, inos, passed) in self.claims.values() {
-                let others = believers.iter().any(|(other, _)| other != who);
+                let others = assumed_holders.iter().any(|(other, _)| other != who);
                 assert!(
                     !(*passed && *what == What::Change && inos.contains(&ino) && others),
                     "a change passes while somebody caches the inode"

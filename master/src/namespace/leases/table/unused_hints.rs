@@ -14,7 +14,7 @@
 //!
 //! Only inodes that a session creates under its reserved numbers are leased without a check of the hints. The log keeps a
 //! bucket's hints while the session has a number left in it (`state/ops/session.rs`). While a session's hints are being removed,
-//! its creates wait (`born` in `namespace/mutations/mod.rs`). Otherwise it could use a bucket's last number between the scan and
+//! its creates wait (`grant_for_create` in `namespace/mutations/mod.rs`). Otherwise it could use a bucket's last number between the scan and
 //! the command, and lose the hint.
 
 use super::{Kind, LeaseHints, LeaseTable, SEALING};
@@ -26,14 +26,14 @@ const FORGOTTEN_AT_ONCE: usize = 1024;
 
 /// The position of the scan in a session's leases.
 #[derive(Clone, Debug)]
-pub(super) struct Look {
+pub(super) struct HintScan {
     session: SessionId,
     next: InodeNo,
     /// The buckets in which it holds leases: those before `next`, and all granted since the scan began.
     seen: LeaseHints,
 }
 
-impl Look {
+impl HintScan {
     fn at(session: SessionId) -> Self {
         Self { session, next: InodeNo(0), seen: LeaseHints::default() }
     }
@@ -67,7 +67,7 @@ impl LeaseTable {
         let from = before.as_ref().map_or(SessionId(0), |look| look.session);
         let (session, holder) = self.holders.range(from..SEALING).next()?;
         let session = *session;
-        let mut look = before.filter(|look| look.session == session).unwrap_or_else(|| Look::at(session));
+        let mut look = before.filter(|look| look.session == session).unwrap_or_else(|| HintScan::at(session));
         let mut looked = 0;
         for ino in holder.inos.range(look.next..).take(most) {
             // A writer is the inode's only lease holder.
@@ -81,7 +81,7 @@ impl LeaseTable {
             return Some(Vec::new());
         }
         let unused = holder.notes.beyond(&look.seen);
-        self.look = Some(Look::at(SessionId(session.get() + 1)));
+        self.look = Some(HintScan::at(SessionId(session.get() + 1)));
         let holder = self.holders.get_mut(&session)?;
         for (kind, bucket) in &unused {
             holder.notes.remove(*kind, *bucket);

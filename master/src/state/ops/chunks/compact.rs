@@ -109,7 +109,7 @@ fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<C
         live: 0,
         capacity: new.length,
         // The sources' replication factors may have changed since the rewrite began, so each moved extent raises this one.
-        wanted_replicas: if s.keeps_wishes { 1 } else { new.replicas },
+        wanted_replicas: if s.tracks_replication { 1 } else { new.replicas },
         joined: 0,
     })
 }

@@ -175,9 +175,10 @@ pub fn extend(
         return Ok(false);
     }
     let (extent_key, mut extent) = extent_of(s, &before.1)?;
-    let alone = extent.others == 0 && (extent.first_ino, extent.first_offset) == (ino.get(), before.0.get());
+    let sole_user =
+        extent.others == 0 && (extent.first_ino, extent.first_offset) == (ino.get(), before.0.get());
     let ends_there = before.1.extent + extent.length == at.get();
-    if !alone || !ends_there || extent.length + len.get() > RECORD_MAX as u64 {
+    if !sole_user || !ends_there || extent.length + len.get() > RECORD_MAX as u64 {
         return Ok(false);
     }
     extent.length += len.get();

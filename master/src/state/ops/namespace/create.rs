@@ -19,7 +19,7 @@ pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpR
     if !op.anonymous {
         check_new_name(&op.name)?;
         if let Some(dentry) = s.find(parent.ino(), &op.name)? {
-            // An asynchronous create has already told its program that it created the file.
+            // The client has already reported an asynchronous create as successful.
             by.expects(Some(&dentry), |_| 0)?;
             return existing(s, op, &dentry);
         }

@@ -22,7 +22,7 @@ fn commits_are_refused_whole_when_a_chunk_is_fenced() {
 }
 
 #[test]
-fn append_only_files_take_commits_behind_their_end_and_immutable_ones_none() {
+fn append_only_files_accept_commits_past_their_end_and_immutable_ones_none() {
     let w = World::new();
     let (ino, mut writer) = (w.file("f"), w.writer());
     let mut commit = |places: &[(u64, u64)]| {

@@ -114,5 +114,5 @@ fn an_extent_of_many_users_moves_in_steps() {
         let live_of = |chunk| chunk_state(&w.kv, ChunkId(chunk)).unwrap().unwrap().live;
         assert_eq!((live_of(old), live_of(to)), (left, live));
     }
-    assert_eq!(chunk_state(&w.kv, ChunkId(to)).unwrap().unwrap().wanted_replicas, 3, "the higher wish");
+    assert_eq!(chunk_state(&w.kv, ChunkId(to)).unwrap().unwrap().wanted_replicas, 3, "the higher factor");
 }

@@ -25,15 +25,15 @@ enum Step {
     /// The leader changes, and the work in progress is abandoned.
     Forget,
     /// Copies the slices in a range of a file; `Defragment` switches the file to the copy.
-    Gather(usize, u64, u64),
+    Rewrite(usize, u64, u64),
     Defragment,
     /// Sets a file's replication factor; 0: the default.
     Set(usize, u32),
-    /// The leader plans new replication factors for chunks; `Tell` applies them.
-    Look,
-    Tell,
-    /// The leader reviews every pending replication change, and completes some.
-    Review,
+    /// The leader plans new replication factors for chunks; `SetFactors` applies them.
+    PlanFactors,
+    SetFactors,
+    /// The leader checks every pending replication change, and completes some.
+    CompleteChanges,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -53,13 +53,13 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0_usize..8).prop_map(Step::Compact),
         4 => (1_usize..6).prop_map(Step::Move),
         1 => Just(Step::Forget),
-        3 => (file(), at(), len()).prop_map(|(f, a, l)| Step::Gather(f, a, l)),
+        3 => (file(), at(), len()).prop_map(|(f, a, l)| Step::Rewrite(f, a, l)),
         3 => Just(Step::Defragment),
         1 => file().prop_map(Step::Replace),
         3 => (file(), 0_u32..6).prop_map(|(f, r)| Step::Set(f, r)),
-        2 => Just(Step::Look),
-        2 => Just(Step::Tell),
-        2 => Just(Step::Review),
+        2 => Just(Step::PlanFactors),
+        2 => Just(Step::SetFactors),
+        2 => Just(Step::CompleteChanges),
     ]
 }
 
@@ -89,7 +89,7 @@ struct Files {
     /// The defragmentation command that is about to be applied.
     defragment: Option<v1::Defragment>,
     /// Each file's replication factor.
-    wishes: Vec<u32>,
+    factors: Vec<u32>,
     /// The chunk replication factors that the leader has planned but not yet applied.
     pending: Vec<v1::Wish>,
 }
@@ -117,7 +117,7 @@ impl Files {
             moved: BTreeMap::new(),
             compaction: None,
             defragment: None,
-            wishes: vec![3; 3],
+            factors: vec![3; 3],
             pending: Vec::new(),
         }
     }
@@ -125,7 +125,7 @@ impl Files {
     fn set(&mut self, file: usize, replicas: u32) {
         let op = v1::SetAttr { ino: self.inos[file], replicas: Some(replicas), ..Default::default() };
         self.w.set_attr(&root(), op).unwrap();
-        self.wishes[file] = if replicas == 0 { 3 } else { replicas };
+        self.factors[file] = if replicas == 0 { 3 } else { replicas };
     }
 
     /// Seals chunks, which may be the one that is being filled.
@@ -145,14 +145,14 @@ impl Files {
         }
     }
 
-    /// Reviews the pending replication changes as the leader does.
-    fn review(&mut self) {
+    /// Processes the pending replication changes as the leader does.
+    fn complete_changes(&mut self) {
         self.pending.clear();
-        let noted = reviews(&self.w.kv, InodeNo(0), 99).unwrap();
-        let first = self.w.look(&noted);
+        let noted = pending_replication_changes(&self.w.kv, InodeNo(0), 99).unwrap();
+        let first = self.w.update_files(&noted);
         let seals: Vec<ChunkId> = first.seals.clone();
-        let second = self.w.look(&first.looked.told);
-        self.w.reviewed(first.looked.done.iter().chain(&second.looked.done).copied());
+        let second = self.w.update_files(&first.outcome.updated);
+        self.w.mark_complete(first.outcome.done.iter().chain(&second.outcome.done).copied());
         self.seal(&seals);
     }
 
@@ -163,16 +163,19 @@ impl Files {
     }
 
     /// Compares each chunk's replication factor with those of the files that use it.
-    fn check_wishes(&self, exactly: bool) {
-        let noted: BTreeSet<u64> =
-            reviews(&self.w.kv, InodeNo(0), 99).unwrap().into_iter().map(|(ino, _)| ino.get()).collect();
+    fn check_replication_factors(&self, exactly: bool) {
+        let noted: BTreeSet<u64> = pending_replication_changes(&self.w.kv, InodeNo(0), 99)
+            .unwrap()
+            .into_iter()
+            .map(|(ino, _)| ino.get())
+            .collect();
         let mut most: BTreeMap<u64, u32> = BTreeMap::new();
         for file in 0..3 {
             for chunk in self.chunks_of(file) {
                 let wanted = chunk_state(&self.w.kv, ChunkId(chunk)).unwrap().unwrap().wanted_replicas;
-                assert!(wanted >= self.wishes[file] || noted.contains(&self.inos[file]));
+                assert!(wanted >= self.factors[file] || noted.contains(&self.inos[file]));
                 let most = most.entry(chunk).or_default();
-                *most = self.wishes[file].max(*most);
+                *most = self.factors[file].max(*most);
             }
         }
         for (chunk, most) in most.iter().filter(|_| exactly) {
@@ -321,7 +324,7 @@ impl Files {
         self.compaction = (!plan.moves.is_empty()).then_some(plan);
     }
 
-    fn gather(&mut self, file: usize, from: u64, length: u64) {
+    fn rewrite(&mut self, file: usize, from: u64, length: u64) {
         let (ino, end) = (self.inos[file], from + length);
         let all = slices(&self.w.kv, InodeNo(ino), dfs_proto::ByteOffset(from), 1000).unwrap();
         let (mut at, mut run) = (None, v1::Run { ino, ..Default::default() });
@@ -428,19 +431,19 @@ impl Files {
             Step::NewChunk => self.writer = self.w.writer(),
             Step::Seal => self.seal(&[ChunkId(self.writer.chunk.chunk)]),
             Step::Set(file, replicas) => self.set(file, replicas),
-            Step::Look => {
-                let noted = reviews(&self.w.kv, InodeNo(0), 99).unwrap();
+            Step::PlanFactors => {
+                let noted = pending_replication_changes(&self.w.kv, InodeNo(0), 99).unwrap();
                 self.pending = self.w.plan(&noted).wishes;
             }
-            Step::Tell => {
+            Step::SetFactors => {
                 let wishes = std::mem::take(&mut self.pending);
                 self.w.system(system::Op::SetWishes(v1::SetWishes { wishes })).unwrap();
             }
-            Step::Review => self.review(),
+            Step::CompleteChanges => self.complete_changes(),
             Step::Compact(which) => self.compact(which),
             Step::Move(count) => self.relocate(count),
             Step::Forget => self.forget(),
-            Step::Gather(file, from, length) => self.gather(file, from, length),
+            Step::Rewrite(file, from, length) => self.rewrite(file, from, length),
             Step::Defragment => self.defragment(),
             Step::Replace(file) => {
                 let name = ["a", "b", "c"][file];
@@ -450,14 +453,14 @@ impl Files {
                 self.w.reap_all();
                 self.inos[file] = fresh;
                 self.models[file].clear();
-                self.wishes[file] = 3;
+                self.factors[file] = 3;
             }
         }
     }
 
     fn check(&self) {
         self.w.check();
-        self.check_wishes(false);
+        self.check_replication_factors(false);
         for (ino, model) in self.inos.iter().zip(&self.models) {
             let origin = |at: u64| self.moved.get(&at).copied().unwrap_or(at);
             let bytes: Vec<u64> = self.w.bytes(*ino).into_iter().map(origin).collect();
@@ -485,11 +488,11 @@ proptest! {
         }
         // One round seals, and another sets the factors.
         for _ in 0..3 {
-            files.review();
+            files.complete_changes();
             files.check();
         }
-        prop_assert_eq!(reviews(&files.w.kv, InodeNo(0), 99).unwrap(), vec![]);
-        files.check_wishes(true);
+        prop_assert_eq!(pending_replication_changes(&files.w.kv, InodeNo(0), 99).unwrap(), vec![]);
+        files.check_replication_factors(true);
         for name in ["a", "b", "c"] {
             files.w.unlink(&root(), ROOT, name, false).unwrap();
         }

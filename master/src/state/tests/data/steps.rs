@@ -24,7 +24,7 @@ fn a_big_file_is_freed_in_steps() {
 }
 
 #[test]
-fn who_took_the_first_step_of_a_change_may_take_all_until_it_is_answered() {
+fn a_change_that_passed_its_first_step_may_take_all_until_it_is_answered() {
     let w = World::new();
     let (ino, mut writer) = (w.file("f"), w.writer());
     w.commit(ino, (0..5).map(|at| writer.slice(at * 10, 5)).collect()).unwrap();

@@ -1,4 +1,4 @@
-//! Changes that programs were told of before: carried out in their order, and shown to others when these ask.
+//! Asynchronous metadata operations: the leader applies them in order, before it answers other sessions.
 
 use crate::harness::*;
 use bytes::Bytes;
@@ -33,7 +33,7 @@ fn made(seq: u64, parent: u64, name: &str, kind: Kind, ino: u64) -> Request {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tree_is_made_in_one_frame_and_others_wait_for_what_was_told_of_it() {
+async fn a_tree_is_made_in_one_frame_and_others_wait_for_its_acknowledged_operations() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
@@ -115,7 +115,7 @@ async fn a_number_of_somebody_else_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_says_that_he_makes_an_inode_that_is_there_gets_no_right_to_it() {
+async fn a_create_with_the_number_of_an_existing_inode_grants_no_right_to_it() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let mut owner = client(master.address()).await;
