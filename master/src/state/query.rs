@@ -75,7 +75,7 @@ fn answer(kv: &dyn Kv, cred: &Cred, query: &v1::Query) -> OpResult<Body> {
             Ok(entry(&inode))
         }
         Some(Op::ResolvePath(op)) => reader.resolve(cred, &op.path).map(|inode| entry(&inode)),
-        None => refused(ErrorCode::ErrorNotSupported, "a question this master does not know"),
+        None => refused(ErrorCode::ErrorNotSupported, "this master does not support the query"),
     }
 }
 
@@ -226,7 +226,7 @@ fn list_xattr(tx: &Tx<'_>, cred: &Cred, ino: InodeNo) -> OpResult<Body> {
 
 fn get_chunks(tx: &Tx<'_>, op: &v1::GetChunks) -> OpResult<Body> {
     if op.chunks.len() > GET_CHUNKS_MAX {
-        return refused(ErrorCode::ErrorInvalid, "too many chunks in one question");
+        return refused(ErrorCode::ErrorInvalid, "too many chunks in one query");
     }
     let mut chunks = Vec::with_capacity(op.chunks.len());
     for (id, at) in op.chunks.iter().copied().map(ChunkId).zip(op.offsets.iter().copied().map(ByteOffset)) {
@@ -416,7 +416,7 @@ fn may_open(tx: &Tx<'_>, cred: &Cred, open: &v1::Open) -> OpResult<Attr> {
         _ => {}
     }
     if !open.read && !open.write && !open.exec {
-        return refused(ErrorCode::ErrorInvalid, "an open for nothing");
+        return refused(ErrorCode::ErrorInvalid, "an open for neither reading nor writing");
     }
     // Executing a file does not require read permission.
     let read = open.read && !open.exec;

@@ -31,12 +31,14 @@ pub fn check(found: &Found, violations: &mut Violations) -> Mapped {
     for row @ (session, chunk) in &found.unsealed {
         let known = found.chunks.get(chunk).is_some_and(|state| state.session == *session);
         violations.unless(known, unsealed_row(*row), || {
-            format!("session {session} is said to append to chunk {chunk}")
+            format!("session {session} is wrongly indexed as the writer of chunk {chunk}")
         });
     }
     for row @ (node, chunk) in &found.replicas {
         let known = found.chunks.get(chunk).is_some_and(|state| state.nodes.contains(node));
-        violations.unless(known, replica_row(*row), || format!("node {node} is said to hold chunk {chunk}"));
+        violations.unless(known, replica_row(*row), || {
+            format!("node {node} is wrongly indexed as holding chunk {chunk}")
+        });
     }
     check_prepared(found, violations);
     for chunk in &found.reserved {
@@ -72,7 +74,7 @@ fn check_prepared(found: &Found, violations: &mut Violations) {
         let known = prepared::is_there(found.inodes.get(ino), ChunkId(*chunk));
         let row = Subject::Row(keys::prepared(ChunkId(*chunk), InodeNo(*ino)));
         violations.unless(known, row, || {
-            format!("inode {ino} is said to have a prepared commit of bytes of chunk {chunk}")
+            format!("inode {ino} is wrongly indexed as having a prepared commit for chunk {chunk}")
         });
     }
 }
@@ -82,7 +84,7 @@ pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations
     for ino in &found.pending_changes {
         let file = found.inodes.get(ino).is_some_and(Inode::is_file);
         violations.unless(file, Subject::Row(keys::replication_change(InodeNo(*ino))), || {
-            format!("inode {ino}, which is no file, is noted for its replicas")
+            format!("inode {ino}, which is not a file, has a pending replication change")
         });
     }
     if !cluster.wishes_hold {
@@ -91,7 +93,7 @@ pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations
     for (chunk, state) in &found.chunks {
         let in_range = (1..=REPLICAS_MAX).contains(&state.wanted_replicas);
         violations.unless(in_range, Subject::Chunk(*chunk), || {
-            format!("chunk {chunk} is to have {} replicas", state.wanted_replicas)
+            format!("chunk {chunk} has the invalid replication factor {}", state.wanted_replicas)
         });
     }
     let mut reported = BTreeSet::new();
@@ -108,7 +110,7 @@ pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations
             violations.push(
                 Subject::Wish(*ino),
                 format!(
-                    "chunk {} is to have {wanted} replicas, inode {ino}, which uses it, wants {factor}",
+                    "chunk {} has replication factor {wanted}, but inode {ino}, which uses it, has {factor}",
                     slice.chunk
                 ),
             );
@@ -136,7 +138,9 @@ fn check_slices(found: &Found, violations: &mut Violations) -> Mapped {
         match found.inodes.get(ino) {
             None => violations.push(Subject::Missing(*ino), format!("{}, which does not exist", shown())),
             Some(inode) => {
-                violations.unless(inode.is_file(), Subject::Nothing, || format!("{}, no file", shown()));
+                violations.unless(inode.is_file(), Subject::Nothing, || {
+                    format!("{}, which is not a file", shown())
+                });
                 violations.unless(end <= inode.attr.size, Subject::Inode(*ino), || {
                     format!("{} lies beyond the size {}", shown(), inode.attr.size)
                 });
@@ -214,7 +218,7 @@ fn check_chunk(chunk: u64, state: &ChunkState, found: &Found, violations: &mut V
     let live = found.live(chunk);
     let subject = || Subject::Chunk(chunk);
     violations
-        .unless(state.chunk == chunk, subject(), || format!("chunk {chunk} calls itself {}", state.chunk));
+        .unless(state.chunk == chunk, subject(), || format!("chunk {chunk} stores the id {}", state.chunk));
     violations.unless(state.live == live, subject(), || {
         format!("chunk {chunk} counts {} live bytes of {live}", state.live)
     });
@@ -227,12 +231,13 @@ fn check_chunk(chunk: u64, state: &ChunkState, found: &Found, violations: &mut V
     let sealed = state.phase() == Phase::Sealed;
     let row = if sealed { unsealed_row((state.session, chunk)) } else { subject() };
     violations.unless(found.unsealed.contains(&(state.session, chunk)) != sealed, row, || {
-        format!("chunk {chunk}: is it sealed or not?")
+        format!("chunk {chunk}: its phase and the unsealed index disagree")
     });
     let idle = sealed && live == 0;
     let row = if idle { subject() } else { Subject::Row(keys::idle(ChunkId(chunk))) };
-    violations
-        .unless(found.idle.contains(&chunk) == idle, row, || format!("chunk {chunk}: is it idle or not?"));
+    violations.unless(found.idle.contains(&chunk) == idle, row, || {
+        format!("chunk {chunk}: its state and the idle index disagree")
+    });
     let different: BTreeSet<&u64> = state.nodes.iter().collect();
     violations.unless(!state.nodes.is_empty(), Subject::Nothing, || format!("chunk {chunk} has no replicas"));
     violations.unless(different.len() == state.nodes.len(), subject(), || {
@@ -243,7 +248,7 @@ fn check_chunk(chunk: u64, state: &ChunkState, found: &Found, violations: &mut V
             format!("chunk {chunk} has a replica on node {node}, which does not exist")
         });
         violations.unless(found.replicas.contains(&(*node, chunk)), subject(), || {
-            format!("chunk {chunk} has a replica on node {node}, which does not know")
+            format!("chunk {chunk} has a replica on node {node}, but the replica index lacks it")
         });
     }
 }

@@ -224,7 +224,7 @@ impl Found {
                     return Err(corrupt(key, "the hold of a backup under another key"));
                 }
             }
-            _ => return Err(corrupt(key, "a row of no table")),
+            _ => return Err(corrupt(key, "a row of an unknown table")),
         }
         Ok(())
     }
@@ -279,7 +279,7 @@ fn check_sessions(found: &Found, violations: &mut Violations) {
         let row = Subject::Row(keys::ended_at(*seconds, SessionId(*session)));
         let right = found.ended.get(session).is_some_and(|row| second_of(row) == *seconds);
         violations.unless(right, row, || {
-            format!("session {session}, which did not end at {seconds}, is to be forgotten")
+            format!("session {session}, which did not end at {seconds}, is scheduled for expiry")
         });
     }
     for (session, ended) in &found.ended {
@@ -287,7 +287,7 @@ fn check_sessions(found: &Found, violations: &mut Violations) {
         let right =
             found.ended_at.contains(&(second_of(ended), *session)) && !found.sessions.contains_key(session);
         violations.unless(right, row, || {
-            format!("session {session} has ended and is not to be forgotten, or has not ended")
+            format!("session {session} has ended and is not scheduled for expiry, or has not ended")
         });
     }
     for (session, seq) in &found.answers {
@@ -296,7 +296,7 @@ fn check_sessions(found: &Found, violations: &mut Violations) {
         match running.or_else(|| found.ended.get(session).map(|row| row.lowest_unanswered)) {
             None => violations.push(row, format!("answer {seq} of session {session}, which does not exist")),
             Some(lowest_unanswered) => violations.unless(*seq >= lowest_unanswered, row, || {
-                format!("answer {seq} of session {session} was to be forgotten")
+                format!("answer {seq} of session {session} is below the deduplication floor")
             }),
         }
     }

@@ -108,15 +108,16 @@ fn check_dentries(found: &Found, cluster: &v1::ClusterRow, violations: &mut Viol
 fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violations: &mut Violations) {
     let attr = &inode.attr;
     let subject = || Subject::Inode(ino);
-    violations.unless(attr.ino == ino, subject(), || format!("inode {ino} calls itself {}", attr.ino));
-    violations
-        .unless(attr.kind() != Kind::Unspecified, Subject::Nothing, || format!("inode {ino} is of no kind"));
+    violations.unless(attr.ino == ino, subject(), || format!("inode {ino} stores the number {}", attr.ino));
+    violations.unless(attr.kind() != Kind::Unspecified, Subject::Nothing, || {
+        format!("inode {ino} has an unknown kind")
+    });
     let nlink = counts.nlink(ino, inode.is_dir());
     violations.unless(u64::from(attr.nlink) == nlink, subject(), || {
         format!("inode {ino} has nlink {} and should have {nlink}", attr.nlink)
     });
     violations.unless(found.orphans.contains_key(&ino) == (attr.nlink == 0), subject(), || {
-        format!("inode {ino} has nlink {}, but is it an orphan?", attr.nlink)
+        format!("inode {ino} has nlink {}, which contradicts the orphan index", attr.nlink)
     });
     if inode.is_dir() {
         let (names, entries) = (counts.names(ino), counts.entries(ino));
@@ -128,7 +129,7 @@ fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violatio
             format!("directory {ino} has size {} and {entries} entries", attr.size)
         });
         violations.unless(counts.parent(ino).is_none_or(|parent| parent == attr.parent), subject(), || {
-            format!("directory {ino} takes {} for its parent", attr.parent)
+            format!("directory {ino} has the wrong parent {}", attr.parent)
         });
     }
     if inode.kind() == Kind::Symlink {
@@ -154,7 +155,7 @@ fn check_reachable(found: &Found, violations: &mut Violations) {
             match above {
                 Some(above) if way.insert(at) => at = above,
                 _ => {
-                    let text = format!("directory {ino} does not hang on the root");
+                    let text = format!("directory {ino} is not reachable from the root");
                     violations.push(Subject::Nothing, text);
                     break;
                 }
@@ -195,7 +196,7 @@ fn check_xattrs(found: &Found, violations: &mut Violations) {
         ];
         for (name, there, flag) in flags {
             violations.unless(there == flag, Subject::Inode(*ino), || {
-                format!("inode {ino} has its mark for {:?} wrong", String::from_utf8_lossy(name))
+                format!("inode {ino} has a wrong presence flag for {:?}", String::from_utf8_lossy(name))
             });
         }
     }

@@ -97,14 +97,14 @@ pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> 
         }
     }
     let Some(old) = old else {
-        let line = format!("users of an extent at {at} of chunk {id}, which does not exist, are forgotten");
+        let line = format!("users of an extent at {at} of chunk {id}, which does not exist, are removed");
         return Ok((!users.is_empty()).then_some(line));
     };
     let has_first = old.has_first && uses(s, old.first_ino, old.first_offset)?;
     if !has_first && others == 0 && op.unused {
         s.tx.delete(key);
         uncount(s, id, old.length)?;
-        return Ok(Some(format!("the extent at {at} of chunk {id}, which nothing uses, is forgotten")));
+        return Ok(Some(format!("the extent at {at} of chunk {id}, which nothing uses, is removed")));
     }
     let mut new = ExtentRow { length: old.length, has_first, others, ..ExtentRow::default() };
     if has_first {
@@ -166,7 +166,5 @@ pub fn chunk(s: &mut ApplyContext<'_>, id: ChunkId) -> OpResult<Line> {
     if chunk != old {
         s.tx.put_chunk(&chunk);
     }
-    Ok(changed.then(|| {
-        format!("chunk {id} counts {} live bytes and has the rows that follow from its own", chunk.live)
-    }))
+    Ok(changed.then(|| format!("chunk {id} counts {} live bytes and its index rows are rebuilt", chunk.live)))
 }

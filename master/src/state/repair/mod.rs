@@ -33,7 +33,7 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
         return refused(ErrorCode::ErrorInvalid, "too many faults in one command");
     }
     if op.mended != s.cluster.mended {
-        return refused(ErrorCode::ErrorConflict, "the state has been mended since it was checked");
+        return refused(ErrorCode::ErrorConflict, "the state has been repaired since it was checked");
     }
     let mut lines = Vec::new();
     for what in op.faults.iter().filter_map(|fault| fault.what.as_ref()) {
@@ -67,18 +67,18 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             let (session, id) = (at(0)?, at(1)?);
             let stays =
                 chunk(s, id)?.is_some_and(|state| state.phase() != Phase::Sealed && state.session == session);
-            (stays, format!("chunk {id} is not said to be appended to by session {session} any more"))
+            (stays, format!("chunk {id} is no longer indexed as written by session {session}"))
         }
         Some(tag::REPLICA) => {
             let (node, id) = (at(0)?, at(1)?);
             let stays = chunk(s, id)?.is_some_and(|state| state.nodes.contains(&node));
-            (stays, format!("node {node:016x} is not said to hold chunk {id} any more"))
+            (stays, format!("node {node:016x} is no longer indexed as holding chunk {id}"))
         }
         Some(tag::IDLE) => {
             let id = at(0)?;
             let stays = chunk(s, id)?.is_some_and(|state| state.phase() == Phase::Sealed)
                 && data::live(s, ChunkId(id))? == 0;
-            (stays, format!("chunk {id} is not said to be idle any more"))
+            (stays, format!("chunk {id} is no longer indexed as idle"))
         }
         Some(tag::RESERVED) => {
             let id = at(0)?;
@@ -87,7 +87,7 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
         Some(tag::PREPARED) => {
             let (id, ino) = (at(0)?, at(1)?);
             let stays = prepared::is_there(s.tx.find_inode(InodeNo(ino))?.as_ref(), ChunkId(id));
-            (stays, format!("inode {ino} is not said to have a prepared commit of chunk {id} any more"))
+            (stays, format!("inode {ino} is no longer indexed as having a prepared commit of chunk {id}"))
         }
         Some(tag::ANSWER) => {
             let (session, seq) = (at(0)?, at(1)?);
@@ -95,7 +95,7 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             let ended = s.tx.row::<v1::EndedRow>(&keys::ended(SessionId(session)))?;
             let lowest = running.or(ended.map(|row| row.lowest_unanswered));
             let stays = lowest.is_some_and(|lowest| seq >= lowest);
-            (stays, format!("answer {seq} of session {session} is forgotten"))
+            (stays, format!("answer {seq} of session {session} is removed"))
         }
         Some(tag::ENDED) => {
             let session = at(0)?;
@@ -105,30 +105,30 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
                 None => false,
             };
             let stays = listed && s.tx.find_session(SessionId(session))?.is_none();
-            (stays, format!("the end of session {session} is forgotten"))
+            (stays, format!("the end of session {session} is removed"))
         }
         Some(tag::ENDED_AT) => {
             let (seconds, session) = (at(0)?, at(1)?);
             let row: Option<v1::EndedRow> = s.tx.row(&keys::ended(SessionId(session)))?;
             (
                 row.is_some_and(|row| second_of(&row) == seconds),
-                format!("that session {session} ended at {seconds} is forgotten"),
+                format!("the expiry entry of session {session} at {seconds} is removed"),
             )
         }
         Some(tag::LEASED) => {
             let session = at(0)?;
             let stays = s.tx.find_session(SessionId(session))?.is_some();
-            (stays, format!("leases of session {session}, which does not exist, are forgotten"))
+            (stays, format!("leases of session {session}, which does not exist, are removed"))
         }
         Some(tag::ORPHAN) => {
             let ino = at(0)?;
             let stays = s.tx.find_inode(InodeNo(ino))?.is_some();
-            (stays, format!("orphan {ino}, which does not exist, is forgotten"))
+            (stays, format!("orphan {ino}, which does not exist, is removed"))
         }
         Some(tag::REPLICATION_CHANGE) => {
             let ino = at(0)?;
             let stays = s.tx.find_inode(InodeNo(ino))?.is_some_and(|inode| inode.is_file());
-            (stays, format!("inode {ino}, which is no file, is not noted for its replicas any more"))
+            (stays, format!("inode {ino}, which is not a file, no longer has a pending replication change"))
         }
         Some(tag::XATTR) => {
             let ino = InodeNo(at(0)?);
@@ -154,7 +154,7 @@ fn list_prepared(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
         return Ok(None);
     }
     s.tx.put(key.to_vec(), Vec::new());
-    Ok(Some(format!("inode {ino} is said to have a prepared commit of chunk {chunk} again")))
+    Ok(Some(format!("inode {ino} is indexed as having a prepared commit of chunk {chunk} again")))
 }
 
 /// Whether slices or entries of an inode exist, from which it can be recreated if it is missing.
@@ -206,7 +206,9 @@ fn schedule_replication_change(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResu
         return Ok(None);
     }
     replication_factor::note(s, &inode);
-    Ok(Some(format!("inode {ino} is noted: chunks of it are to have as many replicas as it wants")))
+    Ok(Some(format!(
+        "inode {ino} has a pending replication change: its chunks will get its replication factor"
+    )))
 }
 
 /// Reads the slice of an inode at a file offset.

@@ -27,7 +27,9 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
     let name = String::from_utf8_lossy(&op.name).into_owned();
     if !dir.is_dir() {
         s.tx.delete(key);
-        return Ok(Some(format!("the entry {name:?} of inode {parent}, no directory, is removed")));
+        return Ok(Some(format!(
+            "the entry {name:?} of inode {parent}, which is not a directory, is removed"
+        )));
     }
     let Some(inode) = s.tx.find_inode(InodeNo(row.ino))? else {
         if is_evident(s, InodeNo(row.ino))? {
@@ -55,7 +57,7 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
         s.tx.delete(key);
     }
     s.tx.put_row(right, &new);
-    Ok(Some(format!("the entry {name:?} of directory {parent} is where it should be")))
+    Ok(Some(format!("the entry {name:?} of directory {parent} is corrected")))
 }
 
 fn changed(s: &mut ApplyContext<'_>, mut dir: Inode) {
@@ -109,7 +111,7 @@ pub fn missing(s: &mut ApplyContext<'_>, op: &v1::MissingInode) -> OpResult<Line
     replication_factor::note(s, &inode);
     s.tx.put_inode(&inode);
     s.cluster.files += 1;
-    Ok(Some(format!("inode {ino} is made again; mode, owner and times are lost")))
+    Ok(Some(format!("inode {ino} is recreated; mode, owner and times are lost")))
 }
 
 /// Corrects the fields of an inode that derive from other rows.

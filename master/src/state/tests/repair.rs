@@ -200,7 +200,7 @@ fn counters_of_the_cluster_and_of_chunks() {
     s.w.change::<ChunkState>(keys::chunk(ChunkId(s.sealed)), |row| row.live = 0);
     s.w.heals("counts 0 live bytes of 150", &["counts 150 live bytes"]);
     s.w.change::<ChunkState>(keys::chunk(ChunkId(s.sealed)), |row| row.nodes = vec![1, 3, 1]);
-    s.w.heals("has the replicas [1, 3, 1]", &["rows that follow"]);
+    s.w.heals("has the replicas [1, 3, 1]", &["index rows are rebuilt"]);
     // Files are created and removed during the check, so a counter fault is a difference.
     s.w.change::<v1::ClusterRow>(keys::cluster(), |row| row.files += 5);
     let findings = s.w.findings();
@@ -227,26 +227,41 @@ fn rows_that_follow_from_others() {
     let (sealed, open, idle) = (ChunkId(s.sealed), ChunkId(s.open), ChunkId(s.idle));
     let session = SessionId(s.w.session);
     let missing: [(&str, Vec<u8>); 3] = [
-        ("does not know", keys::replica(NodeId(1), sealed)),
-        ("is it sealed", keys::unsealed(session, open)),
-        ("is it idle", keys::idle(idle)),
+        ("the replica index lacks it", keys::replica(NodeId(1), sealed)),
+        ("the unsealed index disagree", keys::unsealed(session, open)),
+        ("the idle index disagree", keys::idle(idle)),
     ];
     for (found, key) in missing {
         s.w.put_raw(key.clone(), None);
-        s.w.heals(found, &["the rows that follow from its own"]);
+        s.w.heals(found, &["its index rows are rebuilt"]);
         assert!(s.w.kv.get(&key).unwrap().is_some());
     }
     let (none, now) = (SessionId(77), s.w.now().encode_to_vec());
     let superfluous: [(&str, Vec<u8>, Vec<u8>, &str); 11] = [
-        ("said to hold", keys::replica(NodeId(2), sealed), vec![], "not said to hold chunk"),
-        ("said to hold", keys::replica(NodeId(2), ChunkId(99)), vec![], "not said to hold chunk 99"),
-        ("is it sealed", keys::unsealed(session, sealed), vec![], "not said to be appended to"),
-        ("is said to append", keys::unsealed(none, open), vec![], "by session 77"),
-        ("is it idle", keys::idle(sealed), now.clone(), "is not said to be idle"),
-        ("idle chunk 99", keys::idle(ChunkId(99)), now, "chunk 99 is not said to be idle"),
+        (
+            "wrongly indexed as holding",
+            keys::replica(NodeId(2), sealed),
+            vec![],
+            "no longer indexed as holding chunk",
+        ),
+        (
+            "wrongly indexed as holding",
+            keys::replica(NodeId(2), ChunkId(99)),
+            vec![],
+            "no longer indexed as holding chunk 99",
+        ),
+        (
+            "the unsealed index disagree",
+            keys::unsealed(session, sealed),
+            vec![],
+            "no longer indexed as written by",
+        ),
+        ("is wrongly indexed as the writer", keys::unsealed(none, open), vec![], "by session 77"),
+        ("the idle index disagree", keys::idle(sealed), now.clone(), "is no longer indexed as idle"),
+        ("idle chunk 99", keys::idle(ChunkId(99)), now, "chunk 99 is no longer indexed as idle"),
         ("is reserved", keys::reserved(sealed), vec![], "is not reserved any more"),
         ("leases of session 77", keys::leased(none, LeaseKind::LeaseRead as u64, 3), vec![], "leases of"),
-        ("of session 77", keys::answer(none, 4), vec![], "answer 4 of session 77 is forgotten"),
+        ("of session 77", keys::answer(none, 4), vec![], "answer 4 of session 77 is removed"),
         ("orphan 4711 does not", keys::orphan(InodeNo(4711)), vec![0], "orphan 4711"),
         ("of inode 4711", keys::xattr(InodeNo(4711), b"user.x", 0), vec![1], "an attribute of inode 4711"),
     ];
@@ -277,9 +292,9 @@ fn link_counts_sizes_and_marks_of_inodes() {
     // A removed inode without an orphan row; then a linked inode with one.
     let removed = orphans(&s.w.kv, InodeNo(0), 9).unwrap()[0];
     s.w.put_raw(keys::orphan(removed), None);
-    s.w.heals("is it an orphan?", &["nlink 0"]);
+    s.w.heals("contradicts the orphan index", &["nlink 0"]);
     s.w.put_raw(keys::orphan(InodeNo(s.file)), Some(vec![0]));
-    s.w.heals("is it an orphan?", &["nlink 2"]);
+    s.w.heals("contradicts the orphan index", &["nlink 2"]);
     s.w.reap_all();
     assert_eq!((code(s.w.attr(removed.get())), s.w.bytes(s.file).len()), (ErrorCode::ErrorStale, 100));
 }
@@ -314,13 +329,13 @@ fn entries_without_inodes_and_inodes_without_entries() {
     assert_eq!(code(s.w.lookup(&root(), s.dir, "link")), ErrorCode::ErrorNotFound);
     // The wrong kind, the wrong hash, not in a directory.
     s.w.put_raw(key(s.dir, "copy"), Some(entry(s.copy, Kind::Fifo)));
-    s.w.heals("has the wrong kind", &["is where it should be"]);
+    s.w.heals("has the wrong kind", &["is corrected"]);
     s.w.put_raw(key(s.dir, "copy"), None);
     s.w.put_raw(keys::dentry(InodeNo(s.dir), 99, b"copy"), Some(entry(s.copy, Kind::File)));
-    s.w.heals("has the wrong hash", &["is where it should be"]);
+    s.w.heals("has the wrong hash", &["is corrected"]);
     assert_eq!(s.w.lookup(&root(), s.dir, "copy").unwrap().ino, s.copy);
     s.w.put_raw(key(s.file, "x"), Some(entry(s.copy, Kind::File)));
-    s.w.heals("is not a directory", &["no directory, is removed"]);
+    s.w.heals("is not a directory", &["not a directory, is removed"]);
     // An inode loses its last name: first a file, then a directory with its contents.
     let bytes = s.w.bytes(s.copy);
     s.w.put_raw(key(s.dir, "copy"), None);
@@ -387,7 +402,7 @@ fn extents_and_their_users() {
     s.w.put_raw(keys::user(sealed, ByteOffset(0), InodeNo(4711), ByteOffset(0)), Some(vec![]));
     s.w.heals("is not used by inode 4711", &["counts 3 users"]);
     s.w.put_raw(keys::user(sealed, ByteOffset(777), InodeNo(4711), ByteOffset(0)), Some(vec![]));
-    s.w.heals("has users but does not exist", &["are forgotten"]);
+    s.w.heals("has users but does not exist", &["are removed"]);
     // The extent's row is missing: repair recreates and counts it from its slices.
     s.w.put_raw(extent.clone(), None);
     s.w.repair();
