@@ -50,7 +50,67 @@ pub mod session {
 
 pub mod write {
     #[doc(hidden)]
-    pub use crate::data::write::{Action, CommitId, Policy, RunNo, Settings, Under, Waiter};
+    pub use crate::data::write::{CommitId, Policy, RunNo, Settings, Under, Waiter};
+    use crate::{data::write::Action as PoolAction, session::QueuePosition};
+    use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId, v1};
+
+    /// [`PoolAction`] for pools that are keyed by [`Policy`].
+    ///
+    /// It is an enum of its own because a type alias does not allow `use Action::*`, and a default type parameter does
+    /// not apply to an expression such as `Action::Seal { .. }`.
+    #[doc(hidden)]
+    #[derive(Clone, Debug, PartialEq)]
+    pub enum Action {
+        Append {
+            address: String,
+            request: v1::AppendRequest,
+        },
+        Commit {
+            ino: InodeNo,
+            id: CommitId,
+            cred: v1::Cred,
+            commit: v1::Commit,
+            last_for: Vec<QueuePosition>,
+            made: Vec<v1::CommitSlice>,
+        },
+        Alloc {
+            policy: Policy,
+            count: u32,
+        },
+        Seal {
+            chunk: ChunkId,
+            failed: bool,
+            suspects: Vec<NodeId>,
+        },
+        Wake {
+            ino: InodeNo,
+            waiter: Waiter,
+            result: FsResult<Option<v1::Attr>>,
+        },
+        Keep {
+            chunk: ChunkId,
+            offset: u64,
+            bytes: bytes::Bytes,
+        },
+    }
+
+    impl core::Core {
+        /// Takes the pending actions, in order.
+        #[doc(hidden)]
+        pub fn take_actions(&mut self) -> Vec<Action> {
+            let convert = |action| match action {
+                PoolAction::Append { address, request } => Action::Append { address, request },
+                PoolAction::Commit { ino, id, cred, commit, last_for, made } => {
+                    Action::Commit { ino, id, cred, commit, last_for, made }
+                }
+                PoolAction::Alloc { policy, count } => Action::Alloc { policy, count },
+                PoolAction::Seal { chunk, failed, suspects } => Action::Seal { chunk, failed, suspects },
+                PoolAction::Wake { ino, waiter, result } => Action::Wake { ino, waiter, result },
+                PoolAction::Keep { chunk, offset, bytes } => Action::Keep { chunk, offset, bytes },
+            };
+            self.drain_actions().into_iter().map(convert).collect()
+        }
+    }
 
     pub mod attrs {
         #[doc(hidden)]
@@ -60,9 +120,11 @@ pub mod write {
     pub mod chunk {
         #[doc(hidden)]
         pub use crate::data::write::chunk_pool::{
-            CHUNKS_MAX, CONGESTED_BYTES, KEEP_WHOLE, OPEN_MAX, OpenChunk, Pool, SEALS_MAX, STRIPES, Spare,
-            WINDOW_ALL, WINDOW_BYTES, WINDOW_RECORDS, is_old,
+            CHUNKS_MAX, CONGESTED_BYTES, KEEP_WHOLE, OPEN_MAX, Pool, SEALS_MAX, STRIPES, Spare, WINDOW_ALL,
+            WINDOW_BYTES, WINDOW_RECORDS, is_old,
         };
+        #[doc(hidden)]
+        pub type OpenChunk = crate::data::write::chunk_pool::OpenChunk<super::Policy>;
     }
 
     pub mod commit {
@@ -72,7 +134,9 @@ pub mod write {
 
     pub mod core {
         #[doc(hidden)]
-        pub use crate::data::write::core::{Core, Dirty};
+        pub use crate::data::write::core::Dirty;
+        #[doc(hidden)]
+        pub type Core = crate::data::write::core::Core<super::Policy>;
     }
 
     pub mod extents {
@@ -82,7 +146,9 @@ pub mod write {
 
     pub mod inode {
         #[doc(hidden)]
-        pub use crate::data::write::inode::{Committing, Inode, Record};
+        pub use crate::data::write::inode::{Committing, Record};
+        #[doc(hidden)]
+        pub type Inode = crate::data::write::inode::Inode<super::Policy>;
     }
 
     pub mod unheard {

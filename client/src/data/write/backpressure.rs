@@ -10,7 +10,7 @@
 //! be deleted. Data that waits for a chunk fails when they have reported it for [`FULL_MS`], even on a hard mount.
 //! With any other refusal the data waits for the operation time-out, as for an unresponsive cluster.
 
-use super::PoolPolicy;
+use super::PoolKey;
 use super::chunk_pool::{OpenChunk, Pool};
 use super::core::Core;
 use super::inode::Inode;
@@ -49,16 +49,16 @@ impl Pool {
     }
 }
 
-impl OpenChunk {
+impl<P: PoolKey> OpenChunk<P> {
     /// Whether a record may be sent while space is low: at most `most` bytes may follow the oldest uncommitted record.
     pub(super) fn may_follow(&self, len: usize, most: u64) -> bool {
         self.records.first_key_value().is_none_or(|(first, _)| self.end - first + len as u64 <= most)
     }
 }
 
-impl Core {
+impl<P: PoolKey> Core<P> {
     /// Starts backpressure after a daemon had no space for a record.
-    pub(super) fn run_short(&mut self, policy: PoolPolicy) {
+    pub(super) fn run_short(&mut self, policy: P) {
         let Some(pool) = self.pools.get_mut(&policy) else { return };
         pool.tight = Some(0);
         // Retire the open chunks to sync them. Otherwise new records could wait for a sync that was never requested.
@@ -68,7 +68,7 @@ impl Core {
     }
 
     /// The out-of-space error for an inode whose data waits for a chunk. None: there is space, or there may be.
-    pub(super) fn no_room(&self, inode: &Inode) -> Option<FsError> {
+    pub(super) fn no_room(&self, inode: &Inode<P>) -> Option<FsError> {
         let pool = self.pools.get(&inode.policy).filter(|_| !inode.queued.is_empty())?;
         let full = pool.full.as_ref().filter(|_| pool.open.is_empty() && pool.spares.is_empty())?;
         let told_for = full.until.saturating_sub(full.since.max(inode.progress_at));

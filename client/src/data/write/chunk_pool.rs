@@ -1,8 +1,8 @@
 //! Open chunks that this session appends to, and the pools of preallocated chunks that supply them. No I/O.
 
-use super::PoolPolicy;
 use super::backpressure::Full;
 use super::fan_out::{BURST_BYTES, FanOut, ReplicaProgress};
+use super::{Policy, PoolKey, PoolPolicy};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{AppendReply, ChunkAccess, Replica};
 use dfs_proto::{ChunkId, Epoch, FsError, InodeNo};
@@ -33,9 +33,9 @@ const SYNC_RATE: u64 = 8 << 20;
 
 /// A chunk that has uncommitted records or can take more records.
 #[derive(Debug)]
-pub struct OpenChunk {
+pub struct OpenChunk<P = PoolPolicy> {
     pub access: ChunkAccess,
-    pub policy: PoolPolicy,
+    pub policy: P,
     /// Where the next record goes; all below is sent.
     pub end: u64,
     /// Every replica has it up to here.
@@ -61,10 +61,9 @@ pub struct OpenChunk {
     pub since: u64,
 }
 
-impl OpenChunk {
+impl<P: PoolKey> OpenChunk<P> {
     #[must_use]
-    pub fn new(spare: Spare, policy: impl Into<PoolPolicy>, now: Duration) -> Self {
-        let policy = policy.into();
+    pub fn new(spare: Spare, policy: P, now: Duration) -> Self {
         Self {
             access: spare.access,
             policy,
@@ -225,16 +224,16 @@ pub struct Pool {
 impl Pool {
     /// How many chunks to request: enough for the queue, plus one spare.
     #[must_use]
-    pub fn wanted(&self, policy: impl Into<PoolPolicy>, most: u32) -> u32 {
-        let needed = self.queued.div_ceil(policy.into().chunk_size.max(1)) + 1;
+    pub fn wanted(&self, policy: Policy, most: u32) -> u32 {
+        let needed = self.queued.div_ceil(policy.chunk_size.max(1)) + 1;
         u32::try_from(needed).unwrap_or(u32::MAX).clamp(2, most)
     }
 
     /// Whether there are too few preallocated chunks.
     #[must_use]
-    pub fn is_short(&self, policy: impl Into<PoolPolicy>) -> bool {
+    pub fn is_short(&self, policy: Policy) -> bool {
         let spares = self.spares.len() as u64;
-        spares == 0 || (self.queued > spares.saturating_mul(policy.into().chunk_size) && spares < 64)
+        spares == 0 || (self.queued > spares.saturating_mul(policy.chunk_size) && spares < 64)
     }
 
     /// Exponential back-off on consecutive failures, up to a second. The first failure causes no delay.

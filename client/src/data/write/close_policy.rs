@@ -5,7 +5,7 @@
 //! that the cluster is healthy, because a cluster that has just lost power sends nothing. While replies keep
 //! arriving, close does not wait for a small file, and many such files are stored in parallel.
 
-use super::PoolPolicy;
+use super::PoolKey;
 use super::core::Core;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::ROOMY_BYTES;
@@ -44,9 +44,9 @@ fn within(at: Option<Duration>, bound: Duration, now: Duration) -> bool {
     at.is_some_and(|at| now.saturating_sub(at) <= bound)
 }
 
-impl Core {
+impl<P: PoolKey> Core<P> {
     /// Records the lowest free space among the daemons that hold a chunk.
-    pub(super) fn learn_room(&mut self, policy: PoolPolicy, free_bytes: u64, now: Duration) {
+    pub(super) fn learn_room(&mut self, policy: P, free_bytes: u64, now: Duration) {
         let pool = self.pools.entry(policy).or_default();
         pool.roomy_at = (free_bytes >= ROOMY_BYTES).then_some(now);
         pool.ease(free_bytes, self.settings.memory);

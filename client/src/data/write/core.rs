@@ -7,7 +7,7 @@ use super::close_policy::{RecentHealth, SMALL};
 use super::commit;
 use super::commit::prepared::{Fate, Prepared, PreparedSlices};
 use super::inode::{Committing, Inode, Record};
-use super::{Action, CommitId, PoolPolicy, RunNo, Settings, Waiter};
+use super::{Action, CommitId, PoolKey, PoolPolicy, RunNo, Settings, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
 use bytes::Bytes;
 use dfs_proto::error::ErrorCode;
@@ -43,15 +43,15 @@ pub struct Dirty {
 /// The state machine of the write path. It has one owner. Each event is a method, and its effects collect in
 /// `actions`.
 #[derive(Debug)]
-pub struct Core {
+pub struct Core<P = PoolPolicy> {
     pub(super) settings: Settings,
-    pub(super) default_policy: PoolPolicy,
+    pub(super) default_policy: P,
     /// Policies that differ from the default. The cache is bounded, and an evicted inode uses the default.
-    policies: lru::LruCache<InodeNo, PoolPolicy>,
+    policies: lru::LruCache<InodeNo, P>,
     /// Inodes with uncommitted changes or unreported errors. Ordered, so that a test run is reproducible from its seed.
-    pub(super) inodes: BTreeMap<InodeNo, Inode>,
-    pub(super) chunks: HashMap<ChunkId, OpenChunk>,
-    pub(super) pools: BTreeMap<PoolPolicy, Pool>,
+    pub(super) inodes: BTreeMap<InodeNo, Inode<P>>,
+    pub(super) chunks: HashMap<ChunkId, OpenChunk<P>>,
+    pub(super) pools: BTreeMap<P, Pool>,
     /// Inodes with queued runs. They send one record each, round robin.
     pub(super) line: VecDeque<InodeNo>,
     /// Inodes whose write-back is not urgent. They are synced and committed as one batch: when a caller syncs, when the
@@ -79,7 +79,7 @@ pub struct Core {
     next_id: u64,
     /// The current session.
     pub(super) session: SessionId,
-    pub(super) actions: Vec<Action>,
+    pub(super) actions: Vec<Action<P>>,
 }
 
 /// The error for data that could not be stored, derived from `cause` if there is one.
@@ -92,10 +92,9 @@ fn not_stored(cause: Option<&FsError>, otherwise: &str) -> FsError {
     if code == cause.code { cause.clone() } else { FsError::new(code, cause.to_string()) }
 }
 
-impl Core {
+impl<P: PoolKey> Core<P> {
     #[must_use]
-    pub fn new(settings: Settings, default_policy: impl Into<PoolPolicy>) -> Self {
-        let default_policy = default_policy.into();
+    pub fn new(settings: Settings, default_policy: P) -> Self {
         Self {
             settings,
             default_policy,
@@ -122,7 +121,7 @@ impl Core {
     }
 
     /// Takes the pending actions, in order.
-    pub fn take_actions(&mut self) -> Vec<Action> {
+    pub fn drain_actions(&mut self) -> Vec<Action<P>> {
         let mut actions = Vec::with_capacity(self.actions.len());
         let chunks = &self.chunks;
         let in_burst = |chunk: u64| chunks.get(&ChunkId(chunk)).is_some_and(|chunk| chunk.burst.is_some());
@@ -159,13 +158,12 @@ impl Core {
     }
 
     /// The cluster's policy, for inodes that have none.
-    pub fn set_default_policy(&mut self, policy: impl Into<PoolPolicy>) {
-        self.default_policy = policy.into();
+    pub fn set_default_policy(&mut self, policy: P) {
+        self.default_policy = policy;
     }
 
     /// An inode's own policy, for what is written from now on.
-    pub fn set_policy(&mut self, ino: InodeNo, policy: impl Into<PoolPolicy>) {
-        let policy = policy.into();
+    pub fn set_policy(&mut self, ino: InodeNo, policy: P) {
         if policy == self.default_policy {
             self.policies.pop(&ino);
         } else {
@@ -178,7 +176,7 @@ impl Core {
         self.next_id
     }
 
-    fn inode(&mut self, ino: InodeNo, now: Duration) -> &mut Inode {
+    fn inode(&mut self, ino: InodeNo, now: Duration) -> &mut Inode<P> {
         let policy = self.policies.get(&ino).copied().unwrap_or(self.default_policy);
         self.inodes.entry(ino).or_insert_with(|| Inode::new(policy, now))
     }
@@ -379,7 +377,7 @@ impl Core {
         &mut self,
         ino: InodeNo,
         waiter: fn(u64) -> Waiter,
-        is_done: fn(&Inode) -> bool,
+        is_done: fn(&Inode<P>) -> bool,
         now: Duration,
     ) -> FsResult<Option<Waiter>> {
         if let Some(error) = self.take_error(ino) {
@@ -449,7 +447,7 @@ impl Core {
             return Err(error);
         }
         // Only the master knows the allocated size of a sparse file, and programs ask for it.
-        let dense = |inode: &Inode| size.is_some_and(|size| !inode.extents.has_gap_beyond(size));
+        let dense = |inode: &Inode<P>| size.is_some_and(|size| !inode.extents.has_gap_beyond(size));
         let left = self.inodes.get(&ino).is_none_or(dense) && self.may_be_left(ino, now);
         if left {
             self.gather(ino, now);
@@ -460,7 +458,7 @@ impl Core {
     /// The inodes with uncommitted changes or an unreported error.
     #[must_use]
     pub fn dirty_inodes(&self) -> Vec<InodeNo> {
-        let untold = |inode: &Inode| inode.error.is_some() && !inode.told_sync;
+        let untold = |inode: &Inode<P>| inode.error.is_some() && !inode.told_sync;
         let dirty = self.inodes.iter().filter(|(_, inode)| !inode.is_clean() || untold(inode));
         dirty.map(|(ino, _)| *ino).collect()
     }
@@ -516,7 +514,7 @@ impl Core {
 
     /// Removes an inode with its data in memory and in open chunks. A prepared commit stays: the masters must receive
     /// its outcome, and if it is durable its data is not lost.
-    fn drop_bytes(&mut self, ino: InodeNo) -> Option<Inode> {
+    fn drop_bytes(&mut self, ino: InodeNo) -> Option<Inode<P>> {
         let mut inode = self.inodes.remove(&ino)?;
         self.used -= inode.extents.unsent() + inode.queued_bytes;
         if let Some(pool) = self.pools.get_mut(&inode.policy) {
@@ -863,7 +861,7 @@ impl Core {
 
     /// The error for an inode that has stalled for too long. While other data reaches the disks, the inode may only be
     /// waiting for its turn, so it gets more time.
-    fn stall_error(&self, inode: &Inode, now: Duration) -> Option<FsError> {
+    fn stall_error(&self, inode: &Inode<P>, now: Duration) -> Option<FsError> {
         let timeout = self.settings.operation_timeout;
         let waited = now.saturating_sub(inode.progress_at);
         let pool = self.pools.get(&inode.policy);

@@ -7,7 +7,7 @@ use super::chunk_pool::{
 };
 use super::core::Core;
 use super::inode::Record;
-use super::{Action, PoolPolicy};
+use super::{Action, PoolKey};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::ALLOC_CHUNKS_MAX;
@@ -23,7 +23,7 @@ const NO_BURSTS: Duration = Duration::from_secs(60);
 /// Dispatch stops until the next event after this many inodes in a row find no chunk to send to.
 const BLOCKED_MAX: usize = 16;
 
-impl Core {
+impl<P: PoolKey> Core<P> {
     /// Adds an inode with queued runs to the send queue, and updates its pool's count of queued bytes.
     pub(super) fn line_up(&mut self, ino: InodeNo) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
@@ -115,7 +115,7 @@ impl Core {
     /// backpressure, how many bytes may follow the oldest uncommitted record.
     fn pick(
         &mut self,
-        policy: PoolPolicy,
+        policy: P,
         last: Option<ChunkId>,
         len: usize,
         most: Option<u64>,
@@ -147,9 +147,10 @@ impl Core {
                 burst.wanted(chunk.end + len as u64);
             }
         }
-        let takes =
-            |chunk: &OpenChunk| chunk.has_window(len) && most.is_none_or(|most| chunk.may_follow(len, most));
-        let open: Vec<&OpenChunk> =
+        let takes = |chunk: &OpenChunk<P>| {
+            chunk.has_window(len) && most.is_none_or(|most| chunk.may_follow(len, most))
+        };
+        let open: Vec<&OpenChunk<P>> =
             self.pools[&policy].open.iter().filter_map(|id| self.chunks.get(id)).collect();
         if let Some(chunk) = open.iter().find(|chunk| Some(chunk.id()) == last) {
             let id = chunk.id();
@@ -170,7 +171,7 @@ impl Core {
     }
 
     /// Picks a second chunk to stripe a file over, on other daemons. It must be nearly idle, so that the stripes are long.
-    fn beside(&mut self, busy: ChunkId, len: usize, policy: PoolPolicy, now: Duration) -> Option<ChunkId> {
+    fn beside(&mut self, busy: ChunkId, len: usize, policy: P, now: Duration) -> Option<ChunkId> {
         let (busy, pool) = (self.chunks.get(&busy)?, self.pools.get_mut(&policy)?);
         // Further open chunks are for small files, which would otherwise queue behind the stream again.
         let mut open = pool.open.iter().take(STRIPES).filter_map(|id| self.chunks.get(id));
@@ -187,7 +188,7 @@ impl Core {
     }
 
     /// Opens a preallocated chunk.
-    fn open_spare(&mut self, policy: PoolPolicy, now: Duration) -> Option<ChunkId> {
+    fn open_spare(&mut self, policy: P, now: Duration) -> Option<ChunkId> {
         if self.chunks.len() >= CHUNKS_MAX || self.seals >= SEALS_MAX {
             return None;
         }
@@ -305,22 +306,20 @@ impl Core {
     fn request_chunks(&mut self, now: Duration) {
         for (policy, pool) in &mut self.pools {
             let busy = pool.queued > 0 && !pool.allocating && pool.hold_until <= now;
-            if busy && pool.is_short(*policy) && self.chunks.len() < CHUNKS_MAX && self.seals < SEALS_MAX {
+            if busy
+                && pool.is_short(policy.policy())
+                && self.chunks.len() < CHUNKS_MAX
+                && self.seals < SEALS_MAX
+            {
                 pool.allocating = true;
-                let count = pool.wanted(*policy, ALLOC_CHUNKS_MAX);
+                let count = pool.wanted(policy.policy(), ALLOC_CHUNKS_MAX);
                 self.actions.push(Action::Alloc { policy: *policy, count });
             }
         }
     }
 
     /// Handles the master's response to an allocation.
-    pub fn allocated(
-        &mut self,
-        policy: impl Into<PoolPolicy>,
-        result: FsResult<Vec<ChunkAccess>>,
-        now: Duration,
-    ) {
-        let policy = policy.into();
+    pub fn allocated(&mut self, policy: P, result: FsResult<Vec<ChunkAccess>>, now: Duration) {
         let pool = self.pools.entry(policy).or_default();
         pool.allocating = false;
         match result {
@@ -409,7 +408,7 @@ impl Core {
     /// Handles a broken stream to a replica: its outstanding replies will never arrive.
     pub fn link_down(&mut self, address: &str, error: &FsError, now: Duration) {
         self.weather.failed(now);
-        let suspect = |chunk: &OpenChunk| {
+        let suspect = |chunk: &OpenChunk<P>| {
             let at = chunk.owing().into_iter().find(|replica| replica.address == address)?;
             Some((chunk.id(), NodeId(at.node)))
         };
@@ -525,7 +524,12 @@ fn is_usable(access: &ChunkAccess) -> bool {
 }
 
 /// A request to append a record, or only to sync.
-fn append(chunk: &OpenChunk, id: u64, record: Option<(InodeNo, &Record)>, sync: bool) -> Action {
+fn append<P: PoolKey>(
+    chunk: &OpenChunk<P>,
+    id: u64,
+    record: Option<(InodeNo, &Record)>,
+    sync: bool,
+) -> Action<P> {
     let mut request = v1::AppendRequest {
         id,
         version: PROTOCOL_VERSION,

@@ -169,7 +169,7 @@ impl Writer {
         // All waiters of an inode share one error.
         let mut losses: HashMap<InodeNo, WriteBackError> = HashMap::new();
         loop {
-            let mut actions = state.core.take_actions();
+            let mut actions = state.core.drain_actions();
             if actions.is_empty() {
                 break;
             }

@@ -3,7 +3,7 @@
 use super::attrs::{AttrSet, PendingAttrs};
 use super::commit::prepared::{Fate, Prepared, PreparedSlices};
 use super::extents::{Extents, Run};
-use super::{CommitId, PoolPolicy, RunNo, Waiter};
+use super::{CommitId, PoolKey, PoolPolicy, RunNo, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Timestamp};
@@ -76,8 +76,8 @@ impl Committing {
 
 /// The write-back state of an inode with uncommitted data.
 #[derive(Debug)]
-pub struct Inode {
-    pub policy: PoolPolicy,
+pub struct Inode<P = PoolPolicy> {
+    pub policy: P,
     /// The dirty data that reads overlay on the committed data.
     pub extents: Extents,
     /// The last run cut.
@@ -119,10 +119,9 @@ pub struct Inode {
     pub progress_at: Duration,
 }
 
-impl Inode {
+impl<P: PoolKey> Inode<P> {
     #[must_use]
-    pub fn new(policy: impl Into<PoolPolicy>, now: Duration) -> Self {
-        let policy = policy.into();
+    pub fn new(policy: P, now: Duration) -> Self {
         Self {
             policy,
             extents: Extents::default(),

@@ -82,9 +82,23 @@ pub struct PoolPolicy {
     pub min_replicas: u32,
 }
 
-impl From<Policy> for PoolPolicy {
-    fn from(Policy { replicas, chunk_size }: Policy) -> Self {
-        Self { replicas, chunk_size, min_replicas: 0 }
+/// Identifies a pool of chunks. The write core compares keys and passes them to the driver in [`Action::Alloc`].
+///
+/// The client uses [`PoolPolicy`]. The compatibility paths under `dfs_client::write` use [`Policy`].
+pub trait PoolKey: Copy + Ord {
+    /// The replication factor and chunk size of the pool's chunks.
+    fn policy(self) -> Policy;
+}
+
+impl PoolKey for Policy {
+    fn policy(self) -> Policy {
+        self
+    }
+}
+
+impl PoolKey for PoolPolicy {
+    fn policy(self) -> Policy {
+        Policy { replicas: self.replicas, chunk_size: self.chunk_size }
     }
 }
 
@@ -118,7 +132,7 @@ pub struct Settings {
 
 /// I/O that the state machine requests from the driver.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
+pub enum Action<P = PoolPolicy> {
     /// Send an append to a replica of its chunk, in action order. The driver fills in the checksums.
     Append { address: String, request: v1::AppendRequest },
     /// Send a commit to the master as `cred`; answer with [`core::Core::committed`]. `last_for`: name changes that wait
@@ -133,7 +147,7 @@ pub enum Action {
         made: Vec<v1::CommitSlice>,
     },
     /// Ask the master for chunks; answer with [`core::Core::allocated`].
-    Alloc { policy: PoolPolicy, count: u32 },
+    Alloc { policy: P, count: u32 },
     /// Tell the master that nothing more is appended to a chunk; answer with [`core::Core::sealed`].
     Seal { chunk: ChunkId, failed: bool, suspects: Vec<NodeId> },
     /// Wake a waiter: its data is committed, or lost.

@@ -6,6 +6,7 @@
 //! records. A commit therefore names the end of the pack, wherever its own data lies within it.
 
 use super::Action;
+use super::PoolKey;
 use super::core::Core;
 use dfs_proto::v1::AppendRequest;
 use dfs_proto::{ChunkId, InodeNo};
@@ -26,7 +27,7 @@ struct Pack {
     len: usize,
 }
 
-impl Core {
+impl<P: PoolKey> Core<P> {
     /// Packs the short appends among the actions from `first` on. No commit names their records yet, and none requests
     /// a sync.
     pub(super) fn pack(&mut self, first: usize) {

@@ -12,6 +12,7 @@
 //! Until the commit is confirmed, the client treats the data as uncommitted: reads find it in memory, and the lease
 //! is not returned.
 
+use crate::data::write::PoolKey;
 use crate::data::write::RunNo;
 use crate::data::write::Waiter;
 use crate::data::write::chunk_pool::OpenChunk;
@@ -71,7 +72,7 @@ impl Prepared {
     }
 }
 
-impl Inode {
+impl<P: PoolKey> Inode<P> {
     /// Whether the outcome of the prepared commit, if any, is known, so that the next commit can carry it.
     #[must_use]
     pub fn may_confirm(&self) -> bool {
@@ -106,7 +107,7 @@ impl Inode {
     /// How many of the oldest records can go in a prepared commit. That is all awaited records, if they are being
     /// fanned out to one chunk and every waiter needs only durability. Otherwise it is 0.
     #[must_use]
-    pub fn preparable(&self, chunks: &HashMap<ChunkId, OpenChunk>) -> usize {
+    pub fn preparable(&self, chunks: &HashMap<ChunkId, OpenChunk<P>>) -> usize {
         let only_synced = self.waiters.iter().all(|(_, waiter)| matches!(waiter, Waiter::Sync(_)));
         let plain = self.attrs.is_none() && self.kill_priv.is_none();
         let Some(first) = self.sent.front().filter(|_| only_synced && plain && self.target_is_sent()) else {
@@ -156,7 +157,7 @@ impl Inode {
     }
 }
 
-impl Core {
+impl<P: PoolKey> Core<P> {
     /// Requests that all of an inode's data become durable. Returns the waiter to wake then, or None if it already is.
     /// `plain`: the file's size at the masters, if it has no holes and no other client can see it until this one allows
     /// it. None: use no prepared commit.
@@ -242,7 +243,8 @@ impl Core {
     /// every replica.
     pub(in crate::data::write) fn leave_to_sealing(&mut self, session: SessionId) {
         self.session = session;
-        let old = |inode: &Inode| inode.prepared.as_ref().is_some_and(|prepared| prepared.session < session);
+        let old =
+            |inode: &Inode<P>| inode.prepared.as_ref().is_some_and(|prepared| prepared.session < session);
         let inos = self.inodes.iter().filter(|(_, inode)| old(inode)).map(|(ino, _)| *ino);
         for ino in inos.collect::<Vec<_>>() {
             let prepared = self.inodes.get_mut(&ino).and_then(|inode| inode.prepared.take());

@@ -161,7 +161,7 @@ fn a_small_write_that_is_synced_has_its_commit_beside_the_bytes() {
     world.core.sync(ino, None, world.now).unwrap();
     world.write(1, 4, 10);
     assert!(world.core.sync(ino, None, world.now).unwrap().is_some());
-    assert!(world.core.take_actions().iter().all(|action| !matches!(action, super::Action::Commit { .. })));
+    assert!(world.core.drain_actions().iter().all(|action| !matches!(action, super::Action::Commit { .. })));
 }
 
 #[test]

@@ -139,7 +139,7 @@ impl World {
     }
 
     pub fn act(&mut self) {
-        for action in self.core.take_actions() {
+        for action in self.core.drain_actions() {
             match action {
                 Action::Append { address, request } => {
                     let chunk = self.chunks.get_mut(&request.chunk).unwrap();
