@@ -1,6 +1,6 @@
 //! File handles of the facade: open options, positional reads and writes, sync and close.
 
-use super::path::{self, ATTEMPTS, READ, WRITE, at};
+use super::path::{self, READ, WRITE, at};
 use super::{FileSystem, READ_MAX, to_completion};
 use crate::{OpenFile, OpenFlags, Privileges};
 use bytes::Bytes;
@@ -105,13 +105,7 @@ impl FileSystem {
     async fn open_retrying(&self, path: &[u8], options: OpenOptions) -> FsResult<Arc<OpenFile>> {
         let raced =
             |code| code == ErrorCode::ErrorStale || (code == ErrorCode::ErrorExists && !options.create_new);
-        for _ in 1..ATTEMPTS {
-            match self.open_inode(path, options).await {
-                Err(error) if raced(error.code) => {}
-                result => return result,
-            }
-        }
-        self.open_inode(path, options).await
+        path::retry_races(raced, || self.open_inode(path, options)).await
     }
 
     /// The master lets an owner open a file whatever its mode, because under a mount the kernel has checked that.

@@ -11,7 +11,7 @@ pub(super) const READ: u32 = 4;
 pub(super) const WRITE: u32 = 2;
 pub(super) const SEARCH: u32 = 1;
 /// How often a path is resolved while other clients replace the inodes on it.
-pub(super) const ATTEMPTS: usize = 8;
+const ATTEMPTS: usize = 8;
 /// How many bytes of a path an error message shows.
 const SHOWN_MAX: usize = 512;
 
@@ -40,16 +40,10 @@ impl Target<'_> {
 impl FileSystem {
     /// Walks to the directory that holds a path's last name. `None`: the path is the root.
     pub(super) async fn locate<'p>(&self, path: &'p [u8]) -> FsResult<Option<Target<'p>>> {
-        for _ in 1..ATTEMPTS {
-            match self.walk(path).await {
-                Err(error) if error.code == ErrorCode::ErrorStale => {}
-                result => return result,
-            }
-        }
-        self.walk(path).await
+        retry_races(|code| code == ErrorCode::ErrorStale, || self.locate_once(path)).await
     }
 
-    async fn walk<'p>(&self, path: &'p [u8]) -> FsResult<Option<Target<'p>>> {
+    async fn locate_once<'p>(&self, path: &'p [u8]) -> FsResult<Option<Target<'p>>> {
         let names = split(path)?;
         let Some((name, parents)) = names.split_last() else { return Ok(None) };
         let mut dir = self.client.getattr(InodeNo::ROOT).await?;
@@ -96,6 +90,20 @@ impl FileSystem {
         }
         self.client.access(&self.cred, InodeNo(dir.ino), permission).await
     }
+}
+
+/// Repeats `attempt` while it fails because it raced with another client, at most [`ATTEMPTS`] times in all.
+pub(super) async fn retry_races<T, F: Future<Output = FsResult<T>>>(
+    is_race: impl Fn(ErrorCode) -> bool,
+    attempt: impl Fn() -> F,
+) -> FsResult<T> {
+    for _ in 1..ATTEMPTS {
+        match attempt().await {
+            Err(error) if is_race(error.code) => {}
+            result => return result,
+        }
+    }
+    attempt().await
 }
 
 fn directory(attr: &Attr) -> FsResult<()> {
