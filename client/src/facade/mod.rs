@@ -212,14 +212,16 @@ impl FileSystem {
     pub async fn read(&self, path: impl AsRef<[u8]>) -> FsResult<Vec<u8>> {
         let file = self.open(path.as_ref(), OpenOptions::new().read(true)).await?;
         let mut contents = Vec::new();
+        let size_at_open = file.stat().await?.size;
         loop {
-            if file.stat().await?.size > READ_MAX as u64 {
+            // The file can grow during the read.
+            if size_at_open.max(contents.len() as u64) > READ_MAX as u64 {
                 let why = "the file is above 1 GiB: read it in pieces with read_at";
                 return Err(at(path.as_ref())(FsError::new(ErrorCode::ErrorFileTooBig, why)));
             }
             let piece = file.read_at(contents.len() as u64, READ_STEP).await?;
             contents.extend_from_slice(&piece);
-            if piece.len() < READ_STEP {
+            if piece.len() < READ_STEP && contents.len() <= READ_MAX {
                 return file.close().await.map(|()| contents);
             }
         }
