@@ -33,9 +33,9 @@ pub struct ClientConfig {
     pub connect_timeout: Duration,
     /// How long an append may stall before its chunk is abandoned.
     pub append_progress: Duration,
-    /// Reading leaves the access time alone.
+    /// Reading does not update the access time.
     pub noatime: bool,
-    /// Listing leaves the access time of directories alone.
+    /// Listing does not update the access time of directories.
     pub nodiratime: bool,
     /// A close through a mount always waits until the written data is durable, even if the cluster is healthy.
     pub flush_on_close: bool,

@@ -36,7 +36,7 @@ pub trait Master: Send + Sync + 'static {
     fn followed(&self, ino: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>);
 
     /// Sends a query. The response is never `Body::Failure`.
-    async fn query(&self, cred: &Cred, question: v1::query::Op) -> FsResult<v1::answer::Body>;
+    async fn query(&self, cred: &Cred, query: v1::query::Op) -> FsResult<v1::answer::Body>;
 
     /// An ephemeral operation: opens, locks, seals. The answer is never `Body::Failure`.
     async fn hold(&self, cred: &Cred, hold: v1::hold::Op) -> FsResult<v1::answer::Body>;

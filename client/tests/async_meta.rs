@@ -29,7 +29,7 @@ async fn own_dir(client: &Client, name: &str) -> InodeNo {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_programs_are_told_is_what_the_masters_make_of_it() {
+async fn asynchronous_results_match_what_the_masters_apply() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
     let (client, other) = (cluster.client().await, cluster.client().await);
     let top = own_dir(&client, "d").await;
@@ -37,7 +37,7 @@ async fn what_programs_are_told_is_what_the_masters_make_of_it() {
     // Where, under which name, what; directories are never moved.
     let mut dirs = vec![top];
     let mut names: BTreeMap<(InodeNo, String), (InodeNo, bool)> = BTreeMap::new();
-    let mut labels: BTreeMap<(InodeNo, String), String> = BTreeMap::new();
+    let mut xattrs: BTreeMap<(InodeNo, String), String> = BTreeMap::new();
     let cred = root();
     let (mut refused, rounds) = (0, 1500);
     for round in 0..rounds {
@@ -109,21 +109,21 @@ async fn what_programs_are_told_is_what_the_masters_make_of_it() {
                 names.insert((dir, name), (what, false));
             }
             (10, Some((_, (what, _)))) => {
-                let (label, value) = (format!("trusted.{}", round % 3), round.to_string());
-                let at = (what, label.clone());
+                let (xattr, value) = (format!("trusted.{}", round % 3), round.to_string());
+                let at = (what, xattr.clone());
                 if random.random_bool(0.3) {
-                    let removed = client.removexattr(&cred, what, label.as_bytes()).await;
-                    let there = labels.remove(&at).map(drop);
+                    let removed = client.removexattr(&cred, what, xattr.as_bytes()).await;
+                    let there = xattrs.remove(&at).map(drop);
                     assert_eq!(removed.map_err(|error| error.code), there.ok_or(ErrorCode::ErrorNoData));
                 } else {
                     let only_new = random.random_bool(0.3);
                     let set =
-                        client.setxattr(&cred, what, label.as_bytes(), value.as_bytes(), only_new, false);
+                        client.setxattr(&cred, what, xattr.as_bytes(), value.as_bytes(), only_new, false);
                     let (set, taken) =
-                        (set.await.map_err(|error| error.code), only_new && labels.contains_key(&at));
+                        (set.await.map_err(|error| error.code), only_new && xattrs.contains_key(&at));
                     assert_eq!(set, if taken { Err(ErrorCode::ErrorExists) } else { Ok(()) });
                     if !taken {
-                        labels.insert(at, value);
+                        xattrs.insert(at, value);
                     }
                 }
             }
@@ -135,17 +135,17 @@ async fn what_programs_are_told_is_what_the_masters_make_of_it() {
                 client.setattr(&cred, change).await.expect("set");
             }
         }
-        // Now and then somebody else looks, and has leases from then on. After a while this client gets its own back.
+        // Now and then another client reads, and holds leases from then on. After a while this client gets its own back.
         if round % 200 == 199 {
-            same_for_both(&client, &other, &dirs, &names, &labels).await;
+            same_for_both(&client, &other, &dirs, &names, &xattrs).await;
             tokio::time::sleep(Duration::from_millis(110)).await;
         }
     }
-    same_for_both(&client, &other, &dirs, &names, &labels).await;
+    same_for_both(&client, &other, &dirs, &names, &xattrs).await;
     let early = client.told_early();
     assert!(
         refused > 0 && early > u64::try_from(rounds).expect("positive") / 3,
-        "{refused} refused, {early} told early"
+        "{refused} refused, {early} asynchronous"
     );
     client.shutdown().await.expect("clean end");
     other.shutdown().await.expect("clean end");
@@ -157,14 +157,14 @@ async fn same_for_both(
     other: &Client,
     dirs: &[InodeNo],
     names: &BTreeMap<(InodeNo, String), (InodeNo, bool)>,
-    labels: &BTreeMap<(InodeNo, String), String>,
+    xattrs: &BTreeMap<(InodeNo, String), String>,
 ) {
     for what in names.values().map(|(ino, _)| *ino) {
-        let of_it = labels.range((what, String::new())..).take_while(|((ino, _), _)| *ino == what);
+        let of_it = xattrs.range((what, String::new())..).take_while(|((ino, _), _)| *ino == what);
         let listed = other.listxattr(&root(), what).await.expect("listed");
-        assert_eq!(listed, of_it.clone().map(|((_, label), _)| label.clone()).collect::<Vec<_>>());
-        for ((_, label), value) in of_it {
-            assert_eq!(other.getxattr(&root(), what, label.as_bytes()).await.expect("set"), value.as_str());
+        assert_eq!(listed, of_it.clone().map(|((_, xattr), _)| xattr.clone()).collect::<Vec<_>>());
+        for ((_, xattr), value) in of_it {
+            assert_eq!(other.getxattr(&root(), what, xattr.as_bytes()).await.expect("set"), value.as_str());
         }
     }
     for dir in dirs {
@@ -216,7 +216,7 @@ async fn a_file_that_is_not_made_yet_is_written_closed_read_and_removed() {
             assert_eq!(client.getattr(ino(&made.attr)).await.expect("there").size, name.len() as u64);
         }
     }
-    assert!(client.told_early() >= before + 200, "{} told early", client.told_early() - before);
+    assert!(client.told_early() >= before + 200, "{} asynchronous", client.told_early() - before);
     for number in 0..200 {
         let name = if number % 3 == 1 { format!("g{number}") } else { format!("f{number}") };
         let found = other.lookup(&root(), dir, name.as_bytes()).await;
@@ -244,7 +244,7 @@ async fn left_behind(cluster: &Cluster, files: u32) -> InodeNo {
 
 /// Its names are known after a listing, and what has them is leased a page at a time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_were_there_are_renamed_without_a_question_for_each() {
+async fn existing_files_are_renamed_without_a_query_for_each() {
     let cluster = Cluster::start(Shape::default()).await;
     let dir = left_behind(&cluster, 2500).await;
     let (cred, client) = (root(), cluster.client().await);
@@ -256,13 +256,13 @@ async fn files_that_were_there_are_renamed_without_a_question_for_each() {
         renamed.await.expect("renamed");
     }
     let early = client.told_early();
-    assert!(early > 400, "{early} of 500 told early");
+    assert!(early > 400, "{early} of 500 asynchronous");
     client.shutdown().await.expect("clean end");
 }
 
 /// As dpkg does, which opens what it has unpacked once more to sync it, and then gives it its name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_was_opened_again_to_write_is_renamed_without_a_question() {
+async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
     const FILES: u64 = 200;
     let cluster = Cluster::start(Shape::default()).await;
     let (client, cred) = (cluster.client().await, root());
@@ -281,9 +281,9 @@ async fn a_file_that_was_opened_again_to_write_is_renamed_without_a_question() {
         renamed.await.expect("renamed");
         early += client.told_early() - before;
     }
-    assert!(early > FILES * 3 / 4, "{early} of {FILES} told early");
+    assert!(early > FILES * 3 / 4, "{early} of {FILES} asynchronous");
     client.sync().await.expect("synced");
-    // Whoever lists the directory need not ask for each of them. His first answer may come without leases.
+    // A client that lists the directory needs no query for each file. Its first response may carry no leases.
     let mut known: u64 = 0;
     for _ in 0..5 {
         let other = cluster.client().await;
@@ -298,7 +298,7 @@ async fn a_file_that_was_opened_again_to_write_is_renamed_without_a_question() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_the_masters_moved_is_looked_at_without_asking_its_maker() {
+async fn a_file_that_the_masters_moved_is_read_without_a_callback_to_its_creator() {
     let cluster = Cluster::start(Shape::default()).await;
     let (client, cred) = (cluster.client().await, root());
     let (dir, elsewhere) = (own_dir(&client, "d").await, own_dir(&client, "e").await);
@@ -319,11 +319,11 @@ async fn a_file_that_the_masters_moved_is_looked_at_without_asking_its_maker() {
 
 /// As `chown -R` and `restorecon -R` do it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attributes_of_files_that_were_there_are_set_without_a_question_for_each() {
+async fn attributes_of_existing_files_are_set_without_a_query_for_each() {
     let cluster = Cluster::start(Shape::default()).await;
     let dir = left_behind(&cluster, 600).await;
     let (cred, client, other) = (root(), cluster.client().await, cluster.client().await);
-    // The first answer comes without a lease: the log is to hear of the session first.
+    // The first response carries no lease: the leader must log a lease hint for the session first.
     while client.cached_attr(dir).is_none() {
         client.getattr(dir).await.expect("there");
     }
@@ -332,22 +332,22 @@ async fn attributes_of_files_that_were_there_are_set_without_a_question_for_each
     for entry in &page.entries {
         let change = v1::SetAttr { ino: entry.ino, uid: Some(5), ..v1::SetAttr::default() };
         assert_eq!(client.setattr(&cred, change).await.expect("set").uid, 5);
-        let label = client.setxattr(&cred, InodeNo(entry.ino), b"security.selinux", b"a label", false, false);
-        label.await.expect("set");
+        let xattr = client.setxattr(&cred, InodeNo(entry.ino), b"security.selinux", b"a label", false, false);
+        xattr.await.expect("set");
     }
     let early = client.told_early();
-    assert!(early > 1000, "{early} of 1200 told early");
+    assert!(early > 1000, "{early} of 1200 asynchronous");
     for entry in page.entries.iter().rev() {
         assert_eq!(other.getattr(InodeNo(entry.ino)).await.expect("there").uid, 5);
-        let label = other.getxattr(&cred, InodeNo(entry.ino), b"security.selinux").await;
-        assert_eq!(label.expect("set"), "a label");
+        let xattr = other.getxattr(&cred, InodeNo(entry.ino), b"security.selinux").await;
+        assert_eq!(xattr.expect("set"), "a label");
     }
     client.shutdown().await.expect("clean end");
 }
 
 /// As `cp -p` does it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_acl_that_says_no_more_than_a_mode_is_set_without_a_question() {
+async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
     const ACCESS: &[u8] = b"system.posix_acl_access";
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
     let (client, other) = (cluster.client().await, cluster.client().await);
@@ -394,13 +394,13 @@ async fn an_acl_that_says_no_more_than_a_mode_is_set_without_a_question() {
 
 /// As git stores its objects, and editors and package managers their files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_written_file_is_linked_and_renamed_at_once_and_nobody_sees_the_name_without_the_bytes() {
+async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precedes_its_data() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
     let (client, other) = (cluster.client().await, cluster.client().await);
     let dir = own_dir(&client, "d").await;
     let (cred, read) = (root(), OpenFlags { read: true, ..OpenFlags::default() });
     let flags = OpenFlags { write: true, ..read };
-    // The first ones teach the client how much room there is: they wait.
+    // The first files wait, because the client does not know the free space yet.
     let store = async |from: usize, to: usize| {
         for number in from..to {
             let (temporary, name) = (format!("t{number}"), format!("o{number}"));
@@ -430,7 +430,7 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_nobody_sees_the_name_w
     // Made and linked and removed, or made and renamed, and each has an attribute: 1,050. When a busy machine keeps the master silent
     // for a moment, it is waited for.
     let early = client.told_early() - early;
-    assert!(early > 850, "{early} told early");
+    assert!(early > 850, "{early} asynchronous");
     let asked = client.requests() - requests;
     assert!(asked < 1500, "{asked} requests: more than the changes and the commits");
     client.sync().await.expect("synced");
@@ -454,7 +454,7 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_nobody_sees_the_name_w
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_may_not_is_refused_and_whoever_wants_it_durable_waits() {
+async fn permissions_are_enforced_and_a_sync_waits_for_durability() {
     let cluster = Cluster::start(Shape::default()).await;
     let client = cluster.client().await;
     let dir = own_dir(&client, "d").await;
@@ -483,13 +483,13 @@ async fn no_kind_of_change_waits_for_the_masters() {
     let mut early = BTreeSet::new();
     // When a busy machine keeps the master silent for a moment, it is waited for.
     for round in 0..100 {
-        let mut told = client.told_early();
+        let mut last_count = client.told_early();
         let mut did = |kind: &'static str| {
             let now = client.told_early();
-            if now > told {
+            if now > last_count {
                 early.insert(kind);
             }
-            told = now;
+            last_count = now;
         };
         let [file, moved, other, sub, link] = ["f", "m", "o", "s", "l"].map(|name| format!("{name}{round}"));
         let made = client.create(&cred, new(dir, &file, v1::Kind::File)).await.expect("made");
@@ -520,11 +520,11 @@ async fn no_kind_of_change_waits_for_the_masters() {
             return;
         }
     }
-    panic!("only these were told early: {early:?}");
+    panic!("only these were asynchronous: {early:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sync_of_a_directory_asks_for_nothing_but_the_changes() {
+async fn a_directory_sync_sends_nothing_but_the_mutations() {
     const CHANGES: u64 = 10;
     let cluster = Cluster::start(Shape::default()).await;
     let client = cluster.client().await;
@@ -545,7 +545,7 @@ async fn a_sync_of_a_directory_asks_for_nothing_but_the_changes() {
     assert!(asked.contains(&(CHANGES, 0)), "requests for {CHANGES} changes, and for none: {asked:?}");
 }
 
-/// Tries something until the master was heard lately.
+/// Retries an operation until the client has had a recent frame from the master.
 async fn at_once<T>(client: &Client, act: impl Fn() -> Option<T>) -> T {
     loop {
         if let Some(done) = act() {
@@ -602,7 +602,7 @@ async fn a_file_that_is_open_without_the_master_s_knowledge_lives_on_when_others
         };
         let file = tokio::time::timeout(Duration::from_secs(20), unasked).await.expect("nobody is asked");
         remover.unlink(&cred, ROOT, name.as_bytes()).await.expect("removed");
-        // Orphans that nobody has open are freed at once.
+        // Orphans that no client has open are freed at once.
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(&client.read(&file, 0, 9).await.expect("read")[..], b"here");
         let attr = client.getattr(ino(&made.attr)).await.expect("still there");
@@ -611,9 +611,9 @@ async fn a_file_that_is_open_without_the_master_s_knowledge_lives_on_when_others
     }
 }
 
-/// As who runs a program in the background that he has just made, and removes it.
+/// Models a user who builds a program, starts it in the background and removes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_whose_name_goes_while_somebody_opens_it_is_whole_for_him() {
+async fn a_file_unlinked_during_an_open_is_intact_for_the_opener() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
     let client = cluster.client().await;
     let dir = own_dir(&client, "d").await;

@@ -209,7 +209,7 @@ async fn a_file_that_was_allocated_and_then_filled_is_closed_without_waiting() {
     const LEN: usize = 100_000;
     let cluster = cluster(1 << 20).await;
     let client = cluster.client().await;
-    // The first ones teach the client how much room there is: they wait.
+    // The first files wait, because the client does not know the free space yet.
     let at_once = async {
         for number in 0.. {
             let file = create(&client, &format!("f{number}")).await;
@@ -254,7 +254,7 @@ async fn more_than_is_free_is_not_allocated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_removed_file_had_counts_as_room_before_it_is_free() {
+async fn the_space_of_a_removed_file_counts_as_available_before_it_is_freed() {
     const LEN: usize = 4 << 20;
     let cluster = cluster(1 << 20).await;
     let client = cluster.client().await;
@@ -314,7 +314,7 @@ async fn times_and_modes_follow_writes_and_are_kept_when_set() {
 
 /// As `rsync --inplace` does when it has written a file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_cuts_a_file_where_it_ends_moves_its_times_and_waits_for_nobody() {
+async fn truncating_to_the_current_size_updates_the_times_without_waiting() {
     let cluster = cluster(1 << 20).await;
     let (client, other, cred) = (cluster.client().await, cluster.client().await, root());
     let file = create(&client, "f").await;
@@ -343,7 +343,7 @@ async fn whoever_cuts_a_file_where_it_ends_moves_its_times_and_waits_for_nobody(
         let theirs = other.getattr(file.ino).await.expect("attr");
         assert_eq!((theirs.size, theirs.mtime), (4, ours.mtime), "stored: {stored}");
     }
-    // Whoever has it open may cut it, but its times are the owner's to set.
+    // A user who has it open may truncate it, but only the owner may set its times.
     client.setattr(&cred, age).await.expect("set");
     assert_ne!(client.setattr(&user(1000), cut).await.expect("cut").mtime, old);
 }
@@ -370,7 +370,7 @@ async fn an_access_time_that_is_set_outlives_earlier_reads_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_root_writes_where_he_is_nobody_ends_privileges() {
+async fn a_write_by_squashed_root_clears_privileges() {
     let cluster = Cluster::start(Shape { chunkds: 2, squash: true, ..Shape::default() }).await;
     let (client, owner) = (cluster.client().await, user(1000));
     let (_, file) = client.create_open(&owner, new(ROOT, "f", v1::Kind::File), WRITE).await.expect("f");
@@ -388,7 +388,7 @@ async fn what_root_writes_where_he_is_nobody_ends_privileges() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_set_just_after_the_last_close_is_kept() {
+async fn attributes_set_just_after_the_last_close_persist() {
     let cluster = cluster(1 << 20).await;
     let client = cluster.client().await;
     let mut files = Vec::new();
@@ -525,7 +525,7 @@ async fn a_lost_chunk_daemon_is_a_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_reads_all_files_of_a_directory_asks_masters_and_daemons_for_few() {
+async fn reading_all_files_of_a_directory_takes_few_requests() {
     const FILES: u64 = 100;
     let cluster = cluster(1 << 20).await;
     let writer = cluster.client().await;
@@ -548,7 +548,7 @@ async fn whoever_reads_all_files_of_a_directory_asks_masters_and_daemons_for_few
         assert_eq!(read(&reader, &file).await, format!("{now} {number}").as_bytes());
         reader.release(file).await.expect("closed");
         if changed.is_none() && reader.requests() > before + 1 {
-            // What the reader was told of files beside the one that it opened is not true for ever.
+            // The layouts that the reader prefetched can become stale.
             let last = listed.entries.last().expect("some");
             let number = String::from_utf8(last.name[1..].to_vec()).expect("text");
             let other = cluster.client().await;
@@ -567,7 +567,7 @@ async fn whoever_reads_all_files_of_a_directory_asks_masters_and_daemons_for_few
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cold_read_here_and_there_in_an_open_file_is_one_message() {
+async fn a_cold_random_read_in_an_open_file_is_one_message() {
     // Where there is another replica it is asked, too, when one is late.
     let shape = Shape { chunkds: 1, replicas: 1, chunk_size: 16 << 20, ..Shape::default() };
     let cluster = Cluster::start(shape).await;
@@ -576,7 +576,7 @@ async fn a_cold_read_here_and_there_in_an_open_file_is_one_message() {
     write(&writer, &file, 0, &data).await;
     writer.release(file).await.expect("closed");
     writer.shutdown().await.expect("clean end");
-    // Times of access would be told to the master.
+    // Access times would be sent to the master.
     let reader = cluster.client_with(|config| (config.local_reads, config.noatime) = (false, true)).await;
     let ino = InodeNo(reader.lookup(&root(), ROOT, b"f").await.expect("there").ino);
     // The first answers come without a lease.
@@ -599,7 +599,7 @@ async fn a_cold_read_here_and_there_in_an_open_file_is_one_message() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_is_written_and_removed_at_once_is_whole_for_others_who_have_it_open() {
+async fn a_file_written_and_removed_at_once_is_intact_for_other_clients_that_have_it_open() {
     let cluster = cluster(1 << 20).await;
     let (client, other) = (cluster.client().await, cluster.client().await);
     for (name, removed_open) in [("closed", false), ("open", true)] {
@@ -644,7 +644,7 @@ impl Kernel for SlowKernel {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_writes_next_waits_for_the_last_page_of_a_mapping() {
+async fn the_next_writer_waits_for_the_last_page_of_a_mapping() {
     let cluster = cluster(1 << 20).await;
     let (client, other) = (cluster.client().await, cluster.client().await);
     let file = create(&client, "f").await;

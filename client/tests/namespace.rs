@@ -267,7 +267,7 @@ async fn locks_conflict_across_clients_and_waiting_can_be_given_up() {
     two.release_locks(file, 2).await.expect("released");
     one.setlk(file, lock(1, v1::lock::Type::Write, false)).await.expect("nobody else has it");
 
-    // Nobody waits for the close of the last file, but who asks after it gets the lock.
+    // The last close is asynchronous, but a later request gets the lock.
     let closing = one.closing(file, 1);
     let asked = {
         let (one, lock) = (one.clone(), lock(2, v1::lock::Type::Write, false));
@@ -291,7 +291,7 @@ async fn locks_conflict_across_clients_and_waiting_can_be_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_uses_a_file_alone_asks_nobody_for_its_locks_until_somebody_else_does() {
+async fn locks_are_delegated_until_another_client_uses_the_file() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
     let (one, two) = (cluster.client().await, cluster.client().await);
     let file = ino(&make(&one, ROOT, "db", v1::Kind::File).await);
@@ -317,7 +317,7 @@ async fn who_uses_a_file_alone_asks_nobody_for_its_locks_until_somebody_else_doe
     let asked = one.requests() - asked;
     assert!(asked < 20, "{asked} requests for 300 calls");
 
-    // Somebody else sees what there is.
+    // Another client sees the current state.
     assert!(two.getlk(file, lock(1, 99, write)).await.expect("asked").held);
     assert_eq!(two.setlk(file, lock(1, 99, write)).await.expect_err("held").code, ErrorCode::ErrorWouldBlock);
     two.setlk(file, lock(1, 98, write)).await.expect("given up before");
@@ -400,14 +400,14 @@ async fn a_client_without_a_master_ends_all_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_asked_for_ahead_of_a_walk_is_as_it_is_when_the_walk_comes_there() {
+async fn statahead_results_are_current_when_the_traversal_reaches_them() {
     let cluster = Cluster::start(Shape::default()).await;
     let (writer, reader) = (cluster.client().await, cluster.client().await);
     for number in 0..8 {
         let dir = make(&writer, ROOT, &format!("d{number}"), v1::Kind::Dir).await;
         make(&writer, ino(&dir), "old", v1::Kind::Dir).await;
     }
-    // What he has leased to write stays his when somebody looks at it.
+    // A client keeps its write lease when another client looks at the file.
     writer.shutdown().await.expect("all is stored");
     let writer = cluster.client().await;
     let list = async |dir| reader.read_dir(&root(), dir, 0, 1024, true).await.expect("listed").entries;

@@ -41,7 +41,7 @@ async fn read_at_random(client: &Client, data: &[u8]) {
 }
 
 /// Whether the file system of a directory can read without waiting for its disk: tmpfs and overlayfs, say, refuse.
-fn tells_what_is_in_memory(dir: &Path) -> bool {
+fn reports_page_cache_residency(dir: &Path) -> bool {
     let path = dir.join("just written");
     std::fs::write(&path, b"x").expect("written");
     RealDisk.open(&path, OpenMode::ReadCached).and_then(|file| file.read_exact_at(&mut [0], 0)).is_ok()
@@ -61,7 +61,7 @@ fn chunk_files(cluster: &Cluster, daemon: usize, odd: bool) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sealed_chunks_here_are_read_without_their_daemons_and_damage_is_the_daemons_business() {
+async fn sealed_local_chunks_are_read_directly_and_corruption_is_left_to_the_daemon() {
     let cluster = Cluster::start(Shape { chunkds: 2, chunk_size: CHUNK as u64, ..Shape::default() }).await;
     let data: Vec<u8> = (0..8 * CHUNK).map(|at| (at * 31 + at / 251) as u8).collect();
     let writer = cluster.client().await;
@@ -78,7 +78,7 @@ async fn sealed_chunks_here_are_read_without_their_daemons_and_damage_is_the_dae
     let asks = cluster.client_with(|config| config.local_reads = false).await;
     assert!(read(&asks).await == data && asks.reads_here().all == 0);
     let reads = cluster.client().await;
-    // Without what is read ahead at once, while no daemon has told where its files are.
+    // Excludes the first readahead, which starts before any daemon has reported where its files are.
     let near = cluster.client_with(|config| config.readahead = 0).await;
     assert!(read(&reads).await == data && read(&near).await == data);
     assert!(near.reads_here().all >= 4, "{:?}", near.reads_here());
@@ -87,7 +87,7 @@ async fn sealed_chunks_here_are_read_without_their_daemons_and_damage_is_the_dae
     read_at_random(&scattered, &data).await;
     let counted = scattered.reads_here();
     assert!(counted.all > 1000, "{counted:?}");
-    assert!(counted.at_once > 0 || !tells_what_is_in_memory(cluster.dir.path()), "{counted:?}");
+    assert!(counted.at_once > 0 || !reports_page_cache_residency(cluster.dir.path()), "{counted:?}");
 
     // A flipped byte in one replica of every chunk: some are read here, some are not.
     for path in chunk_files(&cluster, 0, false).into_iter().chain(chunk_files(&cluster, 1, true)) {

@@ -23,7 +23,7 @@ pub(crate) struct IdleLeases {
 impl IdleLeases {
     /// Records an idle lease on an inode in a directory. False: there are too many, even after removing the ended ones.
     pub fn add(&mut self, dir: InodeNo, ino: InodeNo, is_leased: impl Fn(InodeNo) -> bool) -> bool {
-        if self.count >= MAX && !self.make_room(is_leased) {
+        if self.count >= MAX && !self.evict(is_leased) {
             return false;
         }
         self.count += usize::from(self.by_dir.entry(dir).or_default().insert(ino));
@@ -31,7 +31,7 @@ impl IdleLeases {
         true
     }
 
-    fn make_room(&mut self, is_leased: impl Fn(InodeNo) -> bool) -> bool {
+    fn evict(&mut self, is_leased: impl Fn(InodeNo) -> bool) -> bool {
         if self.full_for > 0 {
             self.full_for -= 1;
             return false;
@@ -59,14 +59,14 @@ impl IdleLeases {
 
     /// Removes and returns the inodes recorded for a directory.
     pub fn take(&mut self, dir: InodeNo) -> HashSet<InodeNo> {
-        let kept = self.by_dir.remove(&dir).unwrap_or_default();
-        self.count -= kept.len();
-        for ino in &kept {
+        let idle = self.by_dir.remove(&dir).unwrap_or_default();
+        self.count -= idle.len();
+        for ino in &idle {
             if self.homes.get(ino) == Some(&dir) {
                 self.homes.remove(ino);
             }
         }
-        kept
+        idle
     }
 }
 
@@ -77,30 +77,30 @@ mod tests {
     const DIR: InodeNo = InodeNo(1);
 
     #[test]
-    fn what_is_gone_leaves_room_for_what_comes() {
-        let mut kept = IdleLeases::default();
+    fn returned_leases_free_capacity_for_new_ones() {
+        let mut idle = IdleLeases::default();
         for made in 0..4 * MAX as u64 {
             // Each is removed soon after it was made.
             let is_leased = |ino: InodeNo| ino.get() + 100 > made;
-            assert!(kept.add(DIR, InodeNo(made), is_leased), "{made}");
+            assert!(idle.add(DIR, InodeNo(made), is_leased), "{made}");
         }
-        assert!(kept.count <= MAX && kept.homes.len() <= MAX);
+        assert!(idle.count <= MAX && idle.homes.len() <= MAX);
     }
 
     #[test]
-    fn there_are_never_too_many_and_looking_for_room_is_rare() {
-        let (mut kept, looked) = (IdleLeases::default(), std::cell::Cell::new(0_usize));
+    fn idle_leases_are_bounded_and_eviction_scans_are_rare() {
+        let (mut idle, looked) = (IdleLeases::default(), std::cell::Cell::new(0_usize));
         let is_leased = |_| {
             looked.set(looked.get() + 1);
             true
         };
-        let added = (0..2 * MAX as u64).filter(|ino| kept.add(DIR, InodeNo(*ino), is_leased)).count();
+        let added = (0..2 * MAX as u64).filter(|ino| idle.add(DIR, InodeNo(*ino), is_leased)).count();
         assert_eq!(added, MAX);
         assert!(looked.get() <= 8 * MAX, "{}", looked.get());
-        assert_eq!(kept.count, MAX);
-        assert_eq!((kept.homes.len(), kept.home(InodeNo(0))), (MAX, Some(DIR)));
-        assert_eq!(kept.take(DIR).len(), MAX);
-        assert!(kept.homes.is_empty());
-        assert!(kept.add(DIR, InodeNo(0), is_leased) && kept.has_in(DIR) && !kept.has_in(InodeNo(2)));
+        assert_eq!(idle.count, MAX);
+        assert_eq!((idle.homes.len(), idle.home(InodeNo(0))), (MAX, Some(DIR)));
+        assert_eq!(idle.take(DIR).len(), MAX);
+        assert!(idle.homes.is_empty());
+        assert!(idle.add(DIR, InodeNo(0), is_leased) && idle.has_in(DIR) && !idle.has_in(InodeNo(2)));
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct InodeNumbers {
     session: Option<SessionId>,
     /// How many buckets the current or last reservation requested.
     buckets: u32,
-    asking: bool,
+    requesting: bool,
     came_last: u64,
 }
 
@@ -28,12 +28,12 @@ impl InodeNumbers {
             self.ranges.clear();
         }
         let left: u64 = self.ranges.iter().map(|range| range.end - range.start).sum();
-        let ask = !self.asking && left < self.came_last.max(FEW);
-        if ask {
-            self.asking = true;
+        let must_request = !self.requesting && left < self.came_last.max(FEW);
+        if must_request {
+            self.requesting = true;
             self.buckets = (self.buckets * 2).clamp(1, RESERVED_BUCKETS_MAX);
         }
-        (self.ranges.front().map(|range| range.start), ask.then_some(self.buckets))
+        (self.ranges.front().map(|range| range.start), must_request.then_some(self.buckets))
     }
 
     /// Consumes the number that [`InodeNumbers::next`] returned last.
@@ -48,7 +48,7 @@ impl InodeNumbers {
 
     /// Takes the result of a reservation for this session. `range` is `None` if it failed.
     pub fn answered(&mut self, session: SessionId, range: Option<Range<u64>>) {
-        self.asking = false;
+        self.requesting = false;
         let Some(range) = range else { return };
         if self.session != Some(session) {
             self.ranges.clear();
@@ -66,7 +66,7 @@ mod tests {
     const SESSION: SessionId = SessionId(7);
 
     #[test]
-    fn whoever_makes_thousands_while_more_are_asked_for_does_not_run_out() {
+    fn thousands_of_creates_during_a_refill_do_not_exhaust_the_numbers() {
         let (mut numbers, mut end) = (InodeNumbers::default(), 0);
         let (none, mut wanted) = numbers.next(SESSION);
         assert_eq!((none, wanted), (None, Some(1)));

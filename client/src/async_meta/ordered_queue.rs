@@ -104,16 +104,16 @@ impl<T> OrderedQueue<T> {
         let given_up =
             |held: &Queued<T>| held.place == Some(place) || (held.place.is_some() && relies(&held.request));
         let later = self.held.split_off(at);
-        let (lost, kept): (Vec<Queued<T>>, Vec<Queued<T>>) = later.into_iter().partition(given_up);
-        self.held.extend(kept);
+        let (lost, remaining): (Vec<Queued<T>>, Vec<Queued<T>>) = later.into_iter().partition(given_up);
+        self.held.extend(remaining);
         lost.into_iter().filter_map(|held| Some((held.place?, held.request))).collect()
     }
 
     /// Removes all requests that match.
     pub fn take(&mut self, wanted: impl Fn(&T) -> bool) -> Vec<T> {
         let held = std::mem::take(&mut self.held).into_iter();
-        let (taken, kept) = held.partition(|held| wanted(&held.request));
-        self.held = kept;
+        let (taken, remaining) = held.partition(|held| wanted(&held.request));
+        self.held = remaining;
         let taken: VecDeque<Queued<T>> = taken;
         taken.into_iter().map(|held| held.request).collect()
     }
@@ -136,12 +136,12 @@ mod tests {
     const C: u64 = 11;
     const DIR: u64 = 1;
 
-    fn sent(lane: &mut OrderedQueue<&'static str>) -> Vec<&'static str> {
-        std::iter::from_fn(|| lane.next()).collect()
+    fn sent(queue: &mut OrderedQueue<&'static str>) -> Vec<&'static str> {
+        std::iter::from_fn(|| queue.next()).collect()
     }
 
-    fn lane() -> OrderedQueue<&'static str> {
-        let mut lane = OrderedQueue::default();
+    fn queue() -> OrderedQueue<&'static str> {
+        let mut queue = OrderedQueue::default();
         for (place, ino, awaits, what) in [
             (1, A, None, "create a"),
             (2, A, Some(A), "link a b"),
@@ -149,52 +149,52 @@ mod tests {
             (4, C, None, "create c"),
             (5, C, Some(C), "link c d"),
         ] {
-            lane.push(QueuePosition(place), vec![DIR, ino], awaits, what);
+            queue.push(QueuePosition(place), vec![DIR, ino], awaits, what);
         }
-        lane
+        queue
     }
 
     #[test]
     fn everything_keeps_its_order_and_names_come_after_the_bytes_that_they_wait_for() {
-        let mut lane = lane();
-        assert_eq!(sent(&mut lane), ["create a"]);
-        lane.push_for(C, "commit c");
-        assert_eq!(sent(&mut lane), [""; 0], "c is not made yet");
-        lane.push_for(A, "commit a");
-        assert_eq!(sent(&mut lane), ["commit a"]);
-        assert_eq!((lane.after_bytes_of(A), lane.after_bytes_of(DIR)), (Some(QueuePosition(2)), None));
-        assert!(lane.committed(QueuePosition(2)).is_some());
-        assert_eq!(sent(&mut lane), ["link a b"]);
-        lane.push_for(A, "commit more of a");
-        assert_eq!(sent(&mut lane), ["commit more of a"]);
-        assert!(lane.committed(QueuePosition(3)).is_some());
-        assert_eq!(sent(&mut lane), ["unlink a", "create c", "commit c"]);
-        assert_eq!((lane.awaiting(), lane.get(QueuePosition(5))), (1, Some(&"link c d")));
-        assert_eq!(lane.give_up(QueuePosition(5), |_| false), [(QueuePosition(5), "link c d")]);
-        assert!(lane.is_empty() && lane.committed(QueuePosition(5)).is_none());
+        let mut queue = queue();
+        assert_eq!(sent(&mut queue), ["create a"]);
+        queue.push_for(C, "commit c");
+        assert_eq!(sent(&mut queue), [""; 0], "c is not made yet");
+        queue.push_for(A, "commit a");
+        assert_eq!(sent(&mut queue), ["commit a"]);
+        assert_eq!((queue.after_bytes_of(A), queue.after_bytes_of(DIR)), (Some(QueuePosition(2)), None));
+        assert!(queue.committed(QueuePosition(2)).is_some());
+        assert_eq!(sent(&mut queue), ["link a b"]);
+        queue.push_for(A, "commit more of a");
+        assert_eq!(sent(&mut queue), ["commit more of a"]);
+        assert!(queue.committed(QueuePosition(3)).is_some());
+        assert_eq!(sent(&mut queue), ["unlink a", "create c", "commit c"]);
+        assert_eq!((queue.awaiting(), queue.get(QueuePosition(5))), (1, Some(&"link c d")));
+        assert_eq!(queue.give_up(QueuePosition(5), |_| false), [(QueuePosition(5), "link c d")]);
+        assert!(queue.is_empty() && queue.committed(QueuePosition(5)).is_none());
     }
 
     #[test]
-    fn what_is_given_up_takes_along_what_relies_on_it_and_was_told_later() {
-        let mut lane = lane();
-        lane.push_for(A, "unlink, they say");
-        let lost = lane.give_up(QueuePosition(2), |what| what.starts_with("unlink"));
+    fn a_failed_operation_also_fails_later_ones_that_depend_on_it() {
+        let mut queue = queue();
+        queue.push_for(A, "unlink, they say");
+        let lost = queue.give_up(QueuePosition(2), |what| what.starts_with("unlink"));
         assert_eq!(lost, [(QueuePosition(2), "link a b"), (QueuePosition(3), "unlink a")]);
-        assert_eq!(sent(&mut lane), ["create a", "unlink, they say", "create c"]);
-        assert!(lane.give_up(QueuePosition(2), |_| true).is_empty());
+        assert_eq!(sent(&mut queue), ["create a", "unlink, they say", "create c"]);
+        assert!(queue.give_up(QueuePosition(2), |_| true).is_empty());
     }
 
     #[test]
     fn a_commit_comes_after_what_was_done_to_its_file_without_waiting_for_its_bytes() {
-        let mut lane = lane();
-        assert!(lane.committed(QueuePosition(5)).is_some());
-        lane.push_for(C, "commit c");
-        lane.push_for(C, "commit more of c");
-        assert!(lane.committed(QueuePosition(2)).is_some() && lane.committed(QueuePosition(3)).is_some());
+        let mut queue = queue();
+        assert!(queue.committed(QueuePosition(5)).is_some());
+        queue.push_for(C, "commit c");
+        queue.push_for(C, "commit more of c");
+        assert!(queue.committed(QueuePosition(2)).is_some() && queue.committed(QueuePosition(3)).is_some());
         let last = ["create c", "link c d", "commit c", "commit more of c"];
-        assert_eq!(sent(&mut lane), [["create a", "link a b", "unlink a"].as_slice(), &last].concat());
-        let mut lane = self::lane();
-        assert_eq!(lane.take(|what| what.starts_with("link")), ["link a b", "link c d"]);
-        assert_eq!(sent(&mut lane), ["create a"]);
+        assert_eq!(sent(&mut queue), [["create a", "link a b", "unlink a"].as_slice(), &last].concat());
+        let mut queue = self::queue();
+        assert_eq!(queue.take(|what| what.starts_with("link")), ["link a b", "link c d"]);
+        assert_eq!(sent(&mut queue), ["create a"]);
     }
 }

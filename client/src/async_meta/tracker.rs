@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Operations are asynchronous only if the master sent a frame this recently. A cluster that has just lost power is silent.
-const HEARD: Duration = Duration::from_millis(200);
+const RECENT_FRAME: Duration = Duration::from_millis(200);
 /// After a refusal, operations are synchronous for this long, so that programs get the next error directly.
 const CAREFUL: Duration = Duration::from_secs(10);
 /// At the limit, callers wait for this many operations. The master works on the rest while programs submit new ones.
-const ROOM: usize = BEHIND_MAX / 4;
+const DRAIN_BATCH: usize = BEHIND_MAX / 4;
 /// The maximum number of failed creates whose cause is remembered.
 const UNBORN_MAX: usize = 4096;
 /// The size of the inode index above which stale entries are pruned.
@@ -54,29 +54,29 @@ pub(crate) struct OpTracker {
     touched: HashMap<u64, QueuePosition>,
     born: HashMap<u64, QueuePosition>,
     opened: HashMap<u64, QueuePosition>,
-    heard: Option<Instant>,
+    last_frame_at: Option<Instant>,
     refused: Option<Instant>,
-    pub untold: DeferredErrors,
+    pub deferred_errors: DeferredErrors,
     /// Inodes whose create failed, with the cause.
     unborn: HashMap<u64, FsError>,
 }
 
 impl OpTracker {
     /// Records that a frame arrived from the master.
-    pub fn heard(&mut self, now: Instant) {
-        self.heard = Some(now);
+    pub fn frame_received(&mut self, now: Instant) {
+        self.last_frame_at = Some(now);
     }
 
     /// Whether a frame arrived from the master recently.
-    pub fn hears(&self, now: Instant) -> bool {
-        self.heard.is_some_and(|at| now < at + HEARD)
+    pub fn has_recent_frame(&self, now: Instant) -> bool {
+        self.last_frame_at.is_some_and(|at| now < at + RECENT_FRAME)
     }
 
     /// Whether the client may acknowledge an operation before the master applies it.
     pub fn is_allowed(&self, now: Instant) -> bool {
         let careful = self.refused.is_some_and(|at| now < at + CAREFUL);
         let made_up = self.unanswered.first().is_none_or(|oldest| *oldest >= self.own_from);
-        self.unanswered.len() < BEHIND_MAX && self.hears(now) && !careful && made_up
+        self.unanswered.len() < BEHIND_MAX && self.has_recent_frame(now) && !careful && made_up
     }
 
     /// The session has ended. `next` is the next position.
@@ -89,7 +89,7 @@ impl OpTracker {
         if self.unanswered.len() < BEHIND_MAX {
             return Barrier::Nothing;
         }
-        self.unanswered.iter().nth(ROOM).map_or(Barrier::Nothing, |place| Barrier::All(*place))
+        self.unanswered.iter().nth(DRAIN_BATCH).map_or(Barrier::Nothing, |place| Barrier::All(*place))
     }
 
     /// Records an operation on these inodes that is about to be sent.
@@ -132,7 +132,7 @@ impl OpTracker {
         }
         self.unborn.extend(born.map(|ino| (ino, error.clone())));
         let all: Vec<u64> = touched.iter().copied().chain(born).collect();
-        self.untold.add(&all, error);
+        self.deferred_errors.add(&all, error);
     }
 
     pub fn is_over(&self, after: Barrier) -> bool {
@@ -302,92 +302,96 @@ mod tests {
     }
 
     #[test]
-    fn whoever_asks_for_what_was_touched_waits_and_bytes_wait_for_their_file_alone() {
-        let mut behind = OpTracker::default();
-        assert_eq!((behind.before(&get_attr(1)), behind.all()), (Barrier::Nothing, Barrier::Nothing));
-        behind.add(QueuePosition(5), [1], Some(7));
-        behind.add(QueuePosition(6), [1], Some(8));
-        behind.add(QueuePosition(9), [1, 7], None);
+    fn a_query_waits_for_operations_on_its_inodes_and_data_only_for_its_file() {
+        let mut tracker = OpTracker::default();
+        assert_eq!((tracker.before(&get_attr(1)), tracker.all()), (Barrier::Nothing, Barrier::Nothing));
+        tracker.add(QueuePosition(5), [1], Some(7));
+        tracker.add(QueuePosition(6), [1], Some(8));
+        tracker.add(QueuePosition(9), [1, 7], None);
         assert_eq!(
-            [7, 8, 9].map(|ino| behind.before(&get_attr(ino))),
+            [7, 8, 9].map(|ino| tracker.before(&get_attr(ino))),
             [Barrier::All(QueuePosition(9)), Barrier::All(QueuePosition(6)), Barrier::Nothing]
         );
         assert_eq!(
-            [7, 8, 1].map(|ino| behind.before(&commit(ino))),
+            [7, 8, 1].map(|ino| tracker.before(&commit(ino))),
             [Barrier::All(QueuePosition(5)), Barrier::All(QueuePosition(6)), Barrier::Nothing]
         );
         // Answers may come in any order.
-        behind.ended(QueuePosition(6));
+        tracker.ended(QueuePosition(6));
         assert!(
-            !behind.is_over(Barrier::All(QueuePosition(5)))
-                && !behind.is_over(Barrier::All(QueuePosition(6)))
-                && behind.is_over(Barrier::All(QueuePosition(4)))
+            !tracker.is_over(Barrier::All(QueuePosition(5)))
+                && !tracker.is_over(Barrier::All(QueuePosition(6)))
+                && tracker.is_over(Barrier::All(QueuePosition(4)))
         );
-        behind.ended(QueuePosition(5));
-        assert!(behind.is_over(Barrier::All(QueuePosition(6))) && !behind.is_over(behind.all()));
+        tracker.ended(QueuePosition(5));
+        assert!(tracker.is_over(Barrier::All(QueuePosition(6))) && !tracker.is_over(tracker.all()));
         assert_eq!(
-            (behind.before(&commit(7)), behind.before(&get_attr(8))),
+            (tracker.before(&commit(7)), tracker.before(&get_attr(8))),
             (Barrier::Nothing, Barrier::Nothing)
         );
-        behind.ended(QueuePosition(9));
+        tracker.ended(QueuePosition(9));
         assert!(
-            behind.touched.is_empty()
-                && behind.born.is_empty()
-                && behind.is_over(Barrier::All(QueuePosition(9)))
+            tracker.touched.is_empty()
+                && tracker.born.is_empty()
+                && tracker.is_over(Barrier::All(QueuePosition(9)))
         );
     }
 
     #[test]
-    fn what_is_left_of_a_lost_session_keeps_no_lease_and_tells_nobody_early() {
-        let (mut behind, now) = (OpTracker::default(), Instant::now());
-        behind.heard(now);
-        behind.add(QueuePosition(5), [1], None);
-        assert!(behind.is_allowed(now) && !behind.is_over(behind.leased(1)));
-        behind.session_ended(QueuePosition(6));
-        assert!(!behind.is_allowed(now) && behind.is_over(behind.leased(1)) && !behind.is_over(behind.of(1)));
-        behind.add(QueuePosition(6), [1], None);
-        assert!(!behind.is_over(behind.leased(1)));
-        behind.ended(QueuePosition(6));
-        assert!(behind.is_over(behind.leased(1)) && !behind.is_allowed(now));
-        behind.ended(QueuePosition(5));
-        assert!(behind.is_allowed(now));
+    fn operations_of_a_lost_session_retain_no_lease_and_allow_no_asynchronous_ones() {
+        let (mut tracker, now) = (OpTracker::default(), Instant::now());
+        tracker.frame_received(now);
+        tracker.add(QueuePosition(5), [1], None);
+        assert!(tracker.is_allowed(now) && !tracker.is_over(tracker.leased(1)));
+        tracker.session_ended(QueuePosition(6));
+        assert!(
+            !tracker.is_allowed(now) && tracker.is_over(tracker.leased(1)) && !tracker.is_over(tracker.of(1))
+        );
+        tracker.add(QueuePosition(6), [1], None);
+        assert!(!tracker.is_over(tracker.leased(1)));
+        tracker.ended(QueuePosition(6));
+        assert!(tracker.is_over(tracker.leased(1)) && !tracker.is_allowed(now));
+        tracker.ended(QueuePosition(5));
+        assert!(tracker.is_allowed(now));
     }
 
     #[test]
-    fn no_change_is_made_without_those_that_programs_were_told_of_before_it() {
-        let mut behind = OpTracker::default();
-        behind.add(QueuePosition(5), [1], Some(7));
+    fn no_operation_is_applied_without_those_acknowledged_before_it() {
+        let mut tracker = OpTracker::default();
+        tracker.add(QueuePosition(5), [1], Some(7));
         let truncate = mutation::Op::SetAttr(v1::SetAttr { ino: 9, size: Some(0), ..v1::SetAttr::default() });
         let create = mutation::Op::Create(v1::Create { parent: 8, ..v1::Create::default() });
         for change in [truncate, create] {
             let op = request::Op::Mutation(v1::Mutation { op: Some(change) });
-            assert_eq!(behind.before(&op), Barrier::All(QueuePosition(5)));
+            assert_eq!(tracker.before(&op), Barrier::All(QueuePosition(5)));
         }
     }
 
     #[test]
-    fn nobody_is_told_early_while_the_master_is_silent_or_refuses_or_has_much_to_do() {
-        let (mut behind, now) = (OpTracker::default(), Instant::now());
-        assert!(!behind.is_allowed(now));
-        behind.heard(now);
-        assert!(behind.is_allowed(now) && !behind.is_allowed(now + HEARD));
-        behind.refused(&[3, 4], Some(6), &ErrorCode::ErrorNoSpace.into(), now);
-        assert!(behind.unborn(&commit(6)).is_some() && behind.unborn(&commit(3)).is_none());
-        assert!(behind.untold.tell_change(4).is_err());
+    fn no_operation_is_asynchronous_while_the_master_is_silent_refuses_or_is_busy() {
+        let (mut tracker, now) = (OpTracker::default(), Instant::now());
+        assert!(!tracker.is_allowed(now));
+        tracker.frame_received(now);
+        assert!(tracker.is_allowed(now) && !tracker.is_allowed(now + RECENT_FRAME));
+        tracker.refused(&[3, 4], Some(6), &ErrorCode::ErrorNoSpace.into(), now);
+        assert!(tracker.unborn(&commit(6)).is_some() && tracker.unborn(&commit(3)).is_none());
+        assert!(tracker.deferred_errors.report_to_mutation(4).is_err());
         let later = now + CAREFUL / 2;
-        behind.heard(later);
-        assert!(!behind.is_allowed(later));
-        behind.heard(now + CAREFUL);
-        assert!(behind.is_allowed(now + CAREFUL));
+        tracker.frame_received(later);
+        assert!(!tracker.is_allowed(later));
+        tracker.frame_received(now + CAREFUL);
+        assert!(tracker.is_allowed(now + CAREFUL));
         for seq in 0..BEHIND_MAX as u64 {
-            behind.add(QueuePosition(seq), [seq], None);
+            tracker.add(QueuePosition(seq), [seq], None);
         }
-        assert!(!behind.is_allowed(now + CAREFUL));
-        let crowd = behind.crowd();
-        assert_eq!(crowd, Barrier::All(QueuePosition(ROOM as u64)));
-        behind.ended(QueuePosition(3));
+        assert!(!tracker.is_allowed(now + CAREFUL));
+        let crowd = tracker.crowd();
+        assert_eq!(crowd, Barrier::All(QueuePosition(DRAIN_BATCH as u64)));
+        tracker.ended(QueuePosition(3));
         assert!(
-            behind.is_allowed(now + CAREFUL) && behind.crowd() == Barrier::Nothing && !behind.is_over(crowd)
+            tracker.is_allowed(now + CAREFUL)
+                && tracker.crowd() == Barrier::Nothing
+                && !tracker.is_over(crowd)
         );
     }
 }

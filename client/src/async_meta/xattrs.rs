@@ -30,14 +30,14 @@ impl Default for KnownXattrs {
 }
 
 impl KnownXattrs {
-    /// Sets or removes an xattr if the outcome is certain and `tell` accepts the operation. `term`: that of the inode's
+    /// Sets or removes an xattr if the outcome is certain and `submit` accepts the operation. `term`: that of the inode's
     /// write lease.
     pub fn change<T>(
         &self,
         attr: &Attr,
         term: LeaseTerm,
         change: &mutation::Op,
-        tell: impl FnOnce() -> Option<T>,
+        submit: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
         let ino = InodeNo(attr.ino);
         let mut inodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -51,14 +51,14 @@ impl KnownXattrs {
                 let refused = if is_there { set.create } else { set.replace };
                 let fits =
                     is_there || names.iter().map(Bytes::len).sum::<usize>() + set.name.len() <= NAMES_MAX;
-                let told = if fits && !refused { tell() } else { None }?;
+                let accepted = if fits && !refused { submit() } else { None }?;
                 names.insert(set.name.clone());
-                Some(told)
+                Some(accepted)
             }
             mutation::Op::RemoveXattr(gone) if names.contains(&gone.name) => {
-                let told = tell()?;
+                let accepted = submit()?;
                 names.remove(&gone.name);
-                Some(told)
+                Some(accepted)
             }
             _ => None,
         }
@@ -78,19 +78,19 @@ mod tests {
     use dfs_proto::v1::{RemoveXattr, SetXattr};
 
     #[test]
-    fn only_what_is_certain_is_told_early() {
+    fn only_an_operation_with_a_certain_outcome_is_asynchronous() {
         let (leases, ino) = (leases().0, InodeNo(7));
         let term = || leases.term(ino).expect("leased");
         leases.granted(ino, Kind::Write, 1, SEEN);
-        let labels = KnownXattrs::default();
+        let xattrs = KnownXattrs::default();
         let bare = Attr { ino: ino.get(), bare: true, ..Attr::default() };
         let changed = Attr { bare: false, ..bare };
         let named = |name: &str| SetXattr { name: name.to_owned().into(), ..SetXattr::default() };
-        let told =
-            |attr: &Attr, change: mutation::Op| labels.change(attr, term(), &change, || Some(())).is_some();
-        let set = |attr: &Attr, change: SetXattr| told(attr, mutation::Op::SetXattr(change));
+        let apply_async =
+            |attr: &Attr, change: mutation::Op| xattrs.change(attr, term(), &change, || Some(())).is_some();
+        let set = |attr: &Attr, change: SetXattr| apply_async(attr, mutation::Op::SetXattr(change));
         let remove = |attr: &Attr, name: &str| {
-            told(
+            apply_async(
                 attr,
                 mutation::Op::RemoveXattr(RemoveXattr {
                     name: name.to_owned().into(),
@@ -112,9 +112,9 @@ mod tests {
         let name = "0".repeat(NAMES_MAX / 4);
         let refused =
             mutation::Op::RemoveXattr(RemoveXattr { name: name.clone().into(), ..RemoveXattr::default() });
-        assert_eq!(labels.change(&changed, term(), &refused, || None::<()>), None);
+        assert_eq!(xattrs.change(&changed, term(), &refused, || None::<()>), None);
         assert!(remove(&changed, &name), "nothing was told, nothing was removed");
-        labels.forget(ino);
+        xattrs.forget(ino);
         assert!(!set(&changed, named("1")));
         assert!(set(&bare, named("1")));
         leases.forget(ino);

@@ -84,19 +84,20 @@ impl Cache {
             (0, _) => CachedAttr { attr: *attr, term },
             // The entry with the pending changes is gone. The response lacks them, so cache it as invalid.
             (_, None) => CachedAttr { attr: *attr, term: None },
-            (ahead, Some(told)) => {
-                let ctime = [told.attr.ctime, attr.ctime].into_iter().flatten().max_by_key(Timestamp::key);
-                let (nlink, version) = (told.attr.nlink, attr.version + ahead);
-                let bare = attr.bare && told.attr.bare;
+            (ahead, Some(optimistic)) => {
+                let ctime =
+                    [optimistic.attr.ctime, attr.ctime].into_iter().flatten().max_by_key(Timestamp::key);
+                let (nlink, version) = (optimistic.attr.nlink, attr.version + ahead);
+                let bare = attr.bare && optimistic.attr.bare;
                 let attr = Attr { nlink, ctime, version, bare, ..*attr };
                 // An invalidated entry stays invalid, so the next lookup queries the master.
-                CachedAttr { attr, term: term.filter(|_| told.term.is_some()) }
+                CachedAttr { attr, term: term.filter(|_| optimistic.term.is_some()) }
             }
         };
         shard.put(attr.ino, known);
         drop(shard);
         self.seen(&known.attr, known.term);
-        self.learned.tell();
+        self.learned.notify_waiters();
     }
 
     /// Invalidates the attributes, because the inode changed in a way that the response did not show.

@@ -110,10 +110,10 @@ impl DirEntries {
             let before = known.entries.insert((cookie, Bytes::copy_from_slice(&entry.name)), named);
             self.weight += usize::from(before.is_none());
         }
-        self.make_room();
+        self.evict();
     }
 
-    fn make_room(&mut self) {
+    fn evict(&mut self) {
         while self.weight > ENTRIES_MAX
             && let Some((_, oldest)) = self.dirs.pop_lru()
         {
@@ -150,7 +150,7 @@ impl DirEntries {
         }
         known.entries.extend(made);
         self.weight = self.weight - before + known.weight();
-        self.make_room();
+        self.evict();
     }
 
     /// Drops a directory's cached entries.
@@ -185,8 +185,8 @@ impl DirEntries {
     pub fn page(&mut self, dir: InodeNo, after: u64, max: usize) -> Option<(DirPage, LeaseTerm)> {
         self.hash_key?;
         let known = self.dirs.get(&dir).filter(|known| after < known.upto)?;
-        let room = Vec::with_capacity(max.min(known.entries.len()));
-        let mut page = DirPage { entries: room, end: known.upto == END };
+        let buffer = Vec::with_capacity(max.min(known.entries.len()));
+        let mut page = DirPage { entries: buffer, end: known.upto == END };
         for ((cookie, name), named) in
             known.from(after + 1).take_while(|((cookie, _), _)| *cookie <= known.upto)
         {
@@ -265,9 +265,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_known_is_what_the_master_would_list(steps in prop::collection::vec(step(), 1..60), told: bool) {
+        fn what_is_known_is_what_the_master_would_list(steps in prop::collection::vec(step(), 1..60), is_known: bool) {
             let (mut model, mut term) = (Model::default(), 1);
-            let mut known = DirEntries::new(told.then_some(KEY));
+            let mut known = DirEntries::new(is_known.then_some(KEY));
             let key = |number| (cookie::of_name(&KEY, &name(number)), name(number));
             for (at, step) in (100..).zip(steps) {
                 match step {
@@ -306,8 +306,8 @@ mod tests {
                     prop_assert!(!all || lacks != model.entries.contains_key(&key(number)));
                     for after in [0, key(number).0] {
                         let page = known.page(DIR, after, 3).filter(|(_, of)| *of == LeaseTerm::new(term));
-                        prop_assert!(told || page.is_none());
-                        prop_assert!(!(told && all) || page.is_some());
+                        prop_assert!(is_known || page.is_none());
+                        prop_assert!(!(is_known && all) || page.is_some());
                         if let Some((page, _)) = page {
                             let right = model.page(after, page.entries.len().max(1));
                             prop_assert_eq!(&page.entries, &right.entries);

@@ -51,7 +51,7 @@ struct Mutation {
 #[derive(Default)]
 struct MutationList {
     next: u64,
-    doubts: Vec<Mutation>,
+    in_flight: Vec<Mutation>,
 }
 
 /// The mutations that are in flight, or were abandoned recently.
@@ -72,23 +72,23 @@ impl InFlightMutations {
         let mut all = self.lock();
         all.next += 1;
         let id = all.next;
-        all.doubts.push(Mutation { id, touched, until: None });
-        self.count.store(all.doubts.len(), Ordering::SeqCst);
+        all.in_flight.push(Mutation { id, touched, until: None });
+        self.count.store(all.in_flight.len(), Ordering::SeqCst);
         id
     }
 
     /// Removes a mutation whose outcome is known.
     pub fn end(&self, id: u64) {
         let mut all = self.lock();
-        all.doubts.retain(|doubt| doubt.id != id);
-        self.count.store(all.doubts.len(), Ordering::SeqCst);
+        all.in_flight.retain(|mutation| mutation.id != id);
+        self.count.store(all.in_flight.len(), Ordering::SeqCst);
     }
 
     /// Marks a mutation as abandoned: its outcome will never be known.
     pub fn give_up(&self, id: u64, now: Duration) {
         let mut all = self.lock();
-        for doubt in all.doubts.iter_mut().filter(|doubt| doubt.id == id) {
-            doubt.until = Some(now + AFTERMATH);
+        for mutation in all.in_flight.iter_mut().filter(|mutation| mutation.id == id) {
+            mutation.until = Some(now + AFTERMATH);
         }
     }
 
@@ -112,9 +112,9 @@ impl InFlightMutations {
             return false;
         }
         let mut all = self.lock();
-        all.doubts.retain(|doubt| doubt.until.is_none_or(|until| now < until));
-        self.count.store(all.doubts.len(), Ordering::SeqCst);
-        all.doubts.iter().any(|doubt| touched(&doubt.touched))
+        all.in_flight.retain(|mutation| mutation.until.is_none_or(|until| now < until));
+        self.count.store(all.in_flight.len(), Ordering::SeqCst);
+        all.in_flight.iter().any(|mutation| touched(&mutation.touched))
     }
 }
 
@@ -123,18 +123,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_change_touches_is_doubted_until_it_is_answered_or_long_over() {
-        let (doubts, dir, ino) = (InFlightMutations::default(), InodeNo(1), InodeNo(2));
+    fn a_mutation_is_in_flight_until_it_is_answered_or_expires() {
+        let (in_flight, dir, ino) = (InFlightMutations::default(), InodeNo(1), InodeNo(2));
         let now = Duration::from_secs(1_000);
-        assert!(!doubts.touches(dir, now));
-        let first = doubts.begin(Touched::name(dir, b"a").and(Some(ino)));
-        let second = doubts.begin(Touched::inode(ino));
-        assert!(doubts.touches(dir, now) && doubts.touches(ino, now));
-        assert!(doubts.touches_name(dir, b"a", now) && !doubts.touches_name(dir, b"b", now));
-        doubts.end(first);
-        assert!(!doubts.touches(dir, now) && doubts.touches(ino, now));
-        doubts.give_up(second, now);
-        assert!(doubts.touches(ino, now + AFTERMATH / 2) && !doubts.touches(ino, now + AFTERMATH));
-        assert_eq!(doubts.count.load(Ordering::SeqCst), 0);
+        assert!(!in_flight.touches(dir, now));
+        let first = in_flight.begin(Touched::name(dir, b"a").and(Some(ino)));
+        let second = in_flight.begin(Touched::inode(ino));
+        assert!(in_flight.touches(dir, now) && in_flight.touches(ino, now));
+        assert!(in_flight.touches_name(dir, b"a", now) && !in_flight.touches_name(dir, b"b", now));
+        in_flight.end(first);
+        assert!(!in_flight.touches(dir, now) && in_flight.touches(ino, now));
+        in_flight.give_up(second, now);
+        assert!(in_flight.touches(ino, now + AFTERMATH / 2) && !in_flight.touches(ino, now + AFTERMATH));
+        assert_eq!(in_flight.count.load(Ordering::SeqCst), 0);
     }
 }

@@ -62,7 +62,7 @@ pub struct Cache {
     clock: AtomicU64,
     /// For each stamp, when this client last finished a mutation of an inode that maps to it.
     stamps: Vec<AtomicU64>,
-    doubts: InFlightMutations,
+    in_flight: InFlightMutations,
     attrs: Vec<Mutex<LruCache<u64, CachedAttr>>>,
     ahead: PendingNameChanges,
     /// Notified when attributes are cached.
@@ -92,7 +92,7 @@ impl AttrWaiters {
         WaiterGuard(&self.waiting)
     }
 
-    fn tell(&self) {
+    fn notify_waiters(&self) {
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.notify.notify_waiters();
         }
@@ -164,7 +164,7 @@ pub struct Edition {
 /// answer was cached, and for a while longer if there was no answer.
 pub struct MutationGuard {
     cache: Arc<Cache>,
-    doubt: u64,
+    mutation_id: u64,
     pub answered: bool,
 }
 
@@ -172,16 +172,16 @@ impl MutationGuard {
     /// Call this just before the mutation is sent.
     #[must_use]
     pub fn begin(cache: &Arc<Cache>, touched: Touched) -> Self {
-        Self { cache: Arc::clone(cache), doubt: cache.doubts.begin(touched), answered: false }
+        Self { cache: Arc::clone(cache), mutation_id: cache.in_flight.begin(touched), answered: false }
     }
 }
 
 impl Drop for MutationGuard {
     fn drop(&mut self) {
         if self.answered {
-            self.cache.doubts.end(self.doubt);
+            self.cache.in_flight.end(self.mutation_id);
         } else {
-            self.cache.doubts.give_up(self.doubt, self.cache.leases.now());
+            self.cache.in_flight.give_up(self.mutation_id, self.cache.leases.now());
         }
     }
 }
@@ -195,7 +195,7 @@ impl Cache {
             leases,
             clock: AtomicU64::new(1),
             stamps: (0..STAMPS).map(|_| AtomicU64::new(0)).collect(),
-            doubts: InFlightMutations::default(),
+            in_flight: InFlightMutations::default(),
             attrs: (0..SHARDS).map(|_| Mutex::new(LruCache::new(shard))).collect(),
             ahead: PendingNameChanges::default(),
             learned: AttrWaiters::default(),
@@ -213,7 +213,7 @@ impl Cache {
     /// Whether this client has a mutation of the inode in flight.
     #[must_use]
     pub fn is_changing(&self, ino: InodeNo) -> bool {
-        !self.doubts.is_empty() && self.doubts.touches(ino, self.leases.now())
+        !self.in_flight.is_empty() && self.in_flight.touches(ino, self.leases.now())
     }
 
     /// Records that this client finished a mutation of the inode or its entries. This makes every earlier ticket stale.
@@ -247,7 +247,7 @@ impl Cache {
             None => drop(shard.put(known.attr.ino, known)),
         }
         drop(shard);
-        self.learned.tell();
+        self.learned.notify_waiters();
     }
 
     /// How long data that was cached for an inode in this lease term remains valid.

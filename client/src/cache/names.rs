@@ -86,7 +86,7 @@ impl Cache {
     /// A name's cached target (`None`: it does not exist) and how long that remains valid.
     #[must_use]
     pub fn name(&self, parent: InodeNo, name: &[u8]) -> Option<(Option<InodeNo>, Duration)> {
-        if !self.doubts.is_empty() && self.doubts.touches_name(parent, name, self.leases.now()) {
+        if !self.in_flight.is_empty() && self.in_flight.touches_name(parent, name, self.leases.now()) {
             return None;
         }
         let named = self.name_shard(parent, name).get(&(parent.get(), Bytes::copy_from_slice(name))).copied();
@@ -119,8 +119,8 @@ impl Cache {
     #[must_use]
     pub fn page(&self, dir: InodeNo, after: u64, max: usize) -> Option<DirPage> {
         let (page, term) = self.entries().page(dir, after, max)?;
-        let believed = self.left(dir, Some(term)).is_some() && !self.is_changing(dir);
-        believed.then_some(page)
+        let is_valid = self.left(dir, Some(term)).is_some() && !self.is_changing(dir);
+        is_valid.then_some(page)
     }
 
     /// The current edition of a directory's listing. None without a lease, or while a mutation is in flight.

@@ -26,7 +26,7 @@ fn cache(inos: &[u64]) -> (Arc<Cache>, Arc<Leases>, Arc<TestClock>) {
 }
 
 #[tokio::test]
-async fn whoever_waits_for_a_version_goes_on_when_it_or_a_later_one_is_learned() {
+async fn a_waiter_resumes_when_its_version_or_a_later_one_is_cached() {
     let (cache, ..) = cache(&[7]);
     let waits = cache.knows(InodeNo(7), 5);
     let mut waits = pin!(waits);
@@ -41,7 +41,7 @@ async fn whoever_waits_for_a_version_goes_on_when_it_or_a_later_one_is_learned()
 }
 
 #[test]
-fn an_answer_is_believed_under_its_lease_and_never_replaces_a_later_version() {
+fn a_response_is_valid_under_its_lease_and_never_replaces_a_later_version() {
     let (cache, leases, clock) = cache(&[7]);
     let ino = InodeNo(7);
     cache.put_attr(&fresh(&cache), &attr(7, 5));
@@ -84,7 +84,7 @@ fn an_answer_is_believed_under_its_lease_and_never_replaces_a_later_version() {
 }
 
 #[test]
-fn what_was_asked_before_an_own_change_ended_is_not_kept() {
+fn a_query_sent_before_an_own_mutation_ended_is_not_cached() {
     let (cache, ..) = cache(&[1]);
     let dir = InodeNo(1);
     let before = fresh(&cache);
@@ -120,7 +120,7 @@ fn an_own_change_overtakes_an_answer_that_waits_for_its_place() {
 }
 
 #[test]
-fn a_page_is_believed_until_the_directory_changes() {
+fn a_page_is_valid_until_the_directory_changes() {
     let (cache, leases, _) = cache(&[1]);
     let dir = InodeNo(1);
     let page = DirPage { end: true, ..DirPage::default() };
@@ -146,7 +146,7 @@ fn a_page_is_believed_until_the_directory_changes() {
 }
 
 #[test]
-fn nothing_is_believed_that_an_own_change_under_way_touches() {
+fn entries_that_an_in_flight_mutation_touches_are_bypassed() {
     let (cache, _, clock) = cache(&[1, 7]);
     let (dir, ino) = (InodeNo(1), InodeNo(7));
     for ino in [1, 7] {
@@ -187,7 +187,7 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     let (cache, leases, clock) = cache(&[]);
     let ino = InodeNo(7);
     leases.granted(ino, Kind::Write, 1, SEEN);
-    let told = || cache.attr(ino).map(|(attr, _)| (attr.size, attr.nlink, attr.version));
+    let cached = || cache.attr(ino).map(|(attr, _)| (attr.size, attr.nlink, attr.version));
     let gains_name = |attr: &mut Attr| (attr.nlink, attr.version) = (attr.nlink + 1, attr.version + 1);
     let answer = |size, nlink, version| {
         cache.committed(&fresh(&cache), &Attr { size, nlink, ..attr(7, version) });
@@ -196,12 +196,12 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     cache.learn(&fresh(&cache), &before);
     let linked = cache.did_beside_bytes(&before, true, gains_name);
     cache.did_beside_bytes(&linked, true, gains_name);
-    assert_eq!(told(), Some((0, 3, 7)));
+    assert_eq!(cached(), Some((0, 3, 7)));
     // The data may take more than one commit.
     answer(100, 1, 6);
-    assert_eq!(told(), Some((100, 3, 8)));
+    assert_eq!(cached(), Some((100, 3, 8)));
     answer(200, 1, 7);
-    assert_eq!(told(), Some((200, 3, 9)));
+    assert_eq!(cached(), Some((200, 3, 9)));
     let _lost = leases.end();
     assert_eq!(leases.lost_at(ino), Some(7), "both names are to come");
     leases.settle_lost(ino, 7);
@@ -209,23 +209,23 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     leases.granted(ino, Kind::Write, 1, SEEN);
     cache.names_follow(ino, true);
     answer(300, 2, 9);
-    assert_eq!(told(), Some((300, 3, 10)));
+    assert_eq!(cached(), Some((300, 3, 10)));
     cache.names_follow(ino, true);
     answer(400, 3, 11);
-    assert_eq!(told(), Some((400, 3, 11)));
+    assert_eq!(cached(), Some((400, 3, 11)));
     // A commit response arrives during the name change.
     let before = cache.last_attr(ino).expect("known");
     answer(500, 3, 12);
     cache.did_beside_bytes(&before, true, gains_name);
-    assert_eq!(told(), Some((500, 4, 13)));
+    assert_eq!(cached(), Some((500, 4, 13)));
     // The prediction was wrong, so the link count must be queried again.
     cache.disown_attr(ino);
     answer(600, 3, 13);
-    assert_eq!(told(), None);
+    assert_eq!(cached(), None);
 }
 
 #[test]
-fn a_forgotten_attribute_is_asked_again_and_the_number_of_entries_is_bounded() {
+fn invalidated_attributes_miss_and_the_number_of_entries_is_bounded() {
     let (cache, ..) = cache(&[3]);
     cache.learn(&fresh(&cache), &attr(3, 2));
     cache.forget_attr(InodeNo(3));
@@ -236,6 +236,6 @@ fn a_forgotten_attribute_is_asked_again_and_the_number_of_entries_is_bounded() {
         cache.learn(&fresh(&cache), &attr(ino, 1));
         cache.set_name(&fresh(&cache), InodeNo(ino), b"x", None);
     }
-    let kept: usize = cache.attrs.iter().map(|shard| shard.lock().expect("shard").len()).sum();
-    assert!(kept <= 64, "{kept}");
+    let cached_count: usize = cache.attrs.iter().map(|shard| shard.lock().expect("shard").len()).sum();
+    assert!(cached_count <= 64, "{cached_count}");
 }

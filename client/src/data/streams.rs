@@ -133,12 +133,12 @@ pub(crate) struct ReadLink {
 }
 
 /// Removes the pending request when its caller stops waiting.
-struct Asked<'a> {
+struct RequestGuard<'a> {
     pending: &'a Pending,
     id: u64,
 }
 
-impl Drop for Asked<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(pending) = &mut *pending {
@@ -170,7 +170,7 @@ impl ReadLink {
     }
 
     /// Sends a request and waits for the reply. The caller bounds the wait.
-    pub(crate) async fn ask(&self, request: ReadRequest) -> FsResult<ReadReply> {
+    pub(crate) async fn send_read(&self, request: ReadRequest) -> FsResult<ReadReply> {
         let gone = || FsError::new(ErrorCode::ErrorUnavailable, "the stream to the chunk daemon broke");
         let (sender, answer) = oneshot::channel();
         let id = request.id;
@@ -178,7 +178,7 @@ impl ReadLink {
             let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
             pending.as_mut().ok_or_else(gone)?.insert(id, sender);
         }
-        let _asked = Asked { pending: &self.pending, id };
+        let _guard = RequestGuard { pending: &self.pending, id };
         self.requests.send(request).await.map_err(|_| gone())?;
         answer.await.map_err(|_| gone())
     }

@@ -101,27 +101,38 @@ struct HeldLease {
     reserved: bool,
     wanted: Option<Option<Kind>>,
     /// It is being returned, or downgraded to this kind.
-    leaving: Option<Option<Kind>>,
+    returning_to: Option<Option<Kind>>,
     /// The kernel wrote back pages under it, so data may be buffered even under a read lease.
-    kept: bool,
+    has_kernel_writes: bool,
     /// This client created the inode under this lease, and no other client has accessed it since. An open counts as an access.
-    alone: bool,
+    is_unshared: bool,
 }
 
 impl HeldLease {
     const fn new(kind: Kind, grant: u64, since: Seen, term: LeaseTerm) -> Self {
-        let (reserved, kept, alone) = (false, false, false);
-        Self { kind, grant, since, term, version: 0, reserved, wanted: None, leaving: None, kept, alone }
+        let (reserved, has_kernel_writes, is_unshared) = (false, false, false);
+        Self {
+            kind,
+            grant,
+            since,
+            term,
+            version: 0,
+            reserved,
+            wanted: None,
+            returning_to: None,
+            has_kernel_writes,
+            is_unshared,
+        }
     }
 
     /// Whether this lease covers data cached in `term`.
-    fn is_believed_in(&self, term: LeaseTerm) -> bool {
-        self.leaving != Some(None) && self.term == term
+    fn covers_term(&self, term: LeaseTerm) -> bool {
+        self.returning_to != Some(None) && self.term == term
     }
 
     fn leave(&mut self, keep: Option<Kind>) {
         self.reserved = false;
-        self.leaving = Some(self.leaving.map_or(keep, |leaving| leaving.min(keep)));
+        self.returning_to = Some(self.returning_to.map_or(keep, |returning_to| returning_to.min(keep)));
     }
 }
 
@@ -202,28 +213,28 @@ impl Leases {
         if shard.len() <= self.most {
             return None;
         }
-        let idle = shard.iter().rev().find(|(_, held)| held.leaving.is_none()).map(|(ino, _)| *ino)?;
+        let idle = shard.iter().rev().find(|(_, held)| held.returning_to.is_none()).map(|(ino, _)| *ino)?;
         let held = shard.peek_mut(&idle)?;
-        held.leaving = Some(None);
+        held.returning_to = Some(None);
         Some((idle, held.kind))
     }
 
     /// The term under which an inode's data may be cached now. The data is valid until that term ends.
     #[must_use]
     pub fn term(&self, ino: InodeNo) -> Option<LeaseTerm> {
-        self.believed(ino).map(|held| held.term)
+        self.valid_lease(ino).map(|held| held.term)
     }
 
     /// The inode's lease, if cached data may be used under it now.
-    fn believed(&self, ino: InodeNo) -> Option<HeldLease> {
-        let held = self.shard(ino).get(&ino).copied().filter(|held| held.leaving != Some(None))?;
+    fn valid_lease(&self, ino: InodeNo) -> Option<HeldLease> {
+        let held = self.shard(ino).get(&ino).copied().filter(|held| held.returning_to != Some(None))?;
         (!self.left().is_zero()).then_some(held)
     }
 
     /// The term under which state that the master read at `seen` may be cached.
     #[must_use]
     pub fn term_at(&self, ino: InodeNo, seen: Seen) -> Option<LeaseTerm> {
-        self.believed(ino).filter(|held| seen.is_under(held.since)).map(|held| held.term)
+        self.valid_lease(ino).filter(|held| seen.is_under(held.since)).map(|held| held.term)
     }
 
     /// Time since boot.
@@ -287,14 +298,14 @@ impl Leases {
     /// How long an inode's data cached in a term stays valid. None: it is no longer valid.
     #[must_use]
     pub fn left_in(&self, ino: InodeNo, term: LeaseTerm) -> Option<Duration> {
-        let is_current = self.shard(ino).get(&ino).is_some_and(|held| held.is_believed_in(term));
+        let is_current = self.shard(ino).get(&ino).is_some_and(|held| held.covers_term(term));
         is_current.then(|| self.left()).filter(|left| !left.is_zero())
     }
 
     /// Whether data cached in a term is valid, without marking the lease as recently used.
     #[must_use]
     pub fn lasts(&self, ino: InodeNo, term: LeaseTerm) -> bool {
-        let is_current = self.shard(ino).peek(&ino).is_some_and(|held| held.is_believed_in(term));
+        let is_current = self.shard(ino).peek(&ino).is_some_and(|held| held.covers_term(term));
         is_current && !self.left().is_zero()
     }
 
@@ -302,7 +313,7 @@ impl Leases {
     #[must_use]
     pub fn kind(&self, ino: InodeNo) -> Option<Kind> {
         let held = self.shard(ino).peek(&ino).copied()?;
-        if held.leaving.is_none() { Some(held.kind) } else { None }
+        if held.returning_to.is_none() { Some(held.kind) } else { None }
     }
 
     /// Takes the write lease on an inode that this client is about to create with a reserved number, on this stream. No
@@ -316,7 +327,7 @@ impl Leases {
     /// This client has created an inode that no other client can know of yet.
     pub fn made_unseen(&self, ino: InodeNo) {
         if let Some(held) = self.shard(ino).peek_mut(&ino) {
-            held.alone = held.kind == Kind::Write;
+            held.is_unshared = held.kind == Kind::Write;
         }
     }
 
@@ -324,7 +335,7 @@ impl Leases {
     #[must_use]
     pub fn is_ours_alone(&self, ino: InodeNo) -> bool {
         let held = self.shard(ino).peek(&ino).copied();
-        held.is_some_and(|held| held.alone && held.leaving.is_none()) && !self.left().is_zero()
+        held.is_some_and(|held| held.is_unshared && held.returning_to.is_none()) && !self.left().is_zero()
     }
 
     /// Whether this client may change an inode without asking the master.
@@ -339,7 +350,7 @@ impl Leases {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
         let another = term.is_some_and(|term| term != held.term);
-        if another || held.kind != Kind::Write || held.leaving.is_some() || self.left().is_zero() {
+        if another || held.kind != Kind::Write || held.returning_to.is_some() || self.left().is_zero() {
             return None;
         }
         let done = act();
@@ -353,7 +364,7 @@ impl Leases {
     pub fn keeping<T>(&self, ino: InodeNo, act: impl FnOnce() -> T) -> Option<T> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
-        held.kept = true;
+        held.has_kernel_writes = true;
         Some(act())
     }
 
@@ -379,7 +390,7 @@ impl Leases {
         }
         for shard in &self.shards {
             let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
-            let idle = shard.iter().rev().filter(|(_, held)| held.leaving.is_none() && !held.reserved);
+            let idle = shard.iter().rev().filter(|(_, held)| held.returning_to.is_none() && !held.reserved);
             let idle: Vec<InodeNo> = idle.map(|(ino, _)| *ino).take(count.div_ceil(SHARDS)).collect();
             for ino in idle {
                 if let Some(held) = shard.peek_mut(&ino) {
@@ -434,9 +445,9 @@ impl Leases {
         let Some(held) = shard.peek_mut(&ino).filter(|held| held.grant == grant) else {
             return Err(Some(grant));
         };
-        held.alone = false;
-        match held.leaving.or(held.wanted) {
-            Some(leaving) if leaving <= keep => Err(None),
+        held.is_unshared = false;
+        match held.returning_to.or(held.wanted) {
+            Some(returning_to) if returning_to <= keep => Err(None),
             _ if held.reserved => {
                 held.wanted = Some(keep);
                 Ok(held.kind)
@@ -452,7 +463,7 @@ impl Leases {
     /// A recalled lease is still returned, because the master waits for it.
     pub fn forget(&self, ino: InodeNo) {
         let mut shard = self.shard(ino);
-        if shard.peek(&ino).is_some_and(|held| held.leaving.is_none() && held.wanted.is_none()) {
+        if shard.peek(&ino).is_some_and(|held| held.returning_to.is_none() && held.wanted.is_none()) {
             shard.pop(&ino);
         }
     }
@@ -460,8 +471,8 @@ impl Leases {
     /// Starts returning a lease voluntarily, and returns its term. None: there is no lease, or it is already being returned.
     pub fn surrender(&self, ino: InodeNo) -> Option<LeaseTerm> {
         let mut shard = self.shard(ino);
-        let held = shard.peek_mut(&ino).filter(|held| held.leaving.is_none())?;
-        held.leaving = Some(None);
+        let held = shard.peek_mut(&ino).filter(|held| held.returning_to.is_none())?;
+        held.returning_to = Some(None);
         Some(held.term)
     }
 
@@ -470,7 +481,7 @@ impl Leases {
     #[must_use]
     pub fn flushing(&self, ino: InodeNo) -> Option<u64> {
         let held = self.shard(ino).peek(&ino).copied()?;
-        (held.leaving == Some(None)).then_some(held.grant)
+        (held.returning_to == Some(None)).then_some(held.grant)
     }
 
     /// Finishes returning the lease of this term, or downgrading it to `keep`, if it is `clean`. Nothing is cached or
@@ -490,7 +501,7 @@ impl Leases {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino).filter(|held| Some(held.term) == term);
         let Some(held) = held else { return Ok(None) };
-        if held.leaving.is_none_or(|leaving| leaving < keep) {
+        if held.returning_to.is_none_or(|returning_to| returning_to < keep) {
             return Ok(None);
         }
         if !clean() {
@@ -498,7 +509,7 @@ impl Leases {
         }
         let grant = held.grant;
         match keep {
-            Some(kind) => (held.kind, held.leaving) = (held.kind.min(kind), None),
+            Some(kind) => (held.kind, held.returning_to) = (held.kind.min(kind), None),
             None => drop(shard.pop(&ino)),
         }
         Ok(Some(grant))
@@ -509,10 +520,10 @@ impl Leases {
     pub fn write_no_more(&self, ino: InodeNo, clean: impl FnOnce() -> bool) -> Option<u64> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
-        if held.kind != Kind::Write || held.leaving.is_some() || held.reserved || !clean() {
+        if held.kind != Kind::Write || held.returning_to.is_some() || held.reserved || !clean() {
             return None;
         }
-        (held.kind, held.alone) = (Kind::Read, false);
+        (held.kind, held.is_unshared) = (Kind::Read, false);
         Some(held.grant)
     }
 
@@ -539,7 +550,8 @@ impl Leases {
         for shard in &self.shards {
             let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
             held.extend(shard.iter().map(|(ino, lease)| (*ino, lease.kind)));
-            let writes = shard.iter().filter(|(_, lease)| lease.kind == Kind::Write || lease.kept);
+            let writes =
+                shard.iter().filter(|(_, lease)| lease.kind == Kind::Write || lease.has_kernel_writes);
             let mut lost = self.lost();
             for (ino, lease) in writes {
                 // Data that is still buffered from an earlier session keeps the version recorded then.

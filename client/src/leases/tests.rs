@@ -60,7 +60,7 @@ fn a_write_lease_that_is_recalled_takes_no_more_bytes_and_may_leave_a_read_lease
 }
 
 #[test]
-fn whoever_gives_up_a_lost_lease_does_not_give_back_the_one_after_it() {
+fn returning_a_lost_lease_does_not_return_its_successor() {
     let (leases, _) = leases();
     leases.granted(INO, Kind::Write, 1, SEEN);
     assert_eq!(leases.recalled(INO, 1, None), Ok(Kind::Write));
@@ -98,7 +98,7 @@ fn a_clean_write_lease_becomes_a_read_lease_and_goes_on() {
 }
 
 #[test]
-fn an_inode_is_this_client_s_alone_from_its_birth_until_somebody_else_looks() {
+fn a_new_inode_is_unshared_until_another_client_accesses_it() {
     let (leases, clock) = leases();
     leases.granted(INO, Kind::Write, 1, SEEN);
     assert!(!leases.is_ours_alone(INO), "others may have opened it before");

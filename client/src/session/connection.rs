@@ -153,7 +153,7 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
     if first.welcome.is_some() {
         route.learn(&first.masters);
     } else {
-        route.hear(&first.masters);
+        route.merge_masters(&first.masters);
     }
     if let Err(end) = accept(shared, address, first) {
         return end;
@@ -199,15 +199,15 @@ fn refusal(frame: &MasterFrame) -> Result<(), End> {
 
 /// A welcomed stream, until it ends.
 async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: &mut LeaderDiscovery) -> End {
-    let mut heard = Instant::now();
-    let mut asked = heard;
+    let mut last_frame_at = Instant::now();
+    let mut last_request_at = last_frame_at;
     let mut tick = tokio::time::interval(TICK);
     let lost = |cause: String| End::Failed(cause);
     loop {
         tokio::select! {
             frame = stream.message() => match frame {
                 Ok(Some(frame)) => {
-                    heard = Instant::now();
+                    last_frame_at = Instant::now();
                     route.learn(&frame.masters);
                     if let Err(refused) = refusal(&frame) {
                         return refused;
@@ -221,11 +221,11 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
                 Err(status) => return lost(rpc::root_cause(&status)),
             },
             _ = tick.tick() => {
-                if heard.elapsed() > SILENCE {
-                    return lost(format!("the master was silent for {:?}", heard.elapsed()));
+                if last_frame_at.elapsed() > SILENCE {
+                    return lost(format!("the master was silent for {:?}", last_frame_at.elapsed()));
                 }
-                if asked.elapsed() >= shared.keep_alive_interval() {
-                    asked = Instant::now();
+                if last_request_at.elapsed() >= shared.keep_alive_interval() {
+                    last_request_at = Instant::now();
                     shared.keep_alive();
                 }
             }

@@ -65,7 +65,7 @@ impl LeaderDiscovery {
     }
 
     /// Merges the list of masters from a non-leader. That master may have been removed, so no address is dropped.
-    pub fn hear(&mut self, masters: &[String]) {
+    pub fn merge_masters(&mut self, masters: &[String]) {
         let known = self.masters.clone();
         self.set(known.into_iter().chain(masters.iter().cloned()));
     }
@@ -216,14 +216,14 @@ mod tests {
     }
 
     #[test]
-    fn an_outdated_master_is_told_once_and_there_is_a_bound_on_how_many_are() {
+    fn an_outdated_master_is_reported_once_and_the_reports_are_bounded() {
         let mut route = route();
         assert_eq!(
             ["a:1", "a:1", "b:1", "a:1"].map(|address| route.is_news(address)),
             [true, false, true, false]
         );
-        let told = (0..100).filter(|n| route.is_news(&format!("m{n}:1"))).count();
-        assert_eq!(told, limits::MASTER_ADDRESSES_MAX - 2);
+        let reported = (0..100).filter(|n| route.is_news(&format!("m{n}:1"))).count();
+        assert_eq!(reported, limits::MASTER_ADDRESSES_MAX - 2);
     }
 
     #[test]
@@ -252,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn the_leaders_list_replaces_what_was_heard_and_the_settings_stay() {
+    fn the_leaders_list_replaces_learned_addresses_and_configured_ones_stay() {
         let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let mut route = route();
-        route.hear(&list(&["d:1", "a:1"]));
+        route.merge_masters(&list(&["d:1", "a:1"]));
         assert_eq!(route.masters, list(&["a:1", "b:1", "c:1", "d:1"]));
         route.learn(&list(&["d:1", "e:1"]));
         assert_eq!(route.masters, list(&["d:1", "e:1", "a:1", "b:1", "c:1"]));
@@ -263,7 +263,7 @@ mod tests {
         route.learn(&[]);
         assert_eq!(route.masters, list(&["e:1", "c:1", "a:1", "b:1"]));
         let many: Vec<String> = (0..100).map(|n| format!("m{n}:1")).collect();
-        route.hear(&many);
+        route.merge_masters(&many);
         assert_eq!(route.masters.len(), limits::MASTER_ADDRESSES_MAX);
         for _ in 0..40 {
             let (address, _) = route.next(0);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lasting_refusal_counts_when_nobody_else_may_say_otherwise() {
+    fn a_permanent_refusal_counts_when_no_other_master_can_accept() {
         let version = || FsError::new(ErrorCode::ErrorVersion, "protocol 1, this cluster speaks 2");
         let mut first = route();
         first.refused("a:1", version(), None);

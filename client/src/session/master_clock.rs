@@ -36,7 +36,7 @@ impl MasterClock {
     }
 
     /// Takes the master's time from a frame that has just arrived; `now` is when the master sent it.
-    pub fn heard(&mut self, now: Timestamp, boot: Duration) {
+    pub fn observe(&mut self, now: Timestamp, boot: Duration) {
         let ours = self.now(boot);
         let Ok(ahead) = ours.to_system().duration_since(now.to_system()) else {
             *self = Self::at(now, boot);
@@ -67,11 +67,11 @@ mod tests {
         for (sent, late) in
             [(10, 0), (20, 30), (100, 45), (200, 0), (4000, 80), (6000, 1), (9000, 40), (12_000, 2)]
         {
-            time.heard(stamp(1000 + sent), ms(sent + late));
+            time.observe(stamp(1000 + sent), ms(sent + late));
             let now = time.now(ms(sent + late)).to_system();
             let true_now = stamp(1000 + sent + late).to_system();
-            let behind = true_now.duration_since(now).unwrap();
-            assert!(behind <= ms(2), "{behind:?} behind at {sent}");
+            let lag = true_now.duration_since(now).unwrap();
+            assert!(lag <= ms(2), "{lag:?} behind at {sent}");
         }
     }
 
@@ -80,7 +80,7 @@ mod tests {
         let mut time = MasterClock::at(stamp(11_000), ms(0));
         let mut before = time.now(ms(0));
         for at in (0..60_000).step_by(500) {
-            time.heard(stamp(1000 + at), ms(at));
+            time.observe(stamp(1000 + at), ms(at));
             let now = time.now(ms(at));
             assert!(now.key() >= before.key());
             before = now;
@@ -89,9 +89,9 @@ mod tests {
     }
 
     #[test]
-    fn it_is_never_before_what_the_master_has_told() {
+    fn it_is_never_before_a_time_that_the_master_reported() {
         let mut time = MasterClock::at(stamp(1000), ms(0));
-        time.heard(stamp(1700), ms(100));
+        time.observe(stamp(1700), ms(100));
         assert_eq!(time.now(ms(100)), stamp(1700));
         assert_eq!(time.now(ms(150)), stamp(1750));
     }

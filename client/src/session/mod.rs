@@ -56,7 +56,7 @@ impl Session {
     /// After `connect_timeout`, with the addresses tried and the causes; sooner when every master that answers refuses
     /// for good, and at once when no master is configured.
     ///
-    /// The second of the pair tells what the master wants; [`Session::give_back`] and [`Session::tell`] answer.
+    /// The receiver yields the session's events. The caller responds with [`Session::give_back`] and [`Session::tell`].
     pub async fn connect(
         env: Env,
         config: &ClientConfig,
@@ -98,7 +98,7 @@ impl Session {
         let mut finished = self.shared.finished.subscribe();
         let connected = {
             let mut state = self.shared.state();
-            state.lifecycle.say_goodbye();
+            state.lifecycle.queue_goodbye();
             state.connection.welcomed
         };
         self.shared.wake();
@@ -159,7 +159,7 @@ impl Session {
     /// Acquires or releases a lock locally. None: ask the master.
     #[must_use]
     pub fn lock_alone(&self, lock: &v1::Lock) -> Option<FsResult<()>> {
-        self.shared.state().lock_alone(lock)
+        self.shared.state().lock_locally(lock)
     }
 
     /// How many locks were acquired or released locally.
@@ -171,13 +171,13 @@ impl Session {
     /// The lock that conflicts with this one, determined locally. None: ask the master.
     #[must_use]
     pub fn conflict_alone(&self, lock: &v1::Lock) -> Option<v1::LockState> {
-        self.shared.state().conflict_alone(lock)
+        self.shared.state().local_conflict(lock)
     }
 
     /// Releases all of an owner's locks on an inode locally. False: ask the master.
     #[must_use]
     pub fn release_alone(&self, ino: InodeNo, owner: u64) -> bool {
-        self.shared.state().release_alone(ino.get(), owner)
+        self.shared.state().release_locally(ino.get(), owner)
     }
 
     /// Whether any owner in this client has locks on an inode.
@@ -223,8 +223,8 @@ impl Session {
     }
 
     /// Replies to a getattr callback.
-    pub fn tell(&self, told: v1::Told) {
-        self.shared.state().leasing.tell(told);
+    pub fn tell(&self, reply: v1::Told) {
+        self.shared.state().leasing.queue_getattr_reply(reply);
         self.shared.wake();
     }
 
@@ -241,7 +241,7 @@ impl Session {
     /// Opens a file for reading as a delegated open, if a lease keeps its inode alive. False: ask the master.
     #[must_use]
     pub fn open_quietly(&self, cred: &Cred, ino: InodeNo) -> bool {
-        self.shared.state().open_quietly(cred, ino)
+        self.shared.state().open_delegated(cred, ino)
     }
 
     /// Closes one open without waiting for the master.
@@ -249,7 +249,7 @@ impl Session {
     /// # Errors
     /// As [`Session::hold_later`].
     pub async fn close(&self, ino: InodeNo) -> FsResult<()> {
-        if self.shared.state().handles.close_quietly(ino) {
+        if self.shared.state().handles.close_delegated(ino) {
             return Ok(());
         }
         self.hold_later(&Cred::default(), hold::Op::Close(v1::Close { ino: ino.get() })).await
@@ -292,13 +292,13 @@ impl Session {
         cred: &Cred,
         change: v1::mutation::Op,
         made: v1::Behind,
-        promise: PendingOp,
+        pending_op: PendingOp,
     ) -> Option<QueuePosition> {
-        let submitted = self.shared.state().submit_async(cred, change, made, promise);
+        let submitted = self.shared.state().submit_async(cred, change, made, pending_op);
         let (place, surplus) = submitted.ok()?;
         self.shared.wake_soon();
-        if let Some(leaving) = surplus {
-            self.shared.settle(Outcome { leaving: vec![leaving], ..Outcome::default() });
+        if let Some(recall) = surplus {
+            self.shared.settle(Outcome { recalls: vec![recall], ..Outcome::default() });
         }
         Some(place)
     }
@@ -350,23 +350,28 @@ impl Session {
     /// Why the change was not made. When the session is broken, or the master does not answer within the operation time-out. For what takes
     /// something away, too, why another change was not made meanwhile: the program may rely on that.
     pub async fn before_change(&self, dirs: &[InodeNo], takes_away: bool) -> FsResult<()> {
-        let (crowd, untold) = {
+        let (crowd, error_count) = {
             let mut state = self.shared.state();
-            dirs.iter().try_for_each(|dir| state.async_meta.tracker.untold.tell_change(dir.get()))?;
-            (state.async_meta.tracker.crowd(), state.async_meta.tracker.untold.count())
+            dirs.iter()
+                .try_for_each(|dir| state.async_meta.tracker.deferred_errors.report_to_mutation(dir.get()))?;
+            (state.async_meta.tracker.crowd(), state.async_meta.tracker.deferred_errors.count())
         };
         if crowd == Barrier::Nothing {
             return Ok(());
         }
         self.shared.catch_up(|_| crowd, self.shared.deadline()).await?;
-        if takes_away { self.shared.state().async_meta.tracker.untold.since(untold) } else { Ok(()) }
+        if takes_away {
+            self.shared.state().async_meta.tracker.deferred_errors.since(error_count)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether [`Session::before_change`] on a directory would neither report an error nor wait.
     #[must_use]
     pub fn lets_change(&self, dir: InodeNo) -> bool {
         let state = self.shared.state();
-        state.async_meta.tracker.untold.lets_change(dir.get())
+        state.async_meta.tracker.deferred_errors.lets_change(dir.get())
             && state.async_meta.tracker.crowd() == Barrier::Nothing
     }
 
@@ -375,17 +380,17 @@ impl Session {
     /// # Errors
     /// Why it was not made.
     pub fn tell_sync(&self, ino: Option<InodeNo>) -> FsResult<()> {
-        self.shared.state().async_meta.tracker.untold.tell_sync(ino.map(InodeNo::get))
+        self.shared.state().async_meta.tracker.deferred_errors.report_to_sync(ino.map(InodeNo::get))
     }
 
     /// Defers the error again, because the program that [`Session::tell_sync`] was for is no longer waiting.
     pub fn not_heard(&self, ino: InodeNo, error: &FsError) {
-        self.shared.state().async_meta.tracker.untold.is_to_hear(&[ino.get()], error);
+        self.shared.state().async_meta.tracker.deferred_errors.defer(&[ino.get()], error);
     }
 
     /// Records that a program received an error for an inode, whichever error it was.
     pub fn heard_of(&self, ino: InodeNo) {
-        self.shared.state().async_meta.tracker.untold.heard_of(ino.get());
+        self.shared.state().async_meta.tracker.deferred_errors.mark_reported(ino.get());
     }
 
     /// Reports at shutdown a deferred error that no program has received.
@@ -393,7 +398,7 @@ impl Session {
     /// # Errors
     /// Why it was not made.
     pub fn tell_end(&self) -> FsResult<()> {
-        self.shared.state().async_meta.tracker.untold.tell_end()
+        self.shared.state().async_meta.tracker.deferred_errors.report_at_shutdown()
     }
 
     /// Waits, without a deadline, for the asynchronous operations that touch an inode.
@@ -442,8 +447,8 @@ impl Session {
     }
 
     /// As [`Master::query`], and what may be cached of the answer.
-    pub async fn ask(&self, cred: &Cred, question: v1::query::Op) -> Response {
-        self.call(cred, request::Op::Query(v1::Query { op: Some(question) })).await
+    pub async fn ask(&self, cred: &Cred, query: v1::query::Op) -> Response {
+        self.call(cred, request::Op::Query(v1::Query { op: Some(query) })).await
     }
 
     /// As [`Master::hold`], and what may be cached of the answer.
@@ -501,7 +506,7 @@ impl Session {
             shared.wake();
             return Ok(Sent { shared, answer, lock: None, _reserved: None });
         }
-        let untold = shared.state().async_meta.tracker.untold.count();
+        let error_count = shared.state().async_meta.tracker.deferred_errors.count();
         shared.catch_up(|state| after(state, &op), deadline).await?;
         {
             let state = shared.state();
@@ -510,7 +515,7 @@ impl Session {
             }
             // The request may rely on an operation that failed meanwhile, and may remove the only copy left.
             if classify::takes_away(&op) {
-                state.async_meta.tracker.untold.since(untold)?;
+                state.async_meta.tracker.deferred_errors.since(error_count)?;
             }
         }
         // Urgent requests have reserved slots, whatever programs are waiting for.
@@ -596,8 +601,8 @@ impl Master for Session {
         Self::followed(self, place, committed);
     }
 
-    async fn query(&self, cred: &Cred, question: v1::query::Op) -> FsResult<answer::Body> {
-        self.ask(cred, question).await.result
+    async fn query(&self, cred: &Cred, query: v1::query::Op) -> FsResult<answer::Body> {
+        self.ask(cred, query).await.result
     }
 
     async fn hold(&self, cred: &Cred, hold: hold::Op) -> FsResult<answer::Body> {

@@ -22,7 +22,7 @@ pub(super) fn overlap(one: &Lock, other: &Lock) -> bool {
 }
 
 /// The parts of `lock` that lie outside `other`.
-pub(super) fn beside(lock: &Lock, other: &Lock) -> impl Iterator<Item = Lock> {
+pub(super) fn parts_outside(lock: &Lock, other: &Lock) -> impl Iterator<Item = Lock> {
     let before = other.start.checked_sub(1).filter(|end| *end >= lock.start);
     let after = other.end.checked_add(1).filter(|start| *start <= lock.end);
     let (before, after) =
@@ -40,7 +40,7 @@ struct Range {
 }
 
 impl Range {
-    fn told(self, ino: u64, owner: u64) -> HeldLock {
+    fn to_held_lock(self, ino: u64, owner: u64) -> HeldLock {
         let Self { start, end, kind, pid } = self;
         HeldLock { ino, owner, start, end, r#type: kind, pid }
     }
@@ -77,30 +77,30 @@ impl ReclaimSet {
             let (under, others): (Vec<Lock>, Vec<Lock>) =
                 before.drain(..).partition(|old| overlap(old, lock));
             before.extend(others);
-            before.extend(under.iter().flat_map(|old| beside(old, lock)));
+            before.extend(under.iter().flat_map(|old| parts_outside(old, lock)));
         }
         let ranges = self.locks.entry((lock.ino, lock.owner)).or_default();
-        let mut kept = Vec::with_capacity(ranges.len() + 2);
+        let mut remaining = Vec::with_capacity(ranges.len() + 2);
         for range in ranges.drain(..) {
             if range.end < lock.start || range.start > lock.end {
-                kept.push(range);
+                remaining.push(range);
                 continue;
             }
             if range.start < lock.start {
-                kept.push(Range { end: lock.start - 1, ..range });
+                remaining.push(Range { end: lock.start - 1, ..range });
             }
             if range.end > lock.end {
-                kept.push(Range { start: lock.end + 1, ..range });
+                remaining.push(Range { start: lock.end + 1, ..range });
             }
         }
         if lock.r#type != Type::Unlock as i32 {
-            kept.push(Range { start: lock.start, end: lock.end, kind: lock.r#type, pid: lock.pid });
+            remaining.push(Range { start: lock.start, end: lock.end, kind: lock.r#type, pid: lock.pid });
         }
-        kept.sort_unstable_by_key(|range| range.start);
-        if kept.is_empty() {
+        remaining.sort_unstable_by_key(|range| range.start);
+        if remaining.is_empty() {
             self.locks.remove(&(lock.ino, lock.owner));
         } else {
-            *ranges = kept;
+            *ranges = remaining;
         }
     }
 
@@ -167,7 +167,7 @@ impl ReclaimSet {
 
     /// The locks on one file.
     pub fn locks_on(&self, ino: u64) -> Vec<HeldLock> {
-        self.on_file(ino).map(|(owner, range)| range.told(ino, owner)).collect()
+        self.on_file(ino).map(|(owner, range)| range.to_held_lock(ino, owner)).collect()
     }
 
     /// Drops all locks. Returns how many owners had some.
@@ -222,7 +222,7 @@ impl ReclaimSet {
 
     pub fn locks(&self) -> Vec<HeldLock> {
         let ranges = self.locks.iter().flat_map(|(key, ranges)| ranges.iter().map(move |range| (key, range)));
-        ranges.map(|((ino, owner), range)| range.told(*ino, *owner)).collect()
+        ranges.map(|((ino, owner), range)| range.to_held_lock(*ino, *owner)).collect()
     }
 }
 

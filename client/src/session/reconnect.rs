@@ -103,7 +103,7 @@ impl SessionState {
                 self.connection.cause.as_str()
             };
             let error = FsError::new(ErrorCode::ErrorTimedOut, format!("{}: {what}", bound()));
-            outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
+            outcome.completions.push(Completion { reply, response: Response::nothing(error), got: None });
         }
         outcome
     }
@@ -195,8 +195,8 @@ impl SessionState {
                 continue;
             }
             // An asynchronous operation may use inode numbers of the old session, so it names that session, sent or not.
-            let is_told = pending.promise.is_some();
-            if !is_told && (!pending.sent || harmless_twice(&pending.request)) {
+            let is_acknowledged = pending.pending_op.is_some();
+            if !is_acknowledged && (!pending.sent || harmless_twice(&pending.request)) {
                 continue;
             }
             if pending.request.earlier.len() < limits::EARLIER_SESSIONS_MAX {
@@ -205,22 +205,22 @@ impl SessionState {
                 unknown.push(*seq);
             }
         }
-        for pending in self.async_meta.queue.iter_mut().filter(|pending| pending.promise.is_some()) {
+        for pending in self.async_meta.queue.iter_mut().filter(|pending| pending.pending_op.is_some()) {
             // Certainly not applied. Keep the first sessions, because they reserved its inode numbers.
             pending.request.earlier.truncate(limits::EARLIER_SESSIONS_MAX - 1);
             pending.request.earlier.push(ended);
         }
         let mut outcome = Outcome::default();
         let ended = self.leasing.leases.end();
-        outcome.leaving.extend(ended.into_iter().map(|(ino, held)| self.leasing.leaving(ino, held, None)));
+        outcome.recalls.extend(ended.into_iter().map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
         let unmade = unmade.into_iter().filter_map(|seq| self.remove(seq, &mut outcome.freed));
         let mut unmade: Vec<PendingRequest> = unmade.collect();
         // Commits that were never sent refer to chunks that are now fenced.
         unmade.extend(self.async_meta.queue.take(|pending| pending.reply.is_some()));
         for mut pending in unmade {
             if let Some(reply) = pending.reply.take() {
-                let heard = Response::nothing(ErrorCode::ErrorSessionExpired.into());
-                outcome.completions.push(Completion { reply, heard, got: None });
+                let response = Response::nothing(ErrorCode::ErrorSessionExpired.into());
+                outcome.completions.push(Completion { reply, response, got: None });
             }
         }
         for seq in unknown {
@@ -231,7 +231,7 @@ impl SessionState {
             );
             self.async_meta.undo(&pending.request, &error, &mut outcome);
             if let Some(reply) = pending.reply.take() {
-                outcome.completions.push(Completion { reply, heard: Response::nothing(error), got: None });
+                outcome.completions.push(Completion { reply, response: Response::nothing(error), got: None });
             }
         }
         // The new session has not sent any of them.
@@ -253,7 +253,7 @@ impl SessionState {
             if let Some(reply) = pending.reply.take() {
                 outcome.completions.push(Completion {
                     reply,
-                    heard: Response::nothing(error.clone()),
+                    response: Response::nothing(error.clone()),
                     got: None,
                 });
             }

@@ -17,7 +17,7 @@
 use super::async_meta::submit::{FailedOp, PendingOp};
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
 use super::delegation::opens::Opens;
-use super::reclaim::{beside, overlap};
+use super::reclaim::{overlap, parts_outside};
 use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
@@ -58,7 +58,7 @@ impl Response {
 /// A response and its caller, to be delivered after the session's mutex is released.
 pub(super) struct Completion {
     pub reply: Answered,
-    pub heard: Response,
+    pub response: Response,
     /// The sequence number of the request, if it was granted a lock. The lock is undone if the caller has stopped waiting.
     pub got: Option<u64>,
 }
@@ -72,11 +72,11 @@ pub(super) struct Outcome {
     /// The master no longer leads: reconnect.
     pub not_leader: bool,
     /// Leases to return.
-    pub leaving: Vec<LeaseRecall>,
+    pub recalls: Vec<LeaseRecall>,
     /// Getattr callbacks for files that this client writes.
-    pub asks: Vec<v1::Ask>,
+    pub getattr_callbacks: Vec<v1::Ask>,
     /// Asynchronous operations that failed after they were acknowledged.
-    pub undone: Vec<FailedOp>,
+    pub failed_ops: Vec<FailedOp>,
     /// Inodes whose cached attributes are wrong.
     pub mistaken: Vec<InodeNo>,
 }
@@ -120,7 +120,7 @@ pub(super) struct PendingRequest {
     /// It holds a slot of the window.
     pub counted: bool,
     /// The predicted outcome, if this is an asynchronous operation.
-    pub promise: Option<PendingOp>,
+    pub pending_op: Option<PendingOp>,
     /// Its position among the operations that other requests wait for ([`OpTracker`]).
     pub place: Option<QueuePosition>,
     /// The create of its inode, if that was unanswered when this request was sent.
@@ -139,7 +139,7 @@ impl PendingRequest {
 
     /// A request that no caller waits for.
     pub fn new(request: Request, since: Instant) -> Self {
-        let (reply, deadline, promise, place) = (None, None, None, None);
+        let (reply, deadline, pending_op, place) = (None, None, None, None);
         let (sent, cancelled, counted) = (false, false, false);
         let (birth, awaits, leads) = (Barrier::Nothing, None, false);
         Self {
@@ -150,7 +150,7 @@ impl PendingRequest {
             since,
             cancelled,
             counted,
-            promise,
+            pending_op,
             place,
             birth,
             awaits,
@@ -170,7 +170,7 @@ impl SessionState {
         counted: bool,
     ) -> u64 {
         if let Some(ino) = locks_of(&op) {
-            self.tell_locks(ino);
+            self.end_lock_delegation(ino);
             self.requests.locks_pending += 1;
         }
         let since = Instant::now();
@@ -187,9 +187,9 @@ impl SessionState {
 
     /// Opens a file for reading as a delegated open, under a lease on its inode. False: there is no lease, or the
     /// master is silent.
-    pub fn open_quietly(&mut self, cred: &Cred, ino: InodeNo) -> bool {
+    pub fn open_delegated(&mut self, cred: &Cred, ino: InodeNo) -> bool {
         let may = self.connection.welcomed
-            && self.async_meta.tracker.hears(Instant::now())
+            && self.async_meta.tracker.has_recent_frame(Instant::now())
             && self.leasing.leases.kind(ino).is_some();
         if may {
             self.handles.delegated_opens.open(ino.get(), cred);
@@ -231,9 +231,9 @@ impl SessionState {
             self.keep_alive.alive_at.push_back((self.keep_alive.last, now));
         }
         // A lease is returned only after the answers to the operations that rely on it.
-        let behind = &self.async_meta.tracker;
+        let tracker = &self.async_meta.tracker;
         let settled =
-            |returned: &mut LeaseReturn| returned.flushing || behind.is_over(behind.leased(returned.ino));
+            |returned: &mut LeaseReturn| returned.flushing || tracker.is_over(tracker.leased(returned.ino));
         frame.returned.extend(self.leasing.returned.extract_if(.., settled).take(limits::FRAME_REQUESTS_MAX));
         if self.requests.unsent.is_empty()
             && self.async_meta.queue.is_empty()
@@ -271,7 +271,7 @@ impl SessionState {
         let mut outcome = Outcome::default();
         let now = Instant::now();
         self.connection.under_way = self.connection.under_way.saturating_sub(frame.replies.len());
-        self.async_meta.tracker.heard(now);
+        self.async_meta.tracker.frame_received(now);
         for reply in &frame.replies {
             if reply.grant != 0 {
                 let (read, write) = (&reply.read_leases, &reply.write_leases);
@@ -288,7 +288,7 @@ impl SessionState {
                 let surplus = inos
                     .iter()
                     .filter_map(|ino| self.leasing.leases.granted(InodeNo(*ino), kind, reply.grant, since));
-                outcome.leaving.extend(surplus.map(|(ino, held)| self.leasing.leaving(ino, held, None)));
+                outcome.recalls.extend(surplus.map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
             }
             // Writes under this lease are based on this version.
             if let Some(attr) = attr_in(reply).filter(|attr| reply.write_leases.contains(&attr.ino))
@@ -308,7 +308,7 @@ impl SessionState {
                     keep: recall.keep,
                     ..LeaseReturn::default()
                 });
-                outcome.leaving.push(self.leasing.leaving(ino, Kind::Read, keep));
+                outcome.recalls.push(self.leasing.recall_of(ino, Kind::Read, keep));
                 continue;
             }
             match self.leasing.leases.recalled(ino, recall.grant, keep) {
@@ -316,7 +316,7 @@ impl SessionState {
                     if held == Kind::Write {
                         self.leasing.contested.put(recall.ino, now);
                     }
-                    outcome.leaving.push(self.leasing.leaving(ino, held, keep));
+                    outcome.recalls.push(self.leasing.recall_of(ino, held, keep));
                 }
                 // The client holds nothing under this grant.
                 Err(Some(grant)) => {
@@ -330,8 +330,8 @@ impl SessionState {
             }
         }
         let shed = self.leasing.leases.shed(usize::try_from(frame.return_leases).unwrap_or(usize::MAX));
-        outcome.leaving.extend(shed.into_iter().map(|(ino, held)| self.leasing.leaving(ino, held, None)));
-        outcome.asks.extend(frame.asks);
+        outcome.recalls.extend(shed.into_iter().map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
+        outcome.getattr_callbacks.extend(frame.asks);
         while let Some((number, sent)) = self.keep_alive.alive_at.front().copied()
             && number <= frame.keep_alive
         {
@@ -351,10 +351,10 @@ impl SessionState {
     ) -> Result<(), Unclean> {
         if let Some(grant) = self.leasing.leases.left_behind(ino, term, keep, clean)? {
             tracing::trace!(%ino, grant, ?keep, "returning a lease");
-            self.tell_locks(ino.get());
+            self.end_lock_delegation(ino.get());
             if keep.is_none() {
                 // Nothing else keeps the inode alive for the delegated opens.
-                self.tell_opens(Opens::Of(ino.get()));
+                self.register_opens(Opens::Of(ino.get()));
             }
             let keep = Kind::to_proto(keep).into();
             self.leasing.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ..LeaseReturn::default() });
@@ -368,7 +368,7 @@ impl SessionState {
             return;
         }
         if let Some(grant) = self.leasing.leases.write_no_more(ino, clean) {
-            self.tell_locks(ino.get());
+            self.end_lock_delegation(ino.get());
             let keep = LeaseKind::LeaseRead.into();
             self.leasing.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ..LeaseReturn::default() });
         }
@@ -435,22 +435,22 @@ impl SessionState {
         birth != Barrier::Nothing
     }
 
-    fn complete(&mut self, mut pending: PendingRequest, mut heard: Response, outcome: &mut Outcome) {
-        if let (Err(error), Some(op)) = (&mut heard.result, &pending.request.op)
+    fn complete(&mut self, mut pending: PendingRequest, mut response: Response, outcome: &mut Outcome) {
+        if let (Err(error), Some(op)) = (&mut response.result, &pending.request.op)
             && let Some(cause) = self.async_meta.tracker.unborn(op)
         {
             // The request directly followed the failed create of its inode.
             error.clone_from(cause);
         }
-        let result = &heard.result;
+        let result = &response.result;
         match result {
             Err(error) => self.async_meta.undo(&pending.request, error, outcome),
             Ok(body) => {
-                if let Some(promise) = &pending.promise {
-                    if pending.awaits.is_some() || promise.came_after_bytes(body) {
-                        self.was_made_with_bytes(promise, body);
+                if let Some(pending_op) = &pending.pending_op {
+                    if pending.awaits.is_some() || pending_op.came_after_bytes(body) {
+                        self.was_made_with_bytes(pending_op, body);
                     }
-                    self.compare(promise, body, outcome);
+                    self.compare(pending_op, body, outcome);
                 }
             }
         }
@@ -477,7 +477,7 @@ impl SessionState {
                 self.handles.reclaim.hand_over(seq, lock, before);
                 seq
             });
-            outcome.completions.push(Completion { reply, heard, got });
+            outcome.completions.push(Completion { reply, response, got });
         }
     }
 
@@ -485,7 +485,7 @@ impl SessionState {
     fn lock_answered(&mut self, lock: &v1::Lock, got: bool) {
         for before in self.handles.reclaim.unwanted_under(lock) {
             if got {
-                beside(&before, lock).for_each(|left| self.take_back_lock(left));
+                parts_outside(&before, lock).for_each(|left| self.take_back_lock(left));
             } else {
                 self.take_back_lock(before);
             }
@@ -499,7 +499,7 @@ impl SessionState {
         if let Some(later) = locks.find(|later| overlap(later, &lock)).copied() {
             let (start, end) = (lock.start.max(later.start), lock.end.min(later.end));
             self.handles.reclaim.is_unwanted(v1::Lock { start, end, ..lock });
-            beside(&lock, &later).for_each(|left| self.take_back_lock(left));
+            parts_outside(&lock, &later).for_each(|left| self.take_back_lock(left));
             return;
         }
         for step in self.handles.reclaim.restore(&lock) {
@@ -510,7 +510,7 @@ impl SessionState {
     /// A lock was granted just as its caller stopped waiting: restores the owner's previous locks. False: none was granted.
     pub fn was_not_taken(&mut self, seq: u64) -> bool {
         let Some((lock, before)) = self.handles.reclaim.taken_back(seq) else { return false };
-        if !before.iter().all(|old| self.lock_alone(old).is_some()) {
+        if !before.iter().all(|old| self.lock_locally(old).is_some()) {
             before.iter().for_each(|old| self.handles.reclaim.set_lock(old));
             self.take_back_lock(lock);
         }
@@ -541,7 +541,7 @@ impl SessionState {
                     let Ok(body) = result else { return None };
                     self.handles.reclaim.set_lock(lock);
                     if matches!(body, Body::Lock(given) if given.alone) {
-                        self.begin_alone(lock.ino);
+                        self.begin_lock_delegation(lock.ino);
                     }
                 }
                 hold::Op::ReleaseLocks(release) if result.is_ok() => {
@@ -612,16 +612,18 @@ impl SessionState {
 
     /// The barrier that a request must wait for. Also registers the delegated opens that the request relies on.
     pub fn before(&mut self, op: &request::Op) -> Barrier {
-        self.tell_opens(Opens::needed_for(op));
+        self.register_opens(Opens::needed_for(op));
         self.async_meta.tracker.before(op)
     }
 
     /// Whether the owner has locks on the inode, or a pending request may grant one.
     pub fn may_have_locks(&self, ino: u64, owner: u64) -> bool {
-        let asks =
+        let is_lock_request =
             |request: &Request| lock_in(request).is_some_and(|lock| (lock.ino, lock.owner) == (ino, owner));
-        let asked = || self.requests.pending.values().any(|pending| asks(&pending.request));
-        self.handles.reclaim.has_locks(ino, owner) || (self.requests.locks_pending > 0 && asked())
+        let has_pending_request =
+            || self.requests.pending.values().any(|pending| is_lock_request(&pending.request));
+        self.handles.reclaim.has_locks(ino, owner)
+            || (self.requests.locks_pending > 0 && has_pending_request())
     }
 
     pub fn remove(&mut self, seq: u64, freed: &mut usize) -> Option<PendingRequest> {

@@ -50,7 +50,7 @@ fn failure(seq: u64, code: ErrorCode) -> Reply {
 
 fn done(outcome: Outcome) -> usize {
     let count = outcome.completions.len();
-    outcome.completions.into_iter().for_each(|c| drop(c.reply.send(c.heard)));
+    outcome.completions.into_iter().for_each(|c| drop(c.reply.send(c.response)));
     count
 }
 
@@ -143,7 +143,7 @@ fn the_hello_asserts_opens_and_locks_again() {
 }
 
 #[test]
-fn what_an_expired_session_did_not_answer_is_asked_for_in_the_next_ones() {
+fn requests_that_an_expired_session_did_not_answer_are_resent_in_later_sessions() {
     let mut state = connected();
     let (change, mut a) = submit(&mut state, mutation());
     let commit = |slices| {
@@ -188,7 +188,7 @@ fn what_an_expired_session_did_not_answer_is_asked_for_in_the_next_ones() {
 }
 
 #[test]
-fn a_lock_nobody_waits_for_is_cancelled_and_taken_back_if_it_was_granted_all_the_same() {
+fn an_abandoned_lock_request_is_cancelled_and_released_if_it_was_granted() {
     let mut state = connected();
     let (waiting, a) = submit(&mut state, hold(hold::Op::Lock(lock(2))));
     assert_eq!(sent(&mut state), [waiting]);
@@ -219,7 +219,7 @@ fn a_lock_nobody_waits_for_is_cancelled_and_taken_back_if_it_was_granted_all_the
 }
 
 #[test]
-fn a_lock_nobody_waited_for_is_taken_back_when_it_is_known_what_its_owner_got_instead() {
+fn an_abandoned_lock_is_released_once_its_owners_later_locks_are_known() {
     let steps = |state: &mut SessionState| {
         let frame = state.frame(NOW).unwrap_or_default();
         let steps = frame.requests.iter().filter_map(lock_in);
@@ -249,7 +249,7 @@ fn a_lock_nobody_waited_for_is_taken_back_when_it_is_known_what_its_owner_got_in
 }
 
 #[test]
-fn an_open_nobody_waits_for_is_closed_again() {
+fn an_abandoned_open_is_closed_again() {
     let mut state = connected();
     let (open, a) = submit(&mut state, hold(hold::Op::Open(v1::Open { ino: 5, ..v1::Open::default() })));
     sent(&mut state);
@@ -261,11 +261,14 @@ fn an_open_nobody_waits_for_is_closed_again() {
 
 /// Sends a request that times out before its answer.
 fn too_late(state: &mut SessionState, op: request::Op) -> u64 {
-    let ((caller, mut told), now) = (oneshot::channel(), Instant::now());
+    let ((caller, mut receiver), now) = (oneshot::channel(), Instant::now());
     let seq = state.submit(&Cred::default(), op, Some(caller), Some(now), true);
     sent(state);
     assert_eq!(done(state.overdue(now, None, String::new)), 1);
-    assert_eq!(told.try_recv().expect("told").result.expect_err("late").code, ErrorCode::ErrorTimedOut);
+    assert_eq!(
+        receiver.try_recv().expect("response").result.expect_err("late").code,
+        ErrorCode::ErrorTimedOut
+    );
     seq
 }
 
@@ -305,7 +308,7 @@ fn locks_are_given_up_however_long_the_masters_are_silent() {
 }
 
 #[test]
-fn a_program_that_is_not_there_for_its_lock_has_what_it_had_or_has_asked_for_since() {
+fn an_abandoned_lock_request_leaves_the_earlier_and_later_locks_of_its_owner() {
     let (read, write, unlock) = (v1::lock::Type::Read, v1::lock::Type::Write, v1::lock::Type::Unlock);
     let of = |end: u64, kind: v1::lock::Type| v1::Lock { end, r#type: kind.into(), wait: false, ..lock(2) };
     // The owner takes no other lock meanwhile, or takes one.
@@ -331,7 +334,7 @@ fn a_program_that_is_not_there_for_its_lock_has_what_it_had_or_has_asked_for_sin
 }
 
 #[tokio::test(start_paused = true)]
-async fn whose_time_is_up_is_told_the_cause() {
+async fn a_request_that_times_out_reports_the_cause() {
     let mut state = connected();
     let deadline = Instant::now() + std::time::Duration::from_secs(1);
     let (reply, mut receiver) = oneshot::channel();
@@ -364,7 +367,7 @@ async fn time_in_which_the_process_did_not_run_is_nobodys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_a_lock_waits_as_long_as_masters_answer() {
+async fn a_blocking_lock_request_waits_as_long_as_masters_respond() {
     let mut state = connected();
     let (_, mut patient) = submit(&mut state, hold(hold::Op::Lock(lock(4))));
     let second = Duration::from_secs(1);
@@ -387,7 +390,7 @@ async fn who_waits_for_a_lock_waits_as_long_as_masters_answer() {
 }
 
 #[test]
-fn after_a_lasting_failure_everybody_is_told() {
+fn a_permanent_failure_fails_every_request() {
     let mut state = connected();
     let (_, mut a) = submit(&mut state, query());
     let outcome = state.fail_all(&ErrorCode::ErrorVersion.into());
@@ -400,7 +403,7 @@ fn after_a_lasting_failure_everybody_is_told() {
 fn the_goodbye_follows_everything_else() {
     let mut state = connected();
     let (seq, _a) = submit(&mut state, mutation());
-    state.lifecycle.say_goodbye();
+    state.lifecycle.queue_goodbye();
     assert!(state.has_work());
     let frame = state.frame(NOW).expect("last frame");
     assert_eq!((frame.requests[0].seq, frame.goodbye), (seq, Some(Goodbye {})));
@@ -422,7 +425,7 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
     });
     let term = state.leasing.leases.tenure(InodeNo(5));
     assert!(term.is_some());
-    assert_eq!(outcome.leaving, [LeaseRecall { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
+    assert_eq!(outcome.recalls, [LeaseRecall { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
     done(outcome);
     assert!(receiver.try_recv().is_ok());
     assert_eq!(
@@ -436,7 +439,7 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
     let hello = state.hello("n", "h", NOW);
     assert_eq!((hello.read_leases, hello.takes_leases), (vec![6], true));
     assert_eq!(
-        state.expired(8).leaving,
+        state.expired(8).recalls,
         [LeaseRecall { ino: InodeNo(6), held: Kind::Read, keep: None, term: None }]
     );
     assert!(state.hello("n", "h", NOW).read_leases.is_empty());
@@ -460,17 +463,17 @@ fn leases_count_from_when_a_message_was_sent_that_the_master_confirmed() {
 }
 
 #[test]
-fn the_master_hears_of_quiet_opens_before_it_needs_to_know_and_not_else() {
+fn delegated_opens_are_registered_only_when_the_master_needs_them() {
     let mut state = connected();
     let (cred, ino) = (Cred { uid: 5, ..Cred::default() }, InodeNo(9));
-    assert!(!state.open_quietly(&cred, ino), "nothing keeps the inode");
+    assert!(!state.open_delegated(&cred, ino), "nothing keeps the inode");
     answered(
         &mut state,
         vec![Reply { grant: 1, read_leases: vec![9, 10], ..reply(0, Body::Names(v1::Names::default())) }],
     );
-    assert!(state.open_quietly(&cred, ino) && state.open_quietly(&cred, ino));
-    assert!(state.open_quietly(&cred, InodeNo(10)) && state.handles.close_quietly(InodeNo(10)));
-    assert!(state.handles.close_quietly(ino) && sent(&mut state).is_empty());
+    assert!(state.open_delegated(&cred, ino) && state.open_delegated(&cred, ino));
+    assert!(state.open_delegated(&cred, InodeNo(10)) && state.handles.close_delegated(InodeNo(10)));
+    assert!(state.handles.close_delegated(ino) && sent(&mut state).is_empty());
 
     // Before it returns the lease, the client registers the open and waits for the answer.
     let term = state.leasing.leases.surrender(ino);
@@ -481,28 +484,28 @@ fn the_master_hears_of_quiet_opens_before_it_needs_to_know_and_not_else() {
     assert_eq!(frame.requests[0].op, Some(hold(hold::Op::Open(open))));
     assert_eq!((frame.requests[0].cred.as_ref(), frame.returned.len()), (Some(&cred), 0));
     let close = hold(hold::Op::Close(v1::Close { ino: 9 }));
-    assert!(!state.handles.close_quietly(ino) && state.before(&close) != Barrier::Nothing);
+    assert!(!state.handles.close_delegated(ino) && state.before(&close) != Barrier::Nothing);
     answered(&mut state, vec![reply(frame.requests[0].seq, Body::Opened(v1::Opened::default()))]);
     assert_eq!(state.frame(NOW).expect("the lease").returned.len(), 1);
     assert_eq!((state.before(&close), state.handles.reclaim.opens().len()), (Barrier::Nothing, 1));
 }
 
 #[test]
-fn who_removes_names_and_who_reconnects_says_first_what_is_open() {
+fn delegated_opens_are_registered_before_a_removal_and_on_reconnect() {
     let mut state = connected();
     answered(
         &mut state,
         vec![Reply { grant: 1, read_leases: vec![9, 10], ..reply(0, Body::Names(v1::Names::default())) }],
     );
-    assert!(state.open_quietly(&Cred::default(), InodeNo(9)));
+    assert!(state.open_delegated(&Cred::default(), InodeNo(9)));
     assert_eq!(state.before(&query()), Barrier::Nothing);
     assert!(sent(&mut state).is_empty());
     assert_ne!(state.before(&mutation()), Barrier::Nothing);
     assert_eq!(sent(&mut state).len(), 1);
-    assert!(state.open_quietly(&Cred::default(), InodeNo(10)));
+    assert!(state.open_delegated(&Cred::default(), InodeNo(10)));
     let hello = state.hello("n", "h", NOW);
     assert_eq!(hello.opens.iter().map(|open| (open.ino, open.count)).collect::<Vec<_>>(), [(10, 1)]);
-    assert!(!state.handles.close_quietly(InodeNo(10)), "it is told now");
+    assert!(!state.handles.close_delegated(InodeNo(10)), "the open is registered now");
 }
 
 /// Programs have thousands of files open for reading, such as libraries that each of them maps, and one removes a name.

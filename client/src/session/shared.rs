@@ -23,8 +23,8 @@ const SWEEP: Duration = Duration::from_millis(200);
 const LATE: Duration = Duration::from_secs(1);
 /// How long the session batches requests that no caller waits for, and how many at most. A frame costs both sides more
 /// than its contents, and costs the masters a log entry with its sync.
-const GATHER: Duration = Duration::from_millis(4);
-const GATHERED_MAX: usize = 64;
+const BATCH_DELAY: Duration = Duration::from_millis(4);
+const BATCH_MAX: usize = 64;
 /// How long a request waits once the masters have been silent for a whole operation time-out. Otherwise programs that
 /// queue in the kernel on one directory would add up their time-outs.
 const HOPELESS: Duration = Duration::from_millis(200);
@@ -238,7 +238,7 @@ impl Shared {
     pub fn wake_soon(self: &Arc<Self>) {
         let (much, first) = {
             let mut state = self.state();
-            let much = state.requests.unsent_count() >= GATHERED_MAX;
+            let much = state.requests.unsent_count() >= BATCH_MAX;
             let first = !much && !state.connection.gathers;
             state.connection.gathers |= first;
             (much, first)
@@ -248,7 +248,7 @@ impl Shared {
         } else if first {
             let shared = Arc::clone(self);
             tokio::spawn(async move {
-                tokio::time::sleep(GATHER).await;
+                tokio::time::sleep(BATCH_DELAY).await;
                 shared.state().connection.gathers = false;
                 shared.wake();
             });
@@ -272,7 +272,7 @@ impl Shared {
     fn only_gathers(&self) -> bool {
         let state = self.state();
         self.waiting.load(Ordering::Relaxed) == 0
-            && state.requests.unsent_count() < GATHERED_MAX
+            && state.requests.unsent_count() < BATCH_MAX
             && state.only_gathers()
     }
 
@@ -373,7 +373,7 @@ impl Shared {
         let boot = self.env.clock.boot();
         let mut time = lock(&self.time);
         if connected {
-            time.heard(now, boot);
+            time.observe(now, boot);
         } else {
             *time = MasterClock::at(now, boot);
         }
@@ -436,18 +436,21 @@ impl Shared {
 
     pub fn settle(&self, outcome: Outcome) {
         self.window.add_permits(outcome.freed);
-        let asks = outcome.asks.into_iter().map(SessionEvent::Tell);
-        let undone = outcome.undone.into_iter().map(|undone| SessionEvent::Undo(Box::new(undone)));
-        let doubts = outcome.mistaken.into_iter().map(SessionEvent::Doubt);
-        for wanted in
-            undone.chain(doubts).chain(outcome.leaving.into_iter().map(SessionEvent::Leave)).chain(asks)
+        let callbacks = outcome.getattr_callbacks.into_iter().map(SessionEvent::Tell);
+        let failed_ops =
+            outcome.failed_ops.into_iter().map(|failed_ops| SessionEvent::Undo(Box::new(failed_ops)));
+        let invalidations = outcome.mistaken.into_iter().map(SessionEvent::Doubt);
+        for wanted in failed_ops
+            .chain(invalidations)
+            .chain(outcome.recalls.into_iter().map(SessionEvent::Leave))
+            .chain(callbacks)
         {
             // The receiver is gone only while the client shuts down.
             let _gone = self.wanted.send(wanted);
         }
         for completion in outcome.completions {
             // If the caller is gone, undo its lock. Any other cleanup was done under the mutex.
-            if let (Err(_), Some(seq)) = (completion.reply.send(completion.heard), completion.got) {
+            if let (Err(_), Some(seq)) = (completion.reply.send(completion.response), completion.got) {
                 self.state().was_not_taken(seq);
             }
         }

@@ -175,7 +175,7 @@ impl AsyncOps {
             let (touched, born) = tracker::touched(change, &made);
             self.tracker.refused(&touched, born, error, Instant::now());
             let touched = touched.into_iter().chain(born).map(InodeNo).collect();
-            outcome.undone.push(FailedOp { change: change.clone(), made, touched, error: error.clone() });
+            outcome.failed_ops.push(FailedOp { change: change.clone(), made, touched, error: error.clone() });
         }
     }
 }
@@ -192,7 +192,7 @@ pub(super) struct OpensAndLocks {
 
 impl OpensAndLocks {
     /// Closes one delegated open. False: there is none, so the master must be informed.
-    pub fn close_quietly(&mut self, ino: InodeNo) -> bool {
+    pub fn close_delegated(&mut self, ino: InodeNo) -> bool {
         self.delegated_opens.close(ino.get())
     }
 
@@ -221,7 +221,7 @@ impl LeaseTraffic {
     }
 
     /// Describes the recall of a lease in its current term.
-    pub fn leaving(&self, ino: InodeNo, held: Kind, keep: Option<Kind>) -> LeaseRecall {
+    pub fn recall_of(&self, ino: InodeNo, held: Kind, keep: Option<Kind>) -> LeaseRecall {
         LeaseRecall { ino, held, keep, term: self.leases.tenure(ino) }
     }
 
@@ -238,8 +238,8 @@ impl LeaseTraffic {
     }
 
     /// Queues the reply to a getattr callback.
-    pub fn tell(&mut self, told: v1::Told) {
-        self.getattr_replies.push(told);
+    pub fn queue_getattr_reply(&mut self, reply: v1::Told) {
+        self.getattr_replies.push(reply);
     }
 }
 
@@ -333,7 +333,7 @@ impl Lifecycle {
         self.broken.is_some() || self.goodbye.is_some()
     }
 
-    pub fn say_goodbye(&mut self) {
+    pub fn queue_goodbye(&mut self) {
         self.goodbye.get_or_insert(false);
     }
 

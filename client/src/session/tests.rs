@@ -440,7 +440,7 @@ async fn another_version_or_cluster_is_refused_at_once_and_for_good() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_session_is_replaced_and_that_is_told() {
+async fn an_expired_session_is_replaced_and_reported() {
     let test = test();
     test.master("a:1", |world, frame| match &frame.hello {
         Some(hello) if hello.session == 7 => refuse(ErrorCode::ErrorSessionExpired, ""),
@@ -565,7 +565,7 @@ async fn the_window_bounds_what_is_under_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_has_a_lock_gets_on_however_many_wait_for_it() {
+async fn a_lock_holder_makes_progress_however_many_requests_wait() {
     let test = test();
     test.master("a:1", silent_to_waits).await;
     let session = test.connect(&["a:1"]).await.expect("connected");
@@ -635,25 +635,25 @@ async fn more_files_than_there_are_places_are_closed_when_the_master_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_nobody_waits_for_is_gathered_whatever_is_answered_meanwhile() {
+async fn requests_without_a_waiter_are_batched_despite_incoming_responses() {
     let test = test();
     test.master("a:1", obedient).await;
     let session = test.connect(&["a:1"]).await.expect("connected");
-    let heard = || {
+    let response = || {
         let world = test.world();
         (world.frames, world.requests.len())
     };
-    let (before, _) = heard();
+    let (before, _) = response();
     for ino in [1, 2] {
         session.close(InodeNo(ino)).await.expect("taken");
         session.shared.received(MasterFrame::default());
         tokio::time::sleep(Duration::from_millis(1)).await;
-        assert_eq!(heard(), (before, 0), "others may follow");
+        assert_eq!(response(), (before, 0), "others may follow");
     }
     tokio::time::sleep(Duration::from_millis(10)).await;
-    assert_eq!(heard(), (before + 1, 2));
+    assert_eq!(response(), (before + 1, 2));
     // A request with a waiting caller flushes the batch.
     session.close(InodeNo(3)).await.expect("taken");
     assert_eq!(unlink(&session, "x").await, Ok("x".to_owned()));
-    assert_eq!(heard(), (before + 2, 4));
+    assert_eq!(response(), (before + 2, 4));
 }

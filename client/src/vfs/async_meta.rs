@@ -49,11 +49,11 @@ const SET_MANY: u32 = 8;
 struct AsyncState {
     numbers: InodeNumbers,
     /// Inodes that are not open but can be renamed and removed asynchronously.
-    kept: IdleLeases,
+    idle_leases: IdleLeases,
     /// The directory that was last listed to cache all its names, since when, and how often.
     listed: Option<(InodeNo, Duration, u32)>,
     /// When the last setattr on an inode without a write lease happened, and how many came in a row.
-    set_asked: Option<(Duration, u32)>,
+    sync_setattr_streak: Option<(Duration, u32)>,
     /// The cookie up to which this client has write leases on a directory's entries. None: to the end.
     taken: HashMap<InodeNo, (LeaseTerm, Option<u64>)>,
 }
@@ -71,7 +71,7 @@ struct Named {
 pub(super) struct AsyncMeta {
     state: Arc<Mutex<AsyncState>>,
     /// How many asynchronous operations were acknowledged.
-    told: Arc<AtomicU64>,
+    acknowledged: Arc<AtomicU64>,
 }
 
 /// While this guard lives, no other namespace change starts in this client.
@@ -85,11 +85,11 @@ impl AsyncMeta {
 
     /// Reserves more inode numbers in the background.
     fn reserve(&self, session: &Arc<Session>, buckets: u32) {
-        let (behind, session) = (self.clone(), Arc::clone(session));
+        let (async_meta, session) = (self.clone(), Arc::clone(session));
         tokio::spawn(async move {
             let of = crate::Master::session(&*session);
-            let asked = mutation::Op::ReserveInos(v1::ReserveInos { buckets });
-            let range = match session.change(&own_cred(), asked).await.result {
+            let reserve = mutation::Op::ReserveInos(v1::ReserveInos { buckets });
+            let range = match session.change(&own_cred(), reserve).await.result {
                 Ok(answer::Body::Inos(range)) => Some(range.from..range.to),
                 Ok(other) => {
                     tracing::warn!(?other, "unexpected response to an inode number reservation");
@@ -100,7 +100,7 @@ impl AsyncMeta {
                     None
                 }
             };
-            behind.order().0.numbers.answered(of, range);
+            async_meta.order().0.numbers.answered(of, range);
         });
     }
 }
@@ -117,9 +117,12 @@ impl Order<'_> {
 
     /// Counts a setattr that is about to go to the master. Returns whether there were many recently.
     fn sets_many(&mut self, now: Duration) -> bool {
-        let before =
-            self.0.set_asked.filter(|(last, _)| now < *last + LIST_AGAIN).map_or(0, |(_, times)| times);
-        self.0.set_asked = Some((now, before.saturating_add(1)));
+        let before = self
+            .0
+            .sync_setattr_streak
+            .filter(|(last, _)| now < *last + LIST_AGAIN)
+            .map_or(0, |(_, times)| times);
+        self.0.sync_setattr_streak = Some((now, before.saturating_add(1)));
         before >= SET_MANY
     }
 
@@ -143,7 +146,7 @@ impl Client {
     /// How many namespace and attribute changes the client acknowledged before the masters had applied them.
     #[must_use]
     pub fn told_early(&self) -> u64 {
-        self.inner.async_meta.told.load(Ordering::Relaxed)
+        self.inner.async_meta.acknowledged.load(Ordering::Relaxed)
     }
 
     /// How many of those were replayed because the data before them was not committed with them.
@@ -174,7 +177,7 @@ impl Client {
 impl ClientState {
     /// Creates an inode in a directory asynchronously. None: only the master can decide the outcome.
     pub(super) fn create_async(&self, cred: &Cred, what: &v1::Create) -> Option<Attr> {
-        if what.anonymous || !self.tells_early(cred) || !may_make(cred, what) || !is_plain(&what.name) {
+        if what.anonymous || !self.allows_async(cred) || !may_make(cred, what) || !is_plain(&what.name) {
             return None;
         }
         let mut order = self.async_meta.order();
@@ -191,7 +194,7 @@ impl ClientState {
         let now = self.time_after(&[&dir]);
         let attr = dir.newborn(cred, what, ino?, now);
         let made = v1::Behind { made: Some(now), ino: attr.ino, replaced: 0, needs: 0 };
-        self.tell_early(cred, mutation::Op::Create(what.clone()), made, &dir, false)?;
+        self.submit_async(cred, mutation::Op::Create(what.clone()), made, &dir, false)?;
         order.0.numbers.used();
         let ino = InodeNo(attr.ino);
         dir.gains_entry(is_dir(&attr), now);
@@ -202,7 +205,7 @@ impl ClientState {
             self.cache.did_make_dir(&attr);
         }
         if !what.open {
-            order.0.kept.add(parent, ino, |ino| self.session.leases().may_write(ino));
+            order.0.idle_leases.add(parent, ino, |ino| self.session.leases().may_write(ino));
         }
         Some(attr)
     }
@@ -215,7 +218,7 @@ impl ClientState {
         name: &[u8],
         directory: bool,
     ) -> Option<()> {
-        if !self.tells_early(cred) || !is_plain(name) {
+        if !self.allows_async(cred) || !is_plain(name) {
             return None;
         }
         let mut order = self.async_meta.order();
@@ -228,12 +231,12 @@ impl ClientState {
         let change =
             v1::Unlink { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name), directory };
         let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
-        let place = self.tell_early(cred, mutation::Op::Unlink(change), made, &victim, bytes)?;
+        let place = self.submit_async(cred, mutation::Op::Unlink(change), made, &victim, bytes)?;
         dir.loses_entry(directory, now);
         self.cache.did(&dir);
         self.cache.did_names(parent, dir.version, Some(name), None);
         if directory {
-            order.0.kept.take(InodeNo(victim.ino));
+            order.0.idle_leases.take(InodeNo(victim.ino));
         }
         self.did_lose_name(&victim, bytes, now);
         self.follow(&victim, bytes, place);
@@ -248,7 +251,7 @@ impl ClientState {
         (new_parent, new_name): (InodeNo, &[u8]),
         no_replace: bool,
     ) -> Option<()> {
-        if !self.tells_early(cred) || !is_plain(name) || !is_plain(new_name) {
+        if !self.allows_async(cred) || !is_plain(name) || !is_plain(new_name) {
             return None;
         }
         let mut order = self.async_meta.order();
@@ -288,7 +291,7 @@ impl ClientState {
             replaced: replaced.as_ref().map_or(0, |replaced| replaced.ino),
             needs: 0,
         };
-        let place = self.tell_early(cred, mutation::Op::Rename(change), made, &moved, bytes)?;
+        let place = self.submit_async(cred, mutation::Op::Rename(change), made, &moved, bytes)?;
         if parent == new_parent {
             from.size -= u64::from(replaced.is_some());
             from.modified(now);
@@ -304,7 +307,10 @@ impl ClientState {
             self.cache.did_names(new_parent, to.version, None, Some((&new_name, &moved)));
             // Index the lease under the new directory, so that a client that reads the directory needs no callback for
             // this inode.
-            order.0.kept.add(new_parent, InodeNo(moved.ino), |ino| self.session.leases().may_write(ino));
+            order
+                .0
+                .idle_leases
+                .add(new_parent, InodeNo(moved.ino), |ino| self.session.leases().may_write(ino));
         }
         self.cache.did_beside_bytes(&moved, bytes, |attr| attr.changed(now));
         if let Some(replaced) = replaced {
@@ -316,7 +322,7 @@ impl ClientState {
 
     /// Adds a hard link asynchronously, ordered after the file's written data. None: only the master can decide the outcome.
     pub(super) fn link_async(&self, cred: &Cred, ino: InodeNo, parent: InodeNo, name: &[u8]) -> Option<Attr> {
-        if !self.tells_early(cred) || !is_plain(name) {
+        if !self.allows_async(cred) || !is_plain(name) {
             return None;
         }
         let _order = self.async_meta.order();
@@ -329,7 +335,7 @@ impl ClientState {
         let new_name = bytes::Bytes::copy_from_slice(name);
         let change = v1::Link { ino: ino.get(), new_parent: parent.get(), new_name: new_name.clone() };
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let place = self.tell_early(cred, mutation::Op::Link(change), made, &attr, bytes)?;
+        let place = self.submit_async(cred, mutation::Op::Link(change), made, &attr, bytes)?;
         dir.gains_entry(false, now);
         let gains_name = |attr: &mut Attr| {
             attr.nlink += 1;
@@ -345,7 +351,7 @@ impl ClientState {
     /// Sets the mode, owner or times of an inode without uncommitted data, asynchronously. None: only the master can
     /// decide the outcome.
     pub(super) fn set_async(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
-        if !self.tells_early(cred) {
+        if !self.allows_async(cred) {
             return None;
         }
         let _order = self.async_meta.order();
@@ -358,7 +364,7 @@ impl ClientState {
         }
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let change = v1::SetAttr { ino: attr.ino, ..set.change() };
-        self.tell_early(cred, mutation::Op::SetAttr(change), made, &attr, false)?;
+        self.submit_async(cred, mutation::Op::SetAttr(change), made, &attr, false)?;
         if set.atime.is_some() {
             self.atimes.forget(InodeNo(attr.ino));
         }
@@ -380,18 +386,18 @@ impl ClientState {
         if !small.is_some_and(|names| self.async_meta.order().lists(dir, names, leases.now())) {
             return false;
         }
-        let mut asked = None;
+        let mut last_cookie = None;
         while let Some(cookie) = self.cache.unknown_after(dir) {
-            if asked.is_some_and(|asked| asked >= cookie) {
+            if last_cookie.is_some_and(|last_cookie| last_cookie >= cookie) {
                 return false;
             }
-            asked = Some(cookie);
+            last_cookie = Some(cookie);
             let ticket = self.cache.ticket();
-            let question =
+            let query =
                 v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: false, take: false };
-            let heard = self.session.ask(&own_cred(), query::Op::ReadDir(question)).await;
-            let Ok(answer::Body::DirPage(page)) = heard.result else { return false };
-            self.cache.put_page(&ticket.at(heard.seen), dir, cookie, &page);
+            let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;
+            let Ok(answer::Body::DirPage(page)) = response.result else { return false };
+            self.cache.put_page(&ticket.at(response.seen), dir, cookie, &page);
         }
         true
     }
@@ -406,15 +412,15 @@ impl ClientState {
         let is_leased = |ino| self.session.leases().may_write(ino);
         let mut order = self.async_meta.order();
         // An earlier open may have created it (dpkg reopens what it has unpacked), or it may have moved since.
-        let home = order.0.kept.home(file.ino).or_else(|| file.home());
-        home.is_some_and(|dir| is_leased(dir) && order.0.kept.add(dir, file.ino, is_leased))
+        let home = order.0.idle_leases.home(file.ino).or_else(|| file.home());
+        home.is_some_and(|dir| is_leased(dir) && order.0.idle_leases.add(dir, file.ino, is_leased))
     }
 
     /// The masters have moved a file to another directory. A client that reads that directory should need no callback for it.
     pub(super) fn moved(&self, dir: InodeNo, ino: InodeNo) {
         let is_leased = |ino| self.session.leases().may_write(ino);
         // Even if the directory is not leased: the next close must know where the file is.
-        let added = self.async_meta.order().0.kept.add(dir, ino, is_leased);
+        let added = self.async_meta.order().0.idle_leases.add(dir, ino, is_leased);
         let stays = (added && is_leased(dir)) || self.files.is_open(ino);
         if !stays {
             self.session.write_no_more(ino, || self.data.dirty(ino).is_none());
@@ -428,11 +434,10 @@ impl ClientState {
         let Some(term) = leases.term(dir) else { return false };
         let Some(cookie) = self.async_meta.order().next_page(dir, term) else { return false };
         let ticket = self.cache.ticket();
-        let question =
-            v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: true, take: true };
-        let heard = self.session.ask(&own_cred(), query::Op::ReadDir(question)).await;
-        let Ok(answer::Body::DirPage(page)) = heard.result else { return false };
-        let ticket = ticket.at(heard.seen);
+        let query = v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: true, take: true };
+        let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;
+        let Ok(answer::Body::DirPage(page)) = response.result else { return false };
+        let ticket = ticket.at(response.seen);
         for entry in &page.entries {
             if let Some(attr) = &entry.attr {
                 self.cache.put_attr(&ticket, attr);
@@ -440,24 +445,24 @@ impl ClientState {
             }
         }
         let mut order = self.async_meta.order();
-        let alone = leases.may_write(dir);
+        let has_write_lease = leases.may_write(dir);
         // If another client reads the directory too, its entries stay shared for the rest of this lease term.
-        let next = page.entries.last().filter(|_| alone && !page.end).map(|entry| entry.cookie);
+        let next = page.entries.last().filter(|_| has_write_lease && !page.end).map(|entry| entry.cookie);
         order.took_page(dir, term, next);
-        if !alone {
+        if !has_write_lease {
             return false;
         }
         // Entries beyond the idle lease limit are shared on demand. Entries that other clients use get no write lease.
         let is_leased = |ino| leases.may_write(ino);
         let mut taken = page.entries.iter().map(|entry| InodeNo(entry.ino)).filter(|ino| is_leased(*ino));
-        taken.all(|ino| order.0.kept.add(dir, ino, is_leased));
+        taken.all(|ino| order.0.idle_leases.add(dir, ino, is_leased));
         !page.entries.is_empty()
     }
 
     /// Acquires write leases on an inode and its siblings, for a program that sets attributes of existing inodes one
     /// after another, as `chown -R` does. False: that does not help.
-    pub(super) async fn take_beside(&self, cred: &Cred, ino: InodeNo) -> bool {
-        if !self.tells_early(cred) {
+    pub(super) async fn lease_siblings(&self, cred: &Cred, ino: InodeNo) -> bool {
+        if !self.allows_async(cred) {
             return false;
         }
         let leases = self.session.leases();
@@ -471,7 +476,7 @@ impl ClientState {
         };
         if !taken {
             // Finding that out scans many names, so start counting again.
-            self.async_meta.order().0.set_asked = None;
+            self.async_meta.order().0.sync_setattr_streak = None;
         }
         taken && leases.may_write(ino)
     }
@@ -482,11 +487,11 @@ impl ClientState {
         let others = {
             let mut order = self.async_meta.order();
             order.0.taken.remove(&dir);
-            let kept = &mut order.0.kept;
+            let idle_leases = &mut order.0.idle_leases;
             let (dirs, others): (Vec<InodeNo>, Vec<InodeNo>) =
-                kept.take(dir).into_iter().partition(|ino| kept.has_in(*ino));
+                idle_leases.take(dir).into_iter().partition(|ino| idle_leases.has_in(*ino));
             // Subdirectories that contain idle leases stay write-leased. They are shared when another client reads them.
-            dirs.into_iter().all(|ino| kept.add(dir, ino, |_| true));
+            dirs.into_iter().all(|ino| idle_leases.add(dir, ino, |_| true));
             others
         };
         for ino in others {
@@ -497,8 +502,8 @@ impl ClientState {
     }
 
     /// An asynchronous operation failed after it was acknowledged: invalidates everything that it touched.
-    pub(super) async fn undo(&self, undone: &FailedOp) {
-        let FailedOp { change, made, touched, error } = undone;
+    pub(super) async fn undo(&self, failed_op: &FailedOp) {
+        let FailedOp { change, made, touched, error } = failed_op;
         tracing::error!(?change, %error, "asynchronous metadata operation failed after it was acknowledged");
         for entry in change.describe().names() {
             self.cache.forget_name(entry.parent, entry.name);
@@ -528,7 +533,7 @@ impl ClientState {
         else {
             return None;
         };
-        if !self.tells_early(cred) {
+        if !self.allows_async(cred) {
             return None;
         }
         let _order = self.async_meta.order();
@@ -538,8 +543,8 @@ impl ClientState {
         let term = self.session.leases().term(ino).filter(|_| may)?;
         let now = self.time_after(&[&attr]);
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let tell = || self.tell_early(cred, change.clone(), made, &attr, bytes);
-        let place = self.xattrs.change(&attr, term, change, tell)?;
+        let submit = || self.submit_async(cred, change.clone(), made, &attr, bytes);
+        let place = self.xattrs.change(&attr, term, change, submit)?;
         self.cache.did_beside_bytes(&attr, bytes, |attr| {
             attr.bare = false;
             attr.changed(now);
@@ -551,7 +556,7 @@ impl ClientState {
     /// Submits an operation that the client is about to acknowledge. `before`: the inode that it changes, whose version
     /// then rises by one. `after_bytes`: it waits until that inode's data is committed, and the caller must call
     /// [`ClientState::follow`]. None: the program must wait for the master.
-    fn tell_early(
+    fn submit_async(
         &self,
         cred: &Cred,
         change: mutation::Op,
@@ -560,7 +565,7 @@ impl ClientState {
         after_bytes: bool,
     ) -> Option<QueuePosition> {
         let ino = InodeNo(before.ino);
-        let promise = PendingOp {
+        let pending_op = PendingOp {
             session: crate::Master::session(&*self.session),
             ino,
             // Almost always one commit comes before.
@@ -569,8 +574,8 @@ impl ClientState {
             ctime: made.made,
             after_bytes,
         };
-        let place = self.session.change_behind(cred, change, made, promise)?;
-        self.async_meta.told.fetch_add(1, Ordering::Relaxed);
+        let place = self.session.change_behind(cred, change, made, pending_op)?;
+        self.async_meta.acknowledged.fetch_add(1, Ordering::Relaxed);
         Some(place)
     }
 
@@ -582,7 +587,7 @@ impl ClientState {
     }
 
     /// Whether this user's operations may be asynchronous at all.
-    fn tells_early(&self, cred: &Cred) -> bool {
+    fn allows_async(&self, cred: &Cred) -> bool {
         !self.config.sync_names && !self.is_squashed(cred)
     }
 

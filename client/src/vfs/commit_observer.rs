@@ -45,14 +45,14 @@ impl CommitObserver {
         // If this client holds a lease, no other client can change the inode. Requesting another lease could queue it
         // behind clients that wait for the one that it holds.
         let op = if self.session.leases().tenure(ino).is_some() {
-            let question = v1::GetAttr { ino: ino.get(), generation: 0 };
-            request::Op::Query(v1::Query { op: Some(query::Op::GetAttr(question)) })
+            let query = v1::GetAttr { ino: ino.get(), generation: 0 };
+            request::Op::Query(v1::Query { op: Some(query::Op::GetAttr(query)) })
         } else {
             let take = v1::TakeLease { ino: ino.get(), kind: LeaseKind::LeaseWrite.into() };
             request::Op::Hold(v1::Hold { op: Some(hold::Op::TakeLease(take)) })
         };
-        let heard = self.session.ask_before_commit(&own_cred(), op, ino).await;
-        let attr = match heard.result? {
+        let response = self.session.ask_before_commit(&own_cred(), op, ino).await;
+        let attr = match response.result? {
             answer::Body::Leased(v1::Leased { attr: Some(attr) })
             | answer::Body::Entry(v1::Entry { attr: Some(attr), .. }) => attr,
             other => return Err(super::unexpected(&other)),
@@ -64,7 +64,7 @@ impl CommitObserver {
             tracing::error!(%ino, was = version, is = attr.version, "{text}");
             return Err(FsError::new(ErrorCode::ErrorIo, text));
         }
-        self.cache.put_attr(&ticket.at(heard.seen), &attr);
+        self.cache.put_attr(&ticket.at(response.seen), &attr);
         self.session.leases().settle_lost(ino, version);
         Ok(())
     }
@@ -100,28 +100,28 @@ impl Master for CommitObserver {
         }
         // Under a write lease, no other client can see the commit before its answer arrives here.
         let seen_by_others = self.session.leases().kind(ino) != Some(Kind::Write);
-        let mut doubt = seen_by_others.then(|| MutationGuard::begin(&self.cache, Touched::inode(ino)));
+        let mut guard = seen_by_others.then(|| MutationGuard::begin(&self.cache, Touched::inode(ino)));
         let (ticket, session) = (self.cache.ticket(), self.session.session());
-        let heard = self.session.commit(cred, commit, last_for).await;
-        match &heard.result {
+        let response = self.session.commit(cred, commit, last_for).await;
+        match &response.result {
             Ok(answer::Body::Entry(v1::Entry { attr: Some(attr), .. })) => {
                 if prepare {
                     self.unsure().insert(ino, vec![made]);
                 } else {
                     self.unsure().remove(&ino);
                 }
-                self.cache.committed(&ticket.at(heard.seen), attr);
+                self.cache.committed(&ticket.at(response.seen), attr);
             }
-            Err(_) if !heard.answered || self.session.session() != session => {
+            Err(_) if !response.answered || self.session.session() != session => {
                 self.unsure().entry(ino).or_default().push(made);
             }
             Err(error) if error.code == ErrorCode::ErrorStale => drop(self.unsure().remove(&ino)),
             _ => {}
         }
-        if let Some(doubt) = &mut doubt {
-            doubt.answered = heard.answered;
+        if let Some(guard) = &mut guard {
+            guard.answered = response.answered;
         }
-        heard.result
+        response.result
     }
 
     fn followed(&self, ino: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
@@ -129,8 +129,8 @@ impl Master for CommitObserver {
         self.session.followed(place, committed);
     }
 
-    async fn query(&self, cred: &Cred, question: v1::query::Op) -> FsResult<answer::Body> {
-        self.session.query(cred, question).await
+    async fn query(&self, cred: &Cred, query: v1::query::Op) -> FsResult<answer::Body> {
+        self.session.query(cred, query).await
     }
 
     async fn hold(&self, cred: &Cred, hold: hold::Op) -> FsResult<answer::Body> {

@@ -30,7 +30,7 @@ const FLUSHES: usize = 3;
 const WRITE_BACK: Duration = Duration::from_millis(200);
 
 /// How long a getattr callback waits for the answer to a commit. The master sends that answer before the callback.
-const HEAR_OF: Duration = Duration::from_millis(500);
+const COMMIT_RESPONSE_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a getattr waits for buffered data that has outlived its session.
 const LOOK_WAIT: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ impl Client {
 
 /// Handles the session's events, such as lease recalls and getattr callbacks, for as long as the client lives.
 pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedReceiver<SessionEvent>) {
-    let mut believed = true;
+    let mut was_valid = true;
     // An interval keeps ticking however often events arrive.
     let mut look = tokio::time::interval(TICK);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -81,36 +81,37 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
             next = wanted.recv() => next,
             _ = look.tick() => {
                 let Some(inner) = inner.upgrade() else { return };
-                let believes = !inner.session.leases().left().is_zero();
-                if believed && !believes {
+                let is_valid = !inner.session.leases().left().is_zero();
+                if was_valid && !is_valid {
                     inner.drop_pages_of_all();
                 }
-                believed = believes;
+                was_valid = is_valid;
                 continue;
             }
         };
         let (Some(next), Some(inner)) = (next, inner.upgrade()) else { return };
         tokio::spawn(async move {
             match next {
-                SessionEvent::Leave(leaving) => inner.leave(leaving).await,
-                SessionEvent::Undo(undone) => inner.undo(&undone).await,
+                SessionEvent::Leave(recall) => inner.leave(recall).await,
+                SessionEvent::Undo(failed_op) => inner.undo(&failed_op).await,
                 SessionEvent::Store => inner.data.hurry(),
                 SessionEvent::Doubt(ino) => {
                     // Data of the inode was committed at the same moment, or this machine's clock is ahead.
                     tracing::debug!(%ino, "an inode differs from the attributes that the client reported to applications");
                     inner.cache.disown_attr(ino);
                 }
-                SessionEvent::Tell(ask) => {
-                    let ino = InodeNo(ask.ino);
+                SessionEvent::Tell(callback) => {
+                    let ino = InodeNo(callback.ino);
                     // If the commit's answer does not arrive in time, the requester sees from the version that the
                     // reply is older.
-                    let heard = inner.cache.knows(ino, ask.version);
+                    let version_cached = inner.cache.knows(ino, callback.version);
                     // Other clients see namespace operations that wait for data once the data is stored, if that does
                     // not take long.
-                    let made = async { tokio::join!(heard, inner.session.caught_up_with(ino)) };
-                    let settled = matches!(tokio::time::timeout(HEAR_OF, made).await, Ok((_, Ok(()))));
-                    let attr = inner.attr_as_kept(ino).await;
-                    inner.session.tell(v1::Told { ask: ask.ask, attr, settled });
+                    let made = async { tokio::join!(version_cached, inner.session.caught_up_with(ino)) };
+                    let settled =
+                        matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, made).await, Ok((_, Ok(()))));
+                    let attr = inner.attr_with_buffered_changes(ino).await;
+                    inner.session.tell(v1::Told { ask: callback.ask, attr, settled });
                 }
             }
         });
@@ -118,8 +119,8 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
 }
 
 impl ClientState {
-    async fn leave(&self, leaving: LeaseRecall) {
-        let (LeaseRecall { ino, held, keep, term }, leases) = (leaving, self.session.leases());
+    async fn leave(&self, recall: LeaseRecall) {
+        let (LeaseRecall { ino, held, keep, term }, leases) = (recall, self.session.leases());
         let held = leases.depart(ino).await.unwrap_or(held);
         self.share_names(ino);
         if defect::has(Defect::LateInvalidation) {
@@ -192,7 +193,7 @@ impl ClientState {
     /// Commits an inode's buffered writes. Data that cannot be committed is dropped, and the writer gets a write-back
     /// error: a later commit would overwrite another client's writes.
     async fn flush_for_good(&self, ino: InodeNo) {
-        let mut untold = WriterErrorGuard { data: &self.data, ino, error: None };
+        let mut unreported = WriterErrorGuard { data: &self.data, ino, error: None };
         let mut flushed = false;
         for _ in 0..FLUSHES {
             if flushed || self.data.dirty(ino).is_none() {
@@ -206,20 +207,20 @@ impl ClientState {
             if let Err(error) = result
                 && !durable
             {
-                untold.error.get_or_insert(error);
+                unreported.error.get_or_insert(error);
             }
         }
         // Data that arrived after a successful flush is not this call's concern.
         if !flushed && self.data.dirty(ino).is_some() && !self.data.is_durable(ino) {
-            tracing::error!(%ino, error = ?untold.error, "write-back failed during a lease recall; buffered writes are lost");
+            tracing::error!(%ino, error = ?unreported.error, "write-back failed during a lease recall; buffered writes are lost");
             self.data.discard(ino);
             let text = "buffered writes were lost during a lease recall";
-            untold.error.get_or_insert_with(|| FsError::new(ErrorCode::ErrorIo, text));
+            unreported.error.get_or_insert_with(|| FsError::new(ErrorCode::ErrorIo, text));
         }
     }
 
     /// The attributes of a leased file as this client's programs see them, including buffered changes.
-    async fn attr_as_kept(&self, ino: InodeNo) -> Option<v1::Attr> {
+    async fn attr_with_buffered_changes(&self, ino: InodeNo) -> Option<v1::Attr> {
         let leases = self.session.leases();
         let term = leases.term(ino)?;
         let attr = self.attr_now(ino).await.ok()?;
@@ -279,11 +280,11 @@ impl ClientState {
     async fn take_lease(&self, ino: InodeNo, kind: LeaseKind) -> FsResult<()> {
         let ticket = self.cache.ticket();
         let take = v1::TakeLease { ino: ino.get(), kind: kind.into() };
-        let heard = self.session.get(&own_cred(), hold::Op::TakeLease(take)).await;
-        match heard.result? {
+        let response = self.session.get(&own_cred(), hold::Op::TakeLease(take)).await;
+        match response.result? {
             answer::Body::Leased(leased) => {
                 if let Some(attr) = &leased.attr {
-                    self.cache.put_attr(&ticket.at(heard.seen), attr);
+                    self.cache.put_attr(&ticket.at(response.seen), attr);
                 }
                 Ok(())
             }
@@ -343,8 +344,8 @@ mod tests {
 
     impl Kernel for OlderKernel {
         fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()> {
-            let believed = Duration::from_secs(u64::from(ino.get() < DIRS));
-            tokio::time::sleep(believed).boxed()
+            let delay = Duration::from_secs(u64::from(ino.get() < DIRS));
+            tokio::time::sleep(delay).boxed()
         }
     }
 

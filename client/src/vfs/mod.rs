@@ -168,7 +168,7 @@ impl Client {
     /// Returns when everything written before the call is durable, as sync(2) does.
     ///
     /// # Errors
-    /// The first error of a write in the background that nobody was told of.
+    /// The first write-back error that has not been reported.
     pub async fn sync(&self) -> FsResult<()> {
         let synced = self.sync_all().await;
         synced.and(self.inner.session.tell_sync(None))
@@ -177,7 +177,7 @@ impl Client {
     /// The same before the client ends.
     ///
     /// # Errors
-    /// The first error that no program has heard of: neither with a sync of everything nor of what it is about, nor otherwise.
+    /// The first error that no program has received, whether from a sync or from another call.
     pub async fn sync_to_end(&self) -> FsResult<()> {
         let synced = self.sync_all().await;
         synced.and(self.inner.session.tell_end())

@@ -46,7 +46,7 @@ pub struct OpenFile {
     pub flags: OpenFlags,
     /// Whether a write through it has cleared privileges yet.
     pub(super) dropped: AtomicBool,
-    /// Reading through it leaves the access time alone.
+    /// Reading through it does not update the access time.
     pub(super) noatime: AtomicBool,
     pub(super) state: Arc<FileState>,
     /// Where the last reads were, for readahead.
@@ -66,7 +66,7 @@ impl OpenFile {
         })
     }
 
-    /// From now on reading through it leaves the access time alone (O_NOATIME).
+    /// From now on reading through it does not update the access time (O_NOATIME).
     pub fn leave_atime(&self) {
         self.noatime.store(true, Ordering::Relaxed);
     }
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_close_of_an_unlinked_inode_says_so() {
+    fn the_last_close_of_an_unlinked_inode_is_reported() {
         let (files, ino) = (OpenFiles::default(), InodeNo(5));
         assert!(!files.unlinked(ino) && files.is_empty());
         let first = files.opened(ino);

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removed_directories_keep_their_attributes_for_those_who_have_them() {
+    fn removed_directories_keep_their_attributes_while_referenced() {
         let (remains, root) = (RemovedInodes::default(), Cred::default());
         let now = Timestamp { seconds: 9, nanos: 0 };
         let dir = Attr { ino: 7, kind: Kind::Dir.into(), mode: 0o755, ..Attr::default() };

@@ -21,7 +21,7 @@ const AHEAD_MAX: usize = 64;
 /// A prefetched directory that is not listed within this time is assumed never to be.
 const FORGOTTEN: Duration = Duration::from_secs(10);
 /// How many siblings of a listed directory are prefetched.
-const BESIDE: usize = 4;
+const SIBLINGS: usize = 4;
 
 /// A directory that was listed.
 struct Level {
@@ -62,8 +62,8 @@ impl Statahead {
 
     /// A program lists a directory from its start: waits for the prefetch, which has its own time-out. False: there was none.
     pub async fn arrives(&self, dir: InodeNo) -> bool {
-        let asked = self.lock().ahead.remove(&dir);
-        let Some((_, mut coming)) = asked else { return false };
+        let prefetched = self.lock().ahead.remove(&dir);
+        let Some((_, mut coming)) = prefetched else { return false };
         // An error says that the sender is gone, and nothing else is ever sent.
         let _ = coming.changed().await;
         true
@@ -96,7 +96,7 @@ impl Steps {
                 next.extend(&within);
             }
             if level.listed > 1 {
-                next.extend(level.rest.iter().rev().take(BESIDE));
+                next.extend(level.rest.iter().rev().take(SIBLINGS));
             }
         }
         if let Some(above) = above.and_then(|above| self.levels.get_mut(&above)) {
@@ -109,12 +109,12 @@ impl Steps {
         }
         next.retain(|dir| !self.ahead.contains_key(dir));
         next.truncate(AHEAD_MAX.saturating_sub(self.ahead.len()));
-        let ask = |dir| {
+        let prefetch = |dir| {
             let (coming, comes) = watch::channel(());
             self.ahead.insert(dir, (now, comes));
             (dir, coming)
         };
-        next.into_iter().map(ask).collect()
+        next.into_iter().map(prefetch).collect()
     }
 }
 
@@ -130,23 +130,25 @@ mod tests {
     }
 
     struct Reader {
-        walk: Statahead,
+        statahead: Statahead,
         listed: usize,
         waited: usize,
-        asked: usize,
+        prefetched: usize,
     }
 
     impl Reader {
         fn new() -> Self {
-            Self { walk: Statahead::default(), listed: 0, waited: 0, asked: 0 }
+            Self { statahead: Statahead::default(), listed: 0, waited: 0, prefetched: 0 }
         }
 
         fn list(&mut self, dir: u64, width: u64, depth: u32, now: u64) {
             self.listed += 1;
-            self.waited += usize::from(!self.walk.arrives(InodeNo(dir)).now_or_never().expect("it is here"));
+            self.waited +=
+                usize::from(!self.statahead.arrives(InodeNo(dir)).now_or_never().expect("it is here"));
             let found = within(dir, width, depth);
             let now = Duration::from_secs(now);
-            self.asked += self.walk.lock().listed(InodeNo(dir), InodeNo(dir / 10), found, now).len();
+            self.prefetched +=
+                self.statahead.lock().listed(InodeNo(dir), InodeNo(dir / 10), found, now).len();
         }
 
         fn walk(&mut self, dir: u64, width: u64, depth: u32) {
@@ -158,36 +160,40 @@ mod tests {
     }
 
     #[test]
-    fn who_walks_through_a_tree_waits_for_few_directories() {
+    fn a_tree_traversal_waits_for_few_directories() {
         let mut reader = Reader::new();
         reader.walk(1, 6, 4);
         assert_eq!(reader.listed, 1 + 6 + 36 + 216 + 1296);
         assert!(reader.waited < 12, "{}", reader.waited);
-        assert!(reader.asked <= reader.listed);
+        assert!(reader.prefetched <= reader.listed);
     }
 
     #[test]
-    fn who_looks_into_each_directory_but_not_below_is_not_brought_what_lies_there() {
+    fn a_shallow_traversal_does_not_prefetch_deeper_directories() {
         let mut reader = Reader::new();
         reader.list(1, 9, 4, 0);
         for dir in within(1, 9, 4) {
             reader.list(dir.get(), 9, 4, 0);
         }
-        assert_eq!((reader.waited, reader.asked), (3, 7), "the first two, and then all that follow ahead");
+        assert_eq!(
+            (reader.waited, reader.prefetched),
+            (3, 7),
+            "the first two, and then all that follow ahead"
+        );
     }
 
     #[test]
-    fn what_is_asked_for_in_vain_is_little_and_forgotten() {
+    fn unused_prefetches_are_few_and_are_dropped() {
         let mut reader = Reader::new();
         let mut two_of = |dir: u64, now| {
             for dir in [dir, dir * 10 + 1, dir * 10 + 2] {
                 reader.list(dir, 9, 6, now);
             }
-            reader.asked
+            reader.prefetched
         };
-        assert_eq!(two_of(100, 0), BESIDE);
-        let asked = (101..200).map(|dir| two_of(dir, 1)).last();
-        assert_eq!(asked, Some(AHEAD_MAX), "nothing of it was listed");
-        assert_eq!(two_of(200, 60), AHEAD_MAX + BESIDE);
+        assert_eq!(two_of(100, 0), SIBLINGS);
+        let prefetched = (101..200).map(|dir| two_of(dir, 1)).last();
+        assert_eq!(prefetched, Some(AHEAD_MAX), "nothing of it was listed");
+        assert_eq!(two_of(200, 60), AHEAD_MAX + SIBLINGS);
     }
 }

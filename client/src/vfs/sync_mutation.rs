@@ -34,13 +34,13 @@ impl ClientState {
             let _order = self.async_meta.order();
             MutationGuard::begin(&self.cache, touched)
         };
-        let doubt = || self.doubt_in_kernel(inos);
-        let heard = self.session.change_within(cred, change, UNANSWERED, doubt).await;
-        underway.answered = heard.answered;
-        (Made { _underway: underway, ticket: ticket.at(heard.seen) }, heard.result)
+        let invalidate = || self.invalidate_in_kernel(inos);
+        let response = self.session.change_within(cred, change, UNANSWERED, invalidate).await;
+        underway.answered = response.answered;
+        (Made { _underway: underway, ticket: ticket.at(response.seen) }, response.result)
     }
 
-    fn doubt_in_kernel(&self, inos: Vec<InodeNo>) {
+    fn invalidate_in_kernel(&self, inos: Vec<InodeNo>) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
         // The invalidation may wait for the kernel request that caused this mutation.
         tokio::spawn(async move {

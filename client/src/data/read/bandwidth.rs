@@ -41,7 +41,7 @@ impl Bandwidth {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn ask(&self, bytes: u64) -> UnderWay<'_> {
+    pub(crate) fn begin_request(&self, bytes: u64) -> UnderWay<'_> {
         let mut inner = self.lock();
         inner.under_way += bytes;
         UnderWay { pace: self, bytes, all: inner.under_way }
@@ -101,7 +101,7 @@ mod tests {
     fn a_slow_link_is_given_time_and_less_to_do() {
         let pace = Bandwidth::default();
         assert_eq!(pace.ahead(), u64::MAX, "nothing speaks against it yet");
-        let (first, second) = (pace.ask(BLOCK), pace.ask(BLOCK));
+        let (first, second) = (pace.begin_request(BLOCK), pace.begin_request(BLOCK));
         first.came(1 << 20, SECOND);
         second.came(1 << 20, 2 * SECOND);
         assert_eq!(pace.ahead(), 0, "two blocks are under way, and one comes in a second");
@@ -114,13 +114,13 @@ mod tests {
     #[test]
     fn one_slow_daemon_is_not_a_slow_link() {
         let pace = Bandwidth::default();
-        pace.ask(BLOCK).came(1 << 20, SECOND / 100);
-        pace.ask(BLOCK).came(1 << 20, 10 * SECOND);
+        pace.begin_request(BLOCK).came(1 << 20, SECOND / 100);
+        pace.begin_request(BLOCK).came(1 << 20, 10 * SECOND);
         assert!(pace.patience(1 << 20) < SECOND / 10);
-        pace.ask(BLOCK).came(1 << 20, SECOND / 100);
+        pace.begin_request(BLOCK).came(1 << 20, SECOND / 100);
         assert_eq!(pace.ahead(), 101 * BLOCK);
         // A distant daemon does not lower the estimate either.
-        pace.ask(4096).came(4096, SECOND);
+        pace.begin_request(4096).came(4096, SECOND);
         assert_eq!(pace.ahead(), 101 * BLOCK);
     }
 
@@ -128,9 +128,9 @@ mod tests {
     fn short_answers_show_that_a_link_is_quick() {
         const SHORT: usize = 64 << 10;
         let pace = Bandwidth::default();
-        let _others = pace.ask(4 * BLOCK);
+        let _others = pace.begin_request(4 * BLOCK);
         for _ in 0..2 {
-            pace.ask(SHORT as u64).came(SHORT, SECOND / 1000);
+            pace.begin_request(SHORT as u64).came(SHORT, SECOND / 1000);
             assert!(pace.patience(SHORT) < SECOND / 4, "{:?}", pace.patience(SHORT));
             for _ in 0..10 {
                 pace.missed();
@@ -141,13 +141,13 @@ mod tests {
     #[test]
     fn silence_is_never_waited_for_without_end() {
         let pace = Bandwidth::default();
-        let _asked = pace.ask(64 * BLOCK);
+        let _request = pace.begin_request(64 * BLOCK);
         for _ in 0..100 {
             pace.missed();
         }
         assert_eq!(pace.patience(1 << 20), PATIENCE_MAX);
         // The first fast response restores the estimate.
-        pace.ask(BLOCK).came(1 << 20, SECOND / 10);
+        pace.begin_request(BLOCK).came(1 << 20, SECOND / 10);
         assert!(pace.patience(1 << 20) < SECOND);
     }
 }

@@ -74,7 +74,7 @@ impl ChunkLocations {
         if !fresh && let Some(access) = self.cached(chunk) {
             return Ok(access);
         }
-        let mut chunks = self.ask(place.ino, &[place]).await?;
+        let mut chunks = self.fetch_locations(place.ino, &[place]).await?;
         match chunks.pop() {
             Some(access) if access.chunk == chunk.get() => Ok(Arc::new(access)),
             _ => {
@@ -94,18 +94,18 @@ impl ChunkLocations {
         unknown.sort_unstable_by_key(|place| place.chunk);
         unknown.dedup_by_key(|place| place.chunk);
         for places in unknown.chunks(GET_CHUNKS_MAX) {
-            self.ask(ino, places).await?;
+            self.fetch_locations(ino, places).await?;
         }
         Ok(())
     }
 
-    async fn ask(&self, ino: InodeNo, places: &[ChunkRef]) -> FsResult<Vec<ChunkAccess>> {
-        let question = query::Op::GetChunks(GetChunks {
+    async fn fetch_locations(&self, ino: InodeNo, places: &[ChunkRef]) -> FsResult<Vec<ChunkAccess>> {
+        let query = query::Op::GetChunks(GetChunks {
             chunks: places.iter().map(|place| place.chunk.get()).collect(),
             ino: ino.get(),
             offsets: places.iter().map(|place| place.offset).collect(),
         });
-        match self.master.query(&Cred::default(), question).await? {
+        match self.master.query(&Cred::default(), query).await? {
             Body::Chunks(answer) => {
                 self.learn(&answer.chunks);
                 Ok(answer.chunks)

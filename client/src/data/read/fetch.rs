@@ -47,15 +47,15 @@ impl Fetcher {
     }
 
     /// How many reads were sent to daemons.
-    pub(crate) fn asked(&self) -> u64 {
+    pub(crate) fn read_count(&self) -> u64 {
         self.next_id.load(Ordering::Relaxed) - 1
     }
 
     /// As [`Fetcher::fetch`], but only if the data is in this machine's page cache.
     pub(crate) fn at_once(&self, chunk: ChunkId, from: u64, len: usize) -> Option<Run> {
-        let here = self.peers.here.as_ref()?;
+        let short_circuit = self.peers.short_circuit.as_ref()?;
         let (_, files) = self.peers.nearest(chunk, &self.accesses.cached(chunk)?.replicas)?;
-        here.read_at_once(&files, chunk, from, len)
+        short_circuit.read_at_once(&files, chunk, from, len)
     }
 
     /// As [`Fetcher::fetch`], but tries each known replica only once.
@@ -107,24 +107,24 @@ impl Fetcher {
     /// Tries a short-circuit read, then falls back to the replicas.
     async fn get(&self, access: &ChunkAccess, from: u64, len: usize) -> FsResult<Run> {
         let chunk = ChunkId(access.chunk);
-        let near = self.peers.here.as_ref().zip(self.peers.nearest(chunk, &access.replicas));
-        let Some((here, (peer, files))) = near else {
-            return self.ask_replicas(access, from, len, None).await;
+        let near = self.peers.short_circuit.as_ref().zip(self.peers.nearest(chunk, &access.replicas));
+        let Some((short_circuit, (peer, files))) = near else {
+            return self.read_replicas(access, from, len, None).await;
         };
-        let mut read = pin!(here.read(files, chunk, from, len));
+        let mut read = pin!(short_circuit.read(files, chunk, from, len));
         match tokio::time::timeout(PATIENCE, &mut read).await {
             Ok(Ok(Some(run))) => Ok(run),
-            Ok(Ok(None)) => self.ask_replicas(access, from, len, None).await,
+            Ok(Ok(None)) => self.read_replicas(access, from, len, None).await,
             Ok(Err(error)) => {
                 tracing::warn!(%chunk, address = peer.address(), %error, "a short-circuit read failed");
                 peer.set_files(Locality::Unknown);
                 // Ask that daemon first: it hits the same error and has the replica repaired.
-                self.ask_replicas(access, from, len, Some(peer)).await
+                self.read_replicas(access, from, len, Some(peer)).await
             }
             Err(_) => tokio::select! {
                 biased;
                 Ok(Some(run)) = &mut read => Ok(run),
-                answer = self.ask_replicas(access, from, len, None) => answer,
+                answer = self.read_replicas(access, from, len, None) => answer,
             },
         }
     }
@@ -132,7 +132,7 @@ impl Fetcher {
     /// Tries the replicas in turn, and hedges to the next one when one is slow. Returns the most informative error:
     /// unreachable (may recover), then corrupt, then missing. For more than one byte, corrupt ranks first: that replica
     /// may still have the bytes needed, so the caller retries it with a smaller range before waiting for the others.
-    async fn ask_replicas(
+    async fn read_replicas(
         &self,
         access: &ChunkAccess,
         from: u64,
@@ -146,21 +146,21 @@ impl Fetcher {
             order.insert(0, first);
         }
         let mut waiting = order.into_iter();
-        let mut asked = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut hedge_after = Duration::ZERO;
         let mut worst: Option<FsError> = None;
         loop {
-            if asked.is_empty() || hedge_after.is_zero() {
+            if in_flight.is_empty() || hedge_after.is_zero() {
                 match waiting.next() {
                     Some(peer) => {
                         hedge_after = peer.hedge_after().max(self.peers.pace.patience(len));
-                        asked.push(self.ask_one(peer, access, from, len));
+                        in_flight.push(self.read_replica(peer, access, from, len));
                     }
-                    None if asked.is_empty() => break,
+                    None if in_flight.is_empty() => break,
                     None => hedge_after = ATTEMPT,
                 }
             }
-            match tokio::time::timeout(hedge_after, asked.next()).await {
+            match tokio::time::timeout(hedge_after, in_flight.next()).await {
                 Ok(Some(Ok(run))) => return Ok(run),
                 Ok(Some(Err(error))) => {
                     let rank = |error: &FsError| match error.code {
@@ -183,7 +183,13 @@ impl Fetcher {
         }))
     }
 
-    async fn ask_one(&self, peer: Arc<Peer>, access: &ChunkAccess, from: u64, len: usize) -> FsResult<Run> {
+    async fn read_replica(
+        &self,
+        peer: Arc<Peer>,
+        access: &ChunkAccess,
+        from: u64,
+        len: usize,
+    ) -> FsResult<Run> {
         let chunk = ChunkId(access.chunk);
         let request = ReadRequest {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
@@ -195,7 +201,7 @@ impl Fetcher {
             files: false,
         };
         let patience = ATTEMPT + self.peers.pace.patience(len);
-        let reply = match tokio::time::timeout(patience, self.peers.ask(&peer, request)).await {
+        let reply = match tokio::time::timeout(patience, self.peers.send_read(&peer, request)).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => {
                 self.peers.blame(&peer);

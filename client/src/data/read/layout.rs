@@ -202,11 +202,11 @@ impl Layouts {
     }
 
     /// Caches a response for `[from, to)`, unless the layout has changed since the query or there is no lease.
-    pub fn learn(&self, ino: InodeNo, layout: &Layout, from: u64, to: u64, asked: LayoutTicket) {
+    pub fn learn(&self, ino: InodeNo, layout: &Layout, from: u64, to: u64, ticket: LayoutTicket) {
         // Read the term first: if the lease begins later, the change that makes this query stale is already recorded.
         let term = self.leases.as_ref().and_then(|leases| leases.term(ino));
         let mut inner = self.lock();
-        if to <= from || *inner.last_change(ino) > asked.0 || !self.is_current(ino, term) {
+        if to <= from || *inner.last_change(ino) > ticket.0 || !self.is_current(ino, term) {
             return;
         }
         let version = version_of(layout);
@@ -283,9 +283,9 @@ fn version_of(layout: &Layout) -> u64 {
 
 /// The offset up to which the response to a query for `[from, to)` is complete.
 #[must_use]
-pub fn complete_to(layout: &Layout, from: u64, to: u64, asked_for: u32) -> u64 {
+pub fn complete_to(layout: &Layout, from: u64, to: u64, requested: u32) -> u64 {
     // Fewer slices than requested means that there are no more, whatever the response says.
-    if layout.complete_to <= from && layout.slices.len() < asked_for as usize {
+    if layout.complete_to <= from && layout.slices.len() < requested as usize {
         return to;
     }
     layout.complete_to.min(to)
@@ -312,12 +312,12 @@ mod tests {
     }
 
     #[test]
-    fn holes_lie_between_slices_and_an_overtaken_answer_is_not_kept() {
+    fn holes_lie_between_slices_and_a_stale_response_is_not_cached() {
         let (layouts, leases) = layouts();
         let layout = Layout { slices: vec![slice(10, 1, 0, 10), slice(30, 2, 5, 10)], ..Layout::default() };
-        let asked = layouts.asking();
+        let ticket = layouts.asking();
         layouts.committed(INO, &[], None);
-        layouts.learn(INO, &layout, 0, 100, asked);
+        layouts.learn(INO, &layout, 0, 100, ticket);
         assert_eq!(layouts.get(INO, 0, 100, 0), None);
         layouts.learn(INO, &layout, 0, 100, layouts.asking());
         let seen: Vec<_> = layouts
@@ -333,14 +333,14 @@ mod tests {
         assert_eq!(layouts.get(INO, 0, 101, 0), None);
         // A later version may be longer, and this layout would show a hole there.
         assert_eq!(layouts.get(INO, 0, 100, 1), None);
-        let asked = layouts.asking();
+        let ticket = layouts.asking();
         assert!(leases.recalled(INO, 1, None).is_ok());
         assert_eq!(layouts.get(INO, 0, 100, 0), None);
         layouts.learn(INO, &layout, 0, 100, layouts.asking());
         layouts.forget(INO);
         assert_eq!(leases.left_behind(INO, leases.tenure(INO), None, || true), Ok(Some(1)));
         leases.granted(INO, Kind::Read, 2, SEEN);
-        layouts.learn(INO, &layout, 0, 100, asked);
+        layouts.learn(INO, &layout, 0, 100, ticket);
         assert_eq!(layouts.get(INO, 0, 100, 0), None, "asked for under another lease");
         layouts.learn(INO, &layout, 0, 100, layouts.asking());
         assert!(layouts.get(INO, 0, 100, 0).is_some());
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn one_read_takes_in_more_pieces_than_are_kept() {
+    fn one_read_spans_more_slices_than_are_cached() {
         let (layouts, page) = (Layouts::new(None), u64::from(LAYOUT_SLICES_MAX));
         for first in (0..=SLICES_EACH as u64).step_by(LAYOUT_SLICES_MAX as usize) {
             let slices = (first..first + page).map(|at| slice(at * 16, 1, at * 8, 8)).collect();

@@ -13,7 +13,7 @@ const REMEMBERED: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 
 /// Which layouts of a block were queried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum BlockState {
     /// The layout of one file.
     One,
     /// The layouts of all its files.
@@ -21,7 +21,7 @@ enum Asked {
 }
 
 /// The blocks whose files were opened recently.
-pub(crate) struct LayoutPrefetch(Mutex<lru::LruCache<u64, Asked>>);
+pub(crate) struct LayoutPrefetch(Mutex<lru::LruCache<u64, BlockState>>);
 
 impl Default for LayoutPrefetch {
     fn default() -> Self {
@@ -32,19 +32,19 @@ impl Default for LayoutPrefetch {
 impl LayoutPrefetch {
     /// Call this before querying a file's layout. True: query the whole block.
     pub(crate) fn goes_on(&self, ino: InodeNo) -> bool {
-        let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let block = ino.get() / INODES_BESIDE;
-        let beside = [block.checked_sub(1), Some(block + 1)];
-        let all = |block: &u64| asked.peek(block) == Some(&Asked::All);
-        let reads_on = beside.iter().flatten().any(all);
-        let (goes_on, now) = match asked.get(&block) {
+        let adjacent = [block.checked_sub(1), Some(block + 1)];
+        let all = |block: &u64| blocks.peek(block) == Some(&BlockState::All);
+        let reads_on = adjacent.iter().flatten().any(all);
+        let (goes_on, now) = match blocks.get(&block) {
             // The block was prefetched, but that did not help: the file has changed since, or another client writes it.
-            Some(Asked::All) => (false, Asked::All),
-            Some(Asked::One) => (true, Asked::All),
-            None if reads_on => (true, Asked::All),
-            None => (false, Asked::One),
+            Some(BlockState::All) => (false, BlockState::All),
+            Some(BlockState::One) => (true, BlockState::All),
+            None if reads_on => (true, BlockState::All),
+            None => (false, BlockState::One),
         };
-        asked.put(block, now);
+        blocks.put(block, now);
         goes_on
     }
 }
@@ -53,27 +53,39 @@ impl LayoutPrefetch {
 mod tests {
     use super::*;
 
-    fn asks(rows: &LayoutPrefetch, inos: &[u64]) -> Vec<bool> {
-        inos.iter().map(|ino| rows.goes_on(InodeNo(*ino))).collect()
+    fn prefetches(layout_prefetch: &LayoutPrefetch, inos: &[u64]) -> Vec<bool> {
+        inos.iter().map(|ino| layout_prefetch.goes_on(InodeNo(*ino))).collect()
     }
 
     #[test]
-    fn who_opens_one_file_after_the_other_asks_once_for_a_block() {
-        let rows = LayoutPrefetch::default();
+    fn sequential_opens_prefetch_once_for_each_block() {
+        let layout_prefetch = LayoutPrefetch::default();
         let block = 10 * INODES_BESIDE;
-        assert_eq!(asks(&rows, &[block, block + 5]), [false, true], "one alone is one alone");
-        assert_eq!(asks(&rows, &[block + 7]), [false], "it was told");
-        assert_eq!(asks(&rows, &[block + INODES_BESIDE, block - 1]), [true, true], "on both sides");
-        assert_eq!(asks(&rows, &[block + 3 * INODES_BESIDE]), [false], "far from all of them");
+        assert_eq!(
+            prefetches(&layout_prefetch, &[block, block + 5]),
+            [false, true],
+            "one alone is one alone"
+        );
+        assert_eq!(prefetches(&layout_prefetch, &[block + 7]), [false], "it was told");
+        assert_eq!(
+            prefetches(&layout_prefetch, &[block + INODES_BESIDE, block - 1]),
+            [true, true],
+            "on both sides"
+        );
+        assert_eq!(
+            prefetches(&layout_prefetch, &[block + 3 * INODES_BESIDE]),
+            [false],
+            "far from all of them"
+        );
     }
 
     #[test]
-    fn who_opens_at_random_is_told_of_what_he_opens() {
-        let rows = LayoutPrefetch::default();
+    fn random_opens_fetch_only_their_own_layouts() {
+        let layout_prefetch = LayoutPrefetch::default();
         let mut at: u64 = 12345;
         let whole = (0..1000).filter(|_| {
             at = at.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            rows.goes_on(InodeNo((at >> 40) + 1))
+            layout_prefetch.goes_on(InodeNo((at >> 40) + 1))
         });
         assert!(whole.count() < 20);
     }

@@ -71,9 +71,9 @@ pub(crate) struct Reader {
     blocks: Arc<BlockCache>,
     accesses: Arc<ChunkLocations>,
     fetcher: Arc<Fetcher>,
-    flights: Arc<SingleFlight>,
-    neighbours: SmallFileReadahead,
-    rows: LayoutPrefetch,
+    single_flight: Arc<SingleFlight>,
+    small_files: SmallFileReadahead,
+    layout_prefetch: LayoutPrefetch,
     handle: Handle,
     /// Readahead limit for one open file, in bytes.
     ahead: u64,
@@ -136,9 +136,9 @@ impl Reader {
             layouts: Layouts::new(Some(leases)),
             blocks: Arc::new(blocks),
             fetcher: Arc::new(Fetcher::new(peers, Arc::clone(&accesses), config.operation_timeout)),
-            flights: Arc::new(SingleFlight::default()),
-            neighbours: SmallFileReadahead::default(),
-            rows: LayoutPrefetch::default(),
+            single_flight: Arc::new(SingleFlight::default()),
+            small_files: SmallFileReadahead::default(),
+            layout_prefetch: LayoutPrefetch::default(),
             ahead,
             master,
             accesses,
@@ -151,11 +151,16 @@ impl Reader {
     }
 
     pub(crate) fn reads_here(&self) -> ShortCircuitReads {
-        self.fetcher.peers().here.as_ref().map(short_circuit::ShortCircuit::reads).unwrap_or_default()
+        self.fetcher
+            .peers()
+            .short_circuit
+            .as_ref()
+            .map(short_circuit::ShortCircuit::reads)
+            .unwrap_or_default()
     }
 
     pub(crate) fn reads_asked(&self) -> u64 {
-        self.fetcher.asked()
+        self.fetcher.read_count()
     }
 
     pub(crate) fn keep(&self, chunk: ChunkId, offset: u64, bytes: Bytes) {
@@ -175,7 +180,7 @@ impl Reader {
     }
 
     pub(crate) fn reads_on(&self, ino: InodeNo) -> bool {
-        self.rows.goes_on(ino)
+        self.layout_prefetch.goes_on(ino)
     }
 
     /// Call this before sending a request whose response includes a layout.
@@ -184,9 +189,9 @@ impl Reader {
     }
 
     /// Caches a layout that starts at offset 0.
-    pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, asked: LayoutTicket) {
+    pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, ticket: LayoutTicket) {
         self.accesses.learn(&layout.chunks);
-        self.layouts.learn(ino, layout, 0, layout.complete_to, asked);
+        self.layouts.learn(ino, layout, 0, layout.complete_to, ticket);
     }
 
     /// The segments of `[from, to)` and their end, which is below `to` only with [`ANY_VERSION`]. `whole`: the read is
@@ -211,8 +216,8 @@ impl Reader {
             && !self.scattered.fetch_add(1, Ordering::Relaxed).is_multiple_of(SCATTERED);
         let mut most = if few { SLICES_FEW } else { LAYOUT_SLICES_MAX };
         for _ in 0..LAYOUT_ANSWERS_MAX {
-            let asked = self.layouts.asking();
-            let (layout, complete) = self.ask_layout(ino, at, most).await?;
+            let ticket = self.layouts.asking();
+            let (layout, complete) = self.fetch_layout(ino, at, most).await?;
             if version != ANY_VERSION && layout.attr.is_some_and(|attr| attr.version != version) {
                 return Err(FsError::new(ErrorCode::ErrorConflict, "another client has changed the file"));
             }
@@ -222,7 +227,7 @@ impl Reader {
             }
             self.accesses.learn(&layout.chunks);
             if !few {
-                self.layouts.learn(ino, &layout, at, complete, asked);
+                self.layouts.learn(ino, &layout, at, complete, ticket);
             }
             // This read began before any concurrent change, so it can use the response even if the cache rejects it.
             private.learn(ino, &layout, at, complete, private.asking());
@@ -241,14 +246,14 @@ impl Reader {
         Err(FsError::new(ErrorCode::ErrorIo, format!("the master's layout of inode {ino} does not end")))
     }
 
-    async fn ask_layout(&self, ino: InodeNo, from: u64, max_slices: u32) -> FsResult<(Layout, u64)> {
-        let question = query::Op::GetSlices(GetSlices {
+    async fn fetch_layout(&self, ino: InodeNo, from: u64, max_slices: u32) -> FsResult<(Layout, u64)> {
+        let query = query::Op::GetSlices(GetSlices {
             ino: ino.get(),
             offset: from,
             length: FILE_SIZE_MAX - from,
             max_slices,
         });
-        match self.master.query(&Cred::default(), question).await? {
+        match self.master.query(&Cred::default(), query).await? {
             Body::Layout(layout) => {
                 let complete = layout::complete_to(&layout, from, FILE_SIZE_MAX, max_slices);
                 Ok((layout, complete))
@@ -313,16 +318,16 @@ impl Reader {
         };
         if let Some(part) = single {
             // Zero copy: the result is a slice of the network buffer.
-            let here = self.cached(&part).or_else(|| if whole { None } else { self.at_once(&part) });
-            let ticket = here.map_or_else(|| self.send_for(&part), Ticket::Here);
+            let local = self.cached(&part).or_else(|| if whole { None } else { self.at_once(&part) });
+            let ticket = local.map_or_else(|| self.send_for(&part), Ticket::Local);
             self.read_ahead(ino, ahead);
             return self.finish(&part, ticket).await;
         }
-        self.gather(ino, &segments, offset..end, whole, ahead).await
+        self.assemble(ino, &segments, offset..end, whole, ahead).await
     }
 
     /// Assembles a read from several parts.
-    async fn gather(
+    async fn assemble(
         &self,
         ino: InodeNo,
         segments: &[Segment],
@@ -378,7 +383,7 @@ impl Reader {
 
     /// Looks a part up in the block cache. On a miss, joins or starts a fetch.
     fn begin(&self, part: &Part) -> Ticket {
-        self.cached(part).map_or_else(|| self.send_for(part), Ticket::Here)
+        self.cached(part).map_or_else(|| self.send_for(part), Ticket::Local)
     }
 
     /// Starts a fetch for a part, or joins one in flight.
@@ -387,15 +392,15 @@ impl Reader {
         let covers = (part.from, part.len);
         // Neighbouring data is useful only if the cache can hold it.
         let length = self.accesses.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
-        if let Some(Wide { now, next }) = self.neighbours.wide(place.chunk, from, len, length) {
+        if let Some(Wide { now, next }) = self.small_files.wide(place.chunk, from, len, length) {
             let ticket = self.fetch_wide(place, covers, now);
-            if let Some(next) = next.filter(|_| !self.flights.is_full()) {
+            if let Some(next) = next.filter(|_| !self.single_flight.is_full()) {
                 drop(self.fetch_wide(place, (next.start, 1), next));
             }
             return ticket;
         }
         let (fetcher, blocks) = (Arc::clone(&self.fetcher), Arc::clone(&self.blocks));
-        self.flights.join(&self.handle, place.chunk, covers, (from, len), move || async move {
+        self.single_flight.join(&self.handle, place.chunk, covers, (from, len), move || async move {
             let run = fetcher.fetch(place, from, len).await?;
             blocks.put(place.chunk, &run);
             Ok(run)
@@ -406,7 +411,7 @@ impl Reader {
     fn fetch_wide(&self, place: ChunkRef, covers: (u64, usize), range: Range<u64>) -> Ticket {
         let (fetcher, blocks) = (Arc::clone(&self.fetcher), Arc::clone(&self.blocks));
         let (from, len) = (range.start, short(range.end - range.start));
-        self.flights.join(&self.handle, place.chunk, covers, (from, len), move || async move {
+        self.single_flight.join(&self.handle, place.chunk, covers, (from, len), move || async move {
             match fetcher.try_fetch(place, from, len).await {
                 Ok(run) => {
                     blocks.put(place.chunk, &run);
@@ -422,7 +427,7 @@ impl Reader {
 
     async fn finish(&self, part: &Part, ticket: Ticket) -> FsResult<Bytes> {
         let flight = match ticket {
-            Ticket::Here(bytes) => return Ok(bytes),
+            Ticket::Local(bytes) => return Ok(bytes),
             Ticket::Flight(flight) => flight,
         };
         match self.land(part, flight).await {
@@ -480,7 +485,7 @@ impl Reader {
         for segment in segments {
             let Some(slice) = segment.slice else { continue };
             for part in parts(ino, &slice, segment.offset..segment.offset + segment.length, true) {
-                if self.flights.is_full() {
+                if self.single_flight.is_full() {
                     return;
                 }
                 drop(self.begin(&part));

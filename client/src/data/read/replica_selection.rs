@@ -141,7 +141,7 @@ pub(crate) struct Peers {
     /// Corrupt or missing replicas, and until when they are avoided.
     damaged: Mutex<lru::LruCache<(ChunkId, String), Duration>>,
     /// The short-circuit reader. None: short-circuit reads are disabled.
-    pub(crate) here: Option<ShortCircuit>,
+    pub(crate) short_circuit: Option<ShortCircuit>,
     /// The host that this client runs on; empty: unknown.
     host: Mutex<String>,
     /// The bandwidth of this client's link, which all daemons share.
@@ -149,15 +149,15 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(env: Env, handle: Handle, reads_here: bool) -> Self {
-        let here = reads_here.then(|| ShortCircuit::new(env.clone()));
+    pub(crate) fn new(env: Env, handle: Handle, local_reads: bool) -> Self {
+        let short_circuit = local_reads.then(|| ShortCircuit::new(env.clone()));
         let damaged = lru::LruCache::new(std::num::NonZeroUsize::MIN.saturating_add(DAMAGED_MAX - 1));
         Self {
             env,
             handle,
             peers: Mutex::new(HashMap::new()),
             damaged: Mutex::new(damaged),
-            here,
+            short_circuit,
             host: Mutex::new(String::new()),
             pace: Bandwidth::default(),
         }
@@ -188,14 +188,14 @@ impl Peers {
     /// the page cache holds its data only once.
     pub(crate) fn nearest(&self, chunk: ChunkId, replicas: &[Replica]) -> Option<(Arc<Peer>, Arc<Files>)> {
         let sound = self.rated(chunk, replicas).into_iter().filter(|(rating, _)| !rating.bad && !rating.late);
-        let mut here: Vec<_> = sound
+        let mut local: Vec<_> = sound
             .filter_map(|(_, peer)| match peer.files() {
-                Locality::Here(files) => Some((peer, files)),
+                Locality::Local(files) => Some((peer, files)),
                 Locality::Unknown | Locality::Elsewhere => None,
             })
             .collect();
-        let at = chunk.get().checked_rem(here.len() as u64)?;
-        Some(here.swap_remove(usize::try_from(at).ok()?))
+        let at = chunk.get().checked_rem(local.len() as u64)?;
+        Some(local.swap_remove(usize::try_from(at).ok()?))
     }
 
     fn rated(&self, chunk: ChunkId, replicas: &[Replica]) -> Vec<(Rating, Arc<Peer>)> {
@@ -215,16 +215,16 @@ impl Peers {
     }
 
     /// Sends a read to one daemon.
-    pub(crate) async fn ask(&self, peer: &Peer, request: ReadRequest) -> FsResult<ReadReply> {
+    pub(crate) async fn send_read(&self, peer: &Peer, request: ReadRequest) -> FsResult<ReadReply> {
         let began = self.env.clock.boot();
         peer.outstanding.fetch_add(1, Ordering::Relaxed);
         let _counted = Outstanding(&peer.outstanding);
-        let under_way = self.pace.ask(u64::from(request.length));
+        let under_way = self.pace.begin_request(u64::from(request.length));
         let link = peer.link(&self.env, &self.handle);
-        let files = self.here.is_some() && matches!(peer.files(), Locality::Unknown);
-        let mut reply = link.ask(ReadRequest { files, ..request }).await?;
-        if let (Some(here), Some(told)) = (&self.here, reply.files.take()) {
-            peer.set_files(here.find(told));
+        let files = self.short_circuit.is_some() && matches!(peer.files(), Locality::Unknown);
+        let mut reply = link.send_read(ReadRequest { files, ..request }).await?;
+        if let (Some(short_circuit), Some(reported)) = (&self.short_circuit, reply.files.take()) {
+            peer.set_files(short_circuit.find(reported));
         }
         let took = self.env.clock.boot().saturating_sub(began);
         under_way.came(reply.data.len(), took);

@@ -42,7 +42,7 @@ pub(crate) enum Locality {
     /// The daemon has not been asked yet.
     Unknown,
     Elsewhere,
-    Here(Arc<Files>),
+    Local(Arc<Files>),
 }
 
 /// A chunk, and the number of the daemon's file set that holds it.
@@ -115,7 +115,7 @@ pub(crate) struct ShortCircuit {
     /// The reads that did not block.
     reads_at_once: AtomicU64,
     /// How many times daemons have reported where their files are.
-    told: AtomicU64,
+    report_count: AtomicU64,
 }
 
 impl ShortCircuit {
@@ -129,20 +129,20 @@ impl ShortCircuit {
             prefetcher: Arc::new(Semaphore::new(1)),
             reads: AtomicU64::new(0),
             reads_at_once: AtomicU64::new(0),
-            told: AtomicU64::new(0),
+            report_count: AtomicU64::new(0),
         }
     }
 
     /// Decides from a daemon's report whether its files are on this machine.
-    pub(crate) fn find(&self, told: v1::Files) -> Locality {
-        if told.machine.is_empty() || told.machine != self.machine {
+    pub(crate) fn find(&self, reported: v1::Files) -> Locality {
+        if reported.machine.is_empty() || reported.machine != self.machine {
             return Locality::Elsewhere;
         }
         let path = |bytes: bytes::Bytes| PathBuf::from(OsString::from_vec(bytes.into()));
-        Locality::Here(Arc::new(Files {
-            cluster: told.cluster,
-            directories: told.directories.into_iter().map(path).collect(),
-            number: self.told.fetch_add(1, Ordering::Relaxed),
+        Locality::Local(Arc::new(Files {
+            cluster: reported.cluster,
+            directories: reported.directories.into_iter().map(path).collect(),
+            number: self.report_count.fetch_add(1, Ordering::Relaxed),
         }))
     }
 

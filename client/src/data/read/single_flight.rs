@@ -35,7 +35,7 @@ pub(crate) struct SingleFlight(Mutex<FetchTable>);
 
 /// Data that is available, or being fetched.
 pub(crate) enum Ticket {
-    Here(Bytes),
+    Local(Bytes),
     Flight(Flight),
 }
 
@@ -52,7 +52,7 @@ impl Flight {
 
 /// Removes the fetch from the table when it ends, however it ends.
 struct FlightGuard {
-    flights: Arc<SingleFlight>,
+    single_flight: Arc<SingleFlight>,
     key: (ChunkId, u64),
     number: u64,
     bytes: usize,
@@ -60,7 +60,7 @@ struct FlightGuard {
 
 impl Drop for FlightGuard {
     fn drop(&mut self) {
-        let mut inner = self.flights.lock();
+        let mut inner = self.single_flight.lock();
         inner.bytes -= self.bytes;
         if inner.entries.get(&self.key).is_some_and(|entry| entry.number == self.number) {
             inner.entries.remove(&self.key);
@@ -105,7 +105,7 @@ impl SingleFlight {
         // A shorter fetch at the same offset keeps its waiters. Later reads join this one.
         inner.entries.insert(key, entry);
         drop(inner);
-        let airborne = FlightGuard { flights: Arc::clone(self), key, number, bytes: range.1 };
+        let airborne = FlightGuard { single_flight: Arc::clone(self), key, number, bytes: range.1 };
         let fetch = fetch();
         let flight = async move {
             let result = fetch.await;

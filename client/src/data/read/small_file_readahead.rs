@@ -71,35 +71,35 @@ mod tests {
     const CHUNK: ChunkId = ChunkId(7);
 
     #[test]
-    fn who_reads_small_files_in_a_row_gets_whole_regions_and_the_next_one_ahead() {
-        let (neighbours, length) = (SmallFileReadahead::default(), 3 * REGION + 500);
-        assert_eq!(neighbours.wide(CHUNK, 1000, 4000, length), None, "one alone is one alone");
-        let second = neighbours.wide(CHUNK, 9000, 4000, length).unwrap();
+    fn sequential_small_file_reads_fetch_whole_regions_and_prefetch_the_next() {
+        let (small_files, length) = (SmallFileReadahead::default(), 3 * REGION + 500);
+        assert_eq!(small_files.wide(CHUNK, 1000, 4000, length), None, "one alone is one alone");
+        let second = small_files.wide(CHUNK, 9000, 4000, length).unwrap();
         assert_eq!(second, Wide { now: 0..REGION, next: None });
-        let over_the_edge = neighbours.wide(CHUNK, 2 * REGION - 10, 4000, length).unwrap();
+        let over_the_edge = small_files.wide(CHUNK, 2 * REGION - 10, 4000, length).unwrap();
         assert_eq!(
             over_the_edge,
             Wide { now: REGION..2 * REGION + 3990, next: Some(2 * REGION..3 * REGION) }
         );
-        let last = neighbours.wide(CHUNK, 3 * REGION + 100, 400, length).unwrap();
+        let last = small_files.wide(CHUNK, 3 * REGION + 100, 400, length).unwrap();
         assert_eq!(last, Wide { now: 3 * REGION..length, next: None });
     }
 
     #[test]
-    fn who_reads_at_random_or_much_at_a_time_gets_what_he_asks_for() {
-        let (neighbours, length) = (SmallFileReadahead::default(), 1 << 30);
+    fn random_or_large_reads_fetch_only_the_requested_range() {
+        let (small_files, length) = (SmallFileReadahead::default(), 1 << 30);
         let mut wide = 0;
         let mut at: u64 = 12345;
         for _ in 0..1000 {
             at = at.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let from = (at >> 34) / 4096 * 4096;
-            wide += usize::from(neighbours.wide(CHUNK, from, 4096, length).is_some());
+            wide += usize::from(small_files.wide(CHUNK, from, 4096, length).is_some());
         }
         assert!(wide < 50, "{wide}");
         for _ in 0..3 {
-            assert_eq!(neighbours.wide(CHUNK, 0, SHORT + 1, length), None);
+            assert_eq!(small_files.wide(CHUNK, 0, SHORT + 1, length), None);
             assert_eq!(
-                neighbours.wide(CHUNK, length - 10, 20, length),
+                small_files.wide(CHUNK, length - 10, 20, length),
                 None,
                 "not all of it is known to be there"
             );

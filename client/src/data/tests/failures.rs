@@ -71,7 +71,7 @@ async fn replicas_that_are_damaged_in_different_places_have_all_bytes_together()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn short_records_beside_a_damaged_one_are_read_with_few_questions() {
+async fn short_records_next_to_a_corrupt_one_are_read_with_few_requests() {
     const RECORD: usize = 64;
     let cluster = Cluster::start(1, 1, 1 << 20).await;
     let (writer, bytes) = (cluster.client(), pattern(8, 200 * RECORD));
@@ -111,7 +111,7 @@ async fn an_expired_session_costs_nothing_but_another_chunk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_that_nobody_takes_end_in_an_error_and_memory_stays_bounded() {
+async fn data_that_no_daemon_accepts_ends_in_an_error_and_memory_stays_bounded() {
     let mut cluster = Cluster::start(1, 1, 64 << 20).await;
     cluster.stop_daemons().await;
     let config = DataConfig {
@@ -131,7 +131,7 @@ async fn bytes_that_nobody_takes_end_in_an_error_and_memory_stays_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_error_that_nobody_was_there_to_hear_is_for_whoever_asks_next() {
+async fn an_error_that_no_caller_received_goes_to_the_next_caller() {
     let mut cluster = Cluster::start(1, 1, 64 << 20).await;
     cluster.stop_daemons().await;
     let config = DataConfig { operation_timeout: Some(Duration::from_secs(3)), ..DataConfig::default() };
@@ -170,7 +170,7 @@ async fn an_error_that_a_write_was_answered_does_not_come_back_for_ever() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_syncs_hears_of_bytes_that_were_lost_with_somebody_elses_write() {
+async fn a_sync_reports_data_loss_that_another_callers_write_reported() {
     let mut cluster = Cluster::start(1, 1, 64 << 20).await;
     let config = DataConfig { operation_timeout: Some(Duration::from_secs(3)), ..DataConfig::default() };
     let (data, ino) = (cluster.client_with(config), InodeNo(6));

@@ -39,7 +39,7 @@ struct Books {
     ended: BTreeSet<u64>,
     sizes: BTreeMap<u64, u64>,
     commits: Vec<v1::Commit>,
-    layout_questions: usize,
+    layout_queries: usize,
 }
 
 struct FakeMaster {
@@ -82,7 +82,7 @@ impl FakeMaster {
 
     fn slices(&self, ask: &v1::GetSlices) -> Body {
         let mut books = self.books.lock().unwrap();
-        books.layout_questions += 1;
+        books.layout_queries += 1;
         let segments = self.layouts.get(InodeNo(ask.ino), ask.offset, ask.offset + ask.length, 0);
         let mut slices: Vec<v1::Slice> =
             segments.unwrap_or_default().iter().filter_map(|segment| segment.slice).collect();
@@ -128,8 +128,8 @@ impl Master for FakeMaster {
 
     fn followed(&self, _: InodeNo, _: QueuePosition, _: FsResult<Option<v1::Attr>>) {}
 
-    async fn query(&self, _: &Cred, question: v1::query::Op) -> FsResult<Body> {
-        match question {
+    async fn query(&self, _: &Cred, query: v1::query::Op) -> FsResult<Body> {
+        match query {
             v1::query::Op::GetSlices(ask) => Ok(self.slices(&ask)),
             v1::query::Op::GetChunks(ask) => {
                 let books = self.books.lock().unwrap();
@@ -205,7 +205,7 @@ impl Cluster {
             ended: BTreeSet::new(),
             sizes: BTreeMap::new(),
             commits: Vec::new(),
-            layout_questions: 0,
+            layout_queries: 0,
         };
         let master = Arc::new(FakeMaster {
             key: ClusterKey::new(KEY).unwrap(),

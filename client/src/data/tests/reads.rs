@@ -63,7 +63,7 @@ async fn a_stream_is_read_ahead_from_the_chunks_that_follow() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_has_no_room_for_blocks_fetches_only_what_he_reads() {
+async fn without_a_block_cache_only_the_requested_range_is_fetched() {
     const STEP: usize = 4096;
     let cluster = Cluster::start(1, 1, 4 << 20).await;
     let (writer, bytes) = (cluster.client(), pattern(3, 4 << 20));
@@ -106,7 +106,7 @@ async fn overwrites_and_holes_read_right_at_every_stage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_reads_thousands_of_pieces_here_and_there_asks_a_few_times() {
+async fn thousands_of_scattered_slices_take_few_layout_queries() {
     const PIECES: u64 = 4096;
     let cluster = Cluster::start(1, 1, 1 << 20).await;
     let data = cluster.client();
@@ -120,13 +120,13 @@ async fn whoever_reads_thousands_of_pieces_here_and_there_asks_a_few_times() {
     let commit = v1::Commit { ino: 9, slices, ..v1::Commit::default() };
     cluster.master.commit(&Cred::default(), commit, &[]).await.unwrap();
     let (reader, attr) = (cluster.client(), sized(begin + 3 * PIECES * 16));
-    let before = cluster.books(|books| books.layout_questions);
+    let before = cluster.books(|books| books.layout_queries);
     for nth in 0..3 {
         let at = begin + nth * PIECES * 16;
         let bytes = reader.read(InodeNo(9), &ReadState::default(), &attr, at, 16 << 10).await.unwrap();
         assert!(bytes[..] == b"12345678\0\0\0\0\0\0\0\0".repeat(1 << 10));
     }
     // The first two reads take one query each, which includes the following slices. The third starts with a small query.
-    let asked = cluster.books(|books| books.layout_questions) - before;
+    let asked = cluster.books(|books| books.layout_queries) - before;
     assert!(asked <= 5, "{asked} questions");
 }

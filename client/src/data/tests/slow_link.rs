@@ -76,7 +76,7 @@ impl AsyncWrite for SlowStream {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_a_slow_link_nothing_is_asked_for_three_times() {
+async fn over_a_slow_link_nothing_is_requested_three_times() {
     const BLOCKS: usize = 12;
     let cluster = Cluster::start(3, 3, 64 << 20).await;
     let (writer, bytes) = (cluster.client(), pattern(6, BLOCKS << 20));

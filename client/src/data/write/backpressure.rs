@@ -68,10 +68,10 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// The out-of-space error for an inode whose data waits for a chunk. None: there is space, or there may be.
-    pub(super) fn no_room(&self, inode: &Inode<P>) -> Option<FsError> {
+    pub(super) fn no_space_error(&self, inode: &Inode<P>) -> Option<FsError> {
         let pool = self.pools.get(&inode.policy).filter(|_| !inode.queued.is_empty())?;
         let full = pool.full.as_ref().filter(|_| pool.open.is_empty() && pool.spares.is_empty())?;
-        let told_for = full.until.saturating_sub(full.since.max(inode.progress_at));
-        (told_for >= Duration::from_millis(FULL_MS)).then(|| full.error.clone())
+        let full_for = full.until.saturating_sub(full.since.max(inode.progress_at));
+        (full_for >= Duration::from_millis(FULL_MS)).then(|| full.error.clone())
     }
 }

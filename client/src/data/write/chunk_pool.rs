@@ -1,7 +1,7 @@
 //! Open chunks that this session appends to, and the pools of preallocated chunks that supply them. No I/O.
 
 use super::backpressure::Full;
-use super::fan_out::{BURST_BYTES, FanOut, ReplicaProgress};
+use super::fan_out::{FAN_OUT_BYTES, FanOut, ReplicaProgress};
 use super::{Policy, PoolKey, PoolPolicy};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{AppendReply, ChunkAccess, Replica};
@@ -139,9 +139,9 @@ impl<P: PoolKey> OpenChunk<P> {
 
     /// Uses fan-out for the appends since [`Self::begin`] if they are small and nothing else is outstanding.
     pub fn burst_if_small(&mut self, unsent: u64) {
-        let alone = self.in_flight() == unsent && self.sync_sent <= self.synced;
+        let is_only_pending = self.in_flight() == unsent && self.sync_sent <= self.synced;
         // The sync also covers earlier unsynced data, so count that too.
-        if alone && self.end - self.synced <= BURST_BYTES && self.access.replicas.len() > 1 {
+        if is_only_pending && self.end - self.synced <= FAN_OUT_BYTES && self.access.replicas.len() > 1 {
             self.burst = Some(FanOut::new(self.access.replicas.len(), self.acked, self.synced));
         }
     }

@@ -46,7 +46,7 @@ fn within(at: Option<Duration>, bound: Duration, now: Duration) -> bool {
 
 impl<P: PoolKey> Core<P> {
     /// Records the lowest free space among the daemons that hold a chunk.
-    pub(super) fn learn_room(&mut self, policy: P, free_bytes: u64, now: Duration) {
+    pub(super) fn record_free_space(&mut self, policy: P, free_bytes: u64, now: Duration) {
         let pool = self.pools.entry(policy).or_default();
         pool.roomy_at = (free_bytes >= ROOMY_BYTES).then_some(now);
         pool.ease(free_bytes, self.settings.memory);
@@ -58,8 +58,8 @@ impl<P: PoolKey> Core<P> {
         let Some(inode) = self.inodes.get(&ino).filter(|inode| !inode.is_clean()) else { return true };
         let roomy_at = self.pools.get(&inode.policy).and_then(|pool| pool.roomy_at);
         within(roomy_at, RECENT, now)
-            && within(self.weather.committed_at, RECENT, now)
-            && !within(self.weather.failed_at, REMEMBERED, now)
+            && within(self.health.committed_at, RECENT, now)
+            && !within(self.health.failed_at, REMEMBERED, now)
             && inode.held_bytes() <= SMALL
             && self.used() <= self.settings.memory / 4
             && self

@@ -25,7 +25,7 @@ const KEEP_MAX: usize = 128 << 10;
 /// How many operation time-outs an inode may stall while other data of the same pool makes progress.
 const SLOW: u32 = 10;
 /// Limit on the files batched into one sync.
-const GATHERED_MAX: usize = 64;
+const BATCH_MAX: usize = 64;
 
 /// How an inode's uncommitted changes affect its attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct Core<P = PoolPolicy> {
     pub(super) line: VecDeque<InodeNo>,
     /// Inodes whose write-back is not urgent. They are synced and committed as one batch: when a caller syncs, when the
     /// batch is full, or at the next tick.
-    gathered: BTreeSet<InodeNo>,
+    batch: BTreeSet<InodeNo>,
     /// Inodes that may use a prepared commit as soon as their data is sent.
     pub(super) hasty: Vec<InodeNo>,
     /// Counts the prepared commits that the masters have logged.
@@ -64,14 +64,14 @@ pub struct Core<P = PoolPolicy> {
     /// Chunks that need a sync that has not been requested yet.
     pub(super) sync_wanted: BTreeSet<ChunkId>,
     /// When a daemon, by its address, last acknowledged anything.
-    pub(super) heard: HashMap<String, Duration>,
+    pub(super) last_ack_at: HashMap<String, Duration>,
     /// No fan-out starts before this time.
-    pub(super) bursts_from: Duration,
+    pub(super) fan_out_from: Duration,
     /// Records that are sent and not acknowledged.
     pub(super) unacked: usize,
     /// Seal requests in flight.
     pub(super) seals: usize,
-    pub(super) weather: RecentHealth,
+    pub(super) health: RecentHealth,
     /// Bytes in memory: unsent, queued, sent, committing.
     used: u64,
     /// Bytes written since the last write-back of all inodes.
@@ -103,15 +103,15 @@ impl<P: PoolKey> Core<P> {
             chunks: HashMap::new(),
             pools: BTreeMap::new(),
             line: VecDeque::new(),
-            gathered: BTreeSet::new(),
+            batch: BTreeSet::new(),
             hasty: Vec::new(),
             noted: 0,
             sync_wanted: BTreeSet::new(),
-            heard: HashMap::new(),
-            bursts_from: Duration::ZERO,
+            last_ack_at: HashMap::new(),
+            fan_out_from: Duration::ZERO,
             unacked: 0,
             seals: 0,
-            weather: RecentHealth::default(),
+            health: RecentHealth::default(),
             used: 0,
             since_relief: 0,
             next_id: 0,
@@ -124,10 +124,10 @@ impl<P: PoolKey> Core<P> {
     pub fn drain_actions(&mut self) -> Vec<Action<P>> {
         let mut actions = Vec::with_capacity(self.actions.len());
         let chunks = &self.chunks;
-        let in_burst = |chunk: u64| chunks.get(&ChunkId(chunk)).is_some_and(|chunk| chunk.burst.is_some());
+        let in_fan_out = |chunk: u64| chunks.get(&ChunkId(chunk)).is_some_and(|chunk| chunk.burst.is_some());
         for action in self.actions.drain(..) {
             match action {
-                Action::Append { address, mut request } if in_burst(request.chunk) => {
+                Action::Append { address, mut request } if in_fan_out(request.chunk) => {
                     let others = std::mem::take(&mut request.forward);
                     let to = |address| Action::Append { address, request: request.clone() };
                     actions.extend(std::iter::once(address).chain(others).map(to));
@@ -153,8 +153,8 @@ impl<P: PoolKey> Core<P> {
     /// Whether there is no work for the timer.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let asked = self.gathered.is_empty() && self.sync_wanted.is_empty();
-        self.used == 0 && asked && !self.chunks.values().any(OpenChunk::is_waiting)
+        let nothing_requested = self.batch.is_empty() && self.sync_wanted.is_empty();
+        self.used == 0 && nothing_requested && !self.chunks.values().any(OpenChunk::is_waiting)
     }
 
     /// The cluster's policy, for inodes that have none.
@@ -212,8 +212,8 @@ impl<P: PoolKey> Core<P> {
 
     /// Takes the error for a sync or close.
     pub(super) fn take_error_to_sync(&mut self, ino: InodeNo) -> Option<FsError> {
-        let told = self.inodes.get_mut(&ino)?.told_write.take();
-        self.take_error(ino).or(told)
+        let reported = self.inodes.get_mut(&ino)?.told_write.take();
+        self.take_error(ino).or(reported)
     }
 
     /// Whether the inode's only pending error is one that a write has already returned.
@@ -297,16 +297,16 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Adds an inode to the next write-back batch.
-    fn gather(&mut self, ino: InodeNo, now: Duration) {
-        self.gathered.insert(ino);
-        if self.gathered.len() >= GATHERED_MAX {
-            self.push_gathered(now);
+    fn add_to_batch(&mut self, ino: InodeNo, now: Duration) {
+        self.batch.insert(ino);
+        if self.batch.len() >= BATCH_MAX {
+            self.flush_batch(now);
             self.dispatch(now);
         }
     }
 
-    fn push_gathered(&mut self, now: Duration) {
-        for ino in std::mem::take(&mut self.gathered) {
+    fn flush_batch(&mut self, now: Duration) {
+        for ino in std::mem::take(&mut self.batch) {
             self.push(ino, true, now);
         }
     }
@@ -356,7 +356,7 @@ impl<P: PoolKey> Core<P> {
             None => inode.set(attrs, None),
         }
         self.line_up(ino);
-        self.gather(ino, now);
+        self.add_to_batch(ino, now);
         true
     }
 
@@ -387,7 +387,7 @@ impl<P: PoolKey> Core<P> {
             return Ok(None);
         }
         let waiter = waiter(self.id());
-        self.push_gathered(now);
+        self.flush_batch(now);
         if let Some(inode) = self.inodes.get_mut(&ino) {
             inode.cut_all();
             inode.waiters.push((inode.last_run, waiter));
@@ -413,7 +413,7 @@ impl<P: PoolKey> Core<P> {
         inode.cut_all();
         inode.waiters.push((inode.last_run, waiter));
         self.line_up(ino);
-        self.gather(ino, now);
+        self.add_to_batch(ino, now);
         Ok(Some(waiter))
     }
 
@@ -433,7 +433,7 @@ impl<P: PoolKey> Core<P> {
 
     /// Starts write-back of the current batch now, because a caller waits for it.
     pub fn hurry(&mut self, now: Duration) {
-        self.push_gathered(now);
+        self.flush_batch(now);
         self.dispatch(now);
     }
 
@@ -450,7 +450,7 @@ impl<P: PoolKey> Core<P> {
         let dense = |inode: &Inode<P>| size.is_some_and(|size| !inode.extents.has_gap_beyond(size));
         let left = self.inodes.get(&ino).is_none_or(dense) && self.may_be_left(ino, now);
         if left {
-            self.gather(ino, now);
+            self.add_to_batch(ino, now);
         }
         Ok(left)
     }
@@ -458,8 +458,8 @@ impl<P: PoolKey> Core<P> {
     /// The inodes with uncommitted changes or an unreported error.
     #[must_use]
     pub fn dirty_inodes(&self) -> Vec<InodeNo> {
-        let untold = |inode: &Inode<P>| inode.error.is_some() && !inode.told_sync;
-        let dirty = self.inodes.iter().filter(|(_, inode)| !inode.is_clean() || untold(inode));
+        let is_unreported = |inode: &Inode<P>| inode.error.is_some() && !inode.told_sync;
+        let dirty = self.inodes.iter().filter(|(_, inode)| !inode.is_clean() || is_unreported(inode));
         dirty.map(|(ino, _)| *ino).collect()
     }
 
@@ -530,7 +530,7 @@ impl<P: PoolKey> Core<P> {
             let lost = rest.prepared.as_ref().is_some_and(|prepared| prepared.records.is_empty());
             self.inodes.insert(ino, rest);
             if lost {
-                self.gathered.insert(ino);
+                self.batch.insert(ino);
             }
         }
         Some(inode)
@@ -547,7 +547,7 @@ impl<P: PoolKey> Core<P> {
     /// Drops an inode's data and reports the error to its waiters, or else to the next caller.
     pub(super) fn fail_inode(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
         let Some(inode) = self.drop_bytes(ino) else { return };
-        self.weather.failed(now);
+        self.health.failed(now);
         if !inode.tells() {
             tracing::warn!(%ino, %error, "write-back failed and data was lost; the next write, fsync or close of the file returns the error");
             self.inode(ino, now).error = Some(error.clone());
@@ -628,7 +628,7 @@ impl<P: PoolKey> Core<P> {
         result: FsResult<Option<Attr>>,
         now: Duration,
     ) {
-        self.weather.commit_ended(result.is_ok(), now);
+        self.health.commit_ended(result.is_ok(), now);
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let Some(commit) = inode.committing.take_if(|commit| commit.id == id) else { return };
         match result {
@@ -651,12 +651,12 @@ impl<P: PoolKey> Core<P> {
             {
                 // The response does not say which chunk was fenced, so abandon all chunks that the commit named.
                 let chunks: BTreeSet<ChunkId> = commit.records.iter().map(|record| record.chunk).collect();
-                let tell = error.code == ErrorCode::ErrorStaleEpoch;
+                let request_seal = error.code == ErrorCode::ErrorStaleEpoch;
                 // If another client has changed the inode meanwhile, the whole next commit is refused
                 // (`vfs/commit_observer.rs`).
                 self.take_back(ino, commit);
                 for chunk in chunks {
-                    self.give_up(chunk, &[], &error, tell, now);
+                    self.give_up(chunk, &[], &error, request_seal, now);
                 }
                 self.line_up(ino);
                 self.mark_syncs(ino);
@@ -681,9 +681,9 @@ impl<P: PoolKey> Core<P> {
                     self.take_out(ino, before);
                 } else {
                     if inode.tells() {
-                        self.tell_error(ino, &error);
+                        self.report_error(ino, &error);
                     }
-                    self.gathered.insert(ino);
+                    self.batch.insert(ino);
                 }
                 self.wake_satisfied(ino);
                 self.forget_if_done(ino);
@@ -695,7 +695,7 @@ impl<P: PoolKey> Core<P> {
             }
             Err(error) if commit.attrs.is_some() => {
                 // The attributes may be the cause, so retry the data without them.
-                self.tell_error(ino, &error);
+                self.report_error(ino, &error);
                 self.take_back(ino, Committing { attrs: None, ..commit });
                 self.line_up(ino);
                 self.mark_syncs(ino);
@@ -712,15 +712,15 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Reports an error that lost no data to the inode's waiters, or else keeps it for the next caller.
-    fn tell_error(&mut self, ino: InodeNo, error: &FsError) {
+    fn report_error(&mut self, ino: InodeNo, error: &FsError) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         if !inode.tells() {
             inode.error.get_or_insert_with(|| error.clone());
         }
-        let told =
+        let reported =
             inode.waiters.extract_if(.., |(_, waiter)| matches!(waiter, Waiter::Flush(_) | Waiter::Sync(_)));
-        let told = told.collect();
-        self.wake_all(ino, told, &Err(error.clone()));
+        let reported = reported.collect();
+        self.wake_all(ino, reported, &Err(error.clone()));
     }
 
     /// Puts the contents of a failed commit back, ahead of everything newer.
@@ -795,7 +795,7 @@ impl<P: PoolKey> Core<P> {
         let prepared = inode.gave_up(chunk);
         if inode.prepared.as_ref().is_some_and(|prepared| prepared.records.is_empty()) {
             // The prepared commit must be dropped even if there is nothing else to commit.
-            self.gathered.insert(ino);
+            self.batch.insert(ino);
         }
         self.send_again(ino, prepared.into_iter().chain(failed).collect(), now);
     }
@@ -832,7 +832,7 @@ impl<P: PoolKey> Core<P> {
             let bytes = inode.oldest_uncommitted().is_some() || inode.extents.unsent() > 0;
             if bytes
                 && inode.committing.is_none()
-                && let Some(error) = self.no_room(inode).or_else(|| self.stall_error(inode, now))
+                && let Some(error) = self.no_space_error(inode).or_else(|| self.stall_error(inode, now))
             {
                 stalled.push((*ino, error));
                 continue;
@@ -855,7 +855,7 @@ impl<P: PoolKey> Core<P> {
         for ino in lonely {
             self.try_commit(ino, now);
         }
-        self.push_gathered(now);
+        self.flush_batch(now);
         self.dispatch(now);
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The factor by which a chunk's time-out grows while its first replica replies for other chunks.
 const BUSY: u32 = 4;
 /// How long fan-out stays disabled after a failure during a fan-out.
-const NO_BURSTS: Duration = Duration::from_secs(60);
+const FAN_OUT_BACKOFF: Duration = Duration::from_secs(60);
 /// Dispatch stops until the next event after this many inodes in a row find no chunk to send to.
 const BLOCKED_MAX: usize = 16;
 
@@ -157,7 +157,7 @@ impl<P: PoolKey> Core<P> {
             return match chunk.in_flight() {
                 _ if takes(chunk) => Some(id),
                 // The writer is ahead of its disks.
-                WINDOW_BYTES.. if most.is_none() => self.beside(id, len, policy, now),
+                WINDOW_BYTES.. if most.is_none() => self.pick_stripe(id, len, policy, now),
                 _ => None,
             };
         }
@@ -171,7 +171,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Picks a second chunk to stripe a file over, on other daemons. It must be nearly idle, so that the stripes are long.
-    fn beside(&mut self, busy: ChunkId, len: usize, policy: P, now: Duration) -> Option<ChunkId> {
+    fn pick_stripe(&mut self, busy: ChunkId, len: usize, policy: P, now: Duration) -> Option<ChunkId> {
         let (busy, pool) = (self.chunks.get(&busy)?, self.pools.get_mut(&policy)?);
         // Further open chunks are for small files, which would otherwise queue behind the stream again.
         let mut open = pool.open.iter().take(STRIPES).filter_map(|id| self.chunks.get(id));
@@ -291,7 +291,7 @@ impl<P: PoolKey> Core<P> {
             }
             chunk.begin(request_id, now);
             let (last, bytes) = appends.get(&id.get()).copied().unzip();
-            if now >= self.bursts_from {
+            if now >= self.fan_out_from {
                 chunk.burst_if_small(bytes.unwrap_or(0));
             }
             chunk.sync_sent = chunk.end;
@@ -331,7 +331,7 @@ impl<P: PoolKey> Core<P> {
             Ok(_) => {
                 pool.refusals += 1;
                 pool.back_off(now, FsError::new(ErrorCode::ErrorIo, "the master allocated no usable chunk"));
-                self.weather.failed(now);
+                self.health.failed(now);
             }
             Err(error) => {
                 tracing::warn!(%error, "no chunks to write to");
@@ -339,7 +339,7 @@ impl<P: PoolKey> Core<P> {
                 pool.refusals += if pool.refusals == 0 { 2 } else { 1 };
                 pool.refused(&error, now);
                 pool.back_off(now, error);
-                self.weather.failed(now);
+                self.health.failed(now);
             }
         }
         self.dispatch(now);
@@ -370,9 +370,9 @@ impl<P: PoolKey> Core<P> {
             self.dispatch(now);
             return;
         }
-        match self.heard.get_mut(from) {
-            Some(heard) => *heard = now,
-            None => drop(self.heard.insert(from.to_owned(), now)),
+        match self.last_ack_at.get_mut(from) {
+            Some(last_ack) => *last_ack = now,
+            None => drop(self.last_ack_at.insert(from.to_owned(), now)),
         }
         let Some(held) = chunk.answered(from, &reply) else { return };
         let before = chunk.synced;
@@ -391,7 +391,7 @@ impl<P: PoolKey> Core<P> {
         }
         let owners: BTreeSet<InodeNo> =
             chunk.records.range(before + 1..synced + 1).map(|(_, ino)| *ino).collect();
-        self.learn_room(policy, held.free_bytes, now);
+        self.record_free_space(policy, held.free_bytes, now);
         if synced > before {
             self.pools.entry(policy).or_default().stored_at = now;
         }
@@ -407,7 +407,7 @@ impl<P: PoolKey> Core<P> {
 
     /// Handles a broken stream to a replica: its outstanding replies will never arrive.
     pub fn link_down(&mut self, address: &str, error: &FsError, now: Duration) {
-        self.weather.failed(now);
+        self.health.failed(now);
         let suspect = |chunk: &OpenChunk<P>| {
             let at = chunk.owing().into_iter().find(|replica| replica.address == address)?;
             Some((chunk.id(), NodeId(at.node)))
@@ -438,29 +438,29 @@ impl<P: PoolKey> Core<P> {
         self.dispatch(now);
     }
 
-    /// Abandons a chunk: the master seals it, and its uncommitted records are requeued. `tell`: the master does not
+    /// Abandons a chunk: the master seals it, and its uncommitted records are requeued. `request_seal`: the master does not
     /// know yet, so request the seal.
     pub(super) fn give_up(
         &mut self,
         id: ChunkId,
         suspects: &[NodeId],
         error: &FsError,
-        tell: bool,
+        request_seal: bool,
         now: Duration,
     ) {
         let Some(chunk) = self.chunks.remove(&id) else { return };
         tracing::warn!(chunk = %id, %error, ?suspects, "chunk abandoned; resending its uncommitted data");
-        self.weather.failed(now);
+        self.health.failed(now);
         if chunk.burst.is_some() {
             // Other daemons may be able to reach a replica that this client cannot.
-            self.bursts_from = now + NO_BURSTS;
+            self.fan_out_from = now + FAN_OUT_BACKOFF;
         }
         self.unacked -= chunk.unacked.len();
         self.sync_wanted.remove(&id);
         // Appends not sent yet would only be refused.
         self.actions
             .retain(|action| !matches!(action, Action::Append { request, .. } if request.chunk == id.get()));
-        if tell {
+        if request_seal {
             self.seal(id, true, suspects);
         }
         let suspect = |access: &ChunkAccess| {
@@ -503,9 +503,9 @@ impl<P: PoolKey> Core<P> {
             let failures = self.pools.get(&chunk.policy).map_or(0, |pool| pool.failures);
             let patience = chunk.patience(self.settings.append_progress, failures);
             let owing = chunk.owing();
-            let heard = owing.iter().map(|replica| self.heard.get(&replica.address).copied());
-            let heard = heard.min().flatten().unwrap_or_default();
-            let silence = now.saturating_sub(chunk.progress_at.max(heard));
+            let last_ack = owing.iter().map(|replica| self.last_ack_at.get(&replica.address).copied());
+            let last_ack = last_ack.min().flatten().unwrap_or_default();
+            let silence = now.saturating_sub(chunk.progress_at.max(last_ack));
             if silence > patience || now.saturating_sub(chunk.progress_at) > patience * BUSY {
                 late.push((*id, owing.into_iter().map(|replica| NodeId(replica.node)).collect::<Vec<_>>()));
             }

@@ -69,9 +69,9 @@ pub(crate) struct Writer {
     operation_timeout: Duration,
     /// Taken before the read cache's locks, never after one; nothing is awaited under it.
     state: Mutex<WriterState>,
-    unheard: UnreportedErrors,
+    unreported: UnreportedErrors,
     /// Held while `followed` is reported to the session. Taken before `state`.
-    telling: Mutex<()>,
+    report_lock: Mutex<()>,
     /// Notified when memory is freed or an inode fails.
     freed: Notify,
     /// Wakes the timer task.
@@ -110,8 +110,8 @@ impl Writer {
                 flushes: HashMap::new(),
                 followed: Vec::new(),
             }),
-            unheard: UnreportedErrors::default(),
-            telling: Mutex::default(),
+            unreported: UnreportedErrors::default(),
+            report_lock: Mutex::default(),
             freed: Notify::new(),
             work: Arc::new(Notify::new()),
             seals: Arc::new(Semaphore::new(SEALS_AT_ONCE)),
@@ -143,7 +143,7 @@ impl Writer {
     fn enter(&self) -> (MutexGuard<'_, WriterState>, Duration) {
         let mut state = self.lock();
         let now = state.now(&self.env);
-        for (ino, error) in self.unheard.take() {
+        for (ino, error) in self.unreported.take() {
             state.core.keep_error(ino, error, false, now);
         }
         (state, now)
@@ -167,7 +167,7 @@ impl Writer {
     /// Executes the core's actions. Appends go to their streams under the lock, which keeps them in order.
     fn act(&self, state: &mut WriterState) {
         // All waiters of an inode share one error.
-        let mut losses: HashMap<InodeNo, WriteBackError> = HashMap::new();
+        let mut failures: HashMap<InodeNo, WriteBackError> = HashMap::new();
         loop {
             let mut actions = state.core.drain_actions();
             if actions.is_empty() {
@@ -188,10 +188,14 @@ impl Writer {
                     }
                     Action::Wake { ino, waiter, result } => {
                         if let Some(flush) = state.flushes.remove(&waiter) {
-                            let loss =
-                                |error| losses.entry(ino).or_insert_with(|| self.loss(ino, error)).clone();
+                            let failure = |error| {
+                                failures
+                                    .entry(ino)
+                                    .or_insert_with(|| self.write_back_error(ino, error))
+                                    .clone()
+                            };
                             // The waiter may have given up.
-                            drop(flush.send(result.map_err(loss)));
+                            drop(flush.send(result.map_err(failure)));
                         }
                     }
                     Action::Keep { chunk, offset, bytes } => self.hooks.keep(chunk, offset, bytes),
@@ -199,23 +203,23 @@ impl Writer {
             }
         }
         if !state.followed.is_empty() {
-            self.spawn(|this| async move { this.tell_followed() });
+            self.spawn(|this| async move { this.report_followed() });
         }
     }
 
-    fn loss(&self, ino: InodeNo, error: FsError) -> WriteBackError {
-        WriteBackError::new(ino, error, &self.unheard)
+    fn write_back_error(&self, ino: InodeNo, error: FsError) -> WriteBackError {
+        WriteBackError::new(ino, error, &self.unreported)
     }
 
-    /// Wraps an earlier error for a sync or close. `told`: a write has already returned it, so it is not kept again if
+    /// Wraps an earlier error for a sync or close. `reported`: a write has already returned it, so it is not kept again if
     /// this caller misses it. Otherwise a program that exits on the error, and has its files closed implicitly, would
     /// get it again at every start.
-    fn earlier_loss(&self, ino: InodeNo, error: FsError, told: bool) -> WriteBackError {
-        let loss = self.loss(ino, error);
-        if told {
-            drop(loss.clone().heard());
+    fn earlier_error(&self, ino: InodeNo, error: FsError, reported: bool) -> WriteBackError {
+        let failure = self.write_back_error(ino, error);
+        if reported {
+            drop(failure.clone().heard());
         }
-        loss
+        failure
     }
 
     fn append(&self, state: &mut WriterState, address: &str, request: v1::AppendRequest) {
@@ -264,8 +268,8 @@ impl Writer {
 
     /// Reports `followed` to the session. This is deferred because the session's lock is taken before the write path's.
     /// Every later commit waits for it.
-    fn tell_followed(&self) {
-        let _in_order = self.telling.lock().unwrap_or_else(PoisonError::into_inner);
+    fn report_followed(&self) {
+        let _in_order = self.report_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let followed = std::mem::take(&mut self.lock().followed);
         for (ino, place, result) in followed {
             self.master.followed(ino, place, result);
@@ -281,7 +285,7 @@ impl Writer {
         made: Vec<v1::CommitSlice>,
     ) {
         self.spawn(|this| async move {
-            this.tell_followed();
+            this.report_followed();
             let answer = this.master.commit(&cred, commit, &last_for).await;
             let result = answer.and_then(|body| match body {
                 Body::Entry(entry) => Ok(entry.attr),
@@ -415,22 +419,22 @@ impl Writer {
     /// Waits until a write's data is durable, or committed with `commits`. Errors that earlier writes returned do not
     /// fail it.
     pub(crate) async fn settle_write(&self, ino: InodeNo, commits: bool, plain: Option<u64>) -> FsResult<()> {
-        let ask = |core: &mut Core, now: Duration| {
+        let register = |core: &mut Core, now: Duration| {
             if commits { core.flush(ino, now) } else { core.sync_with_others(ino, plain, now) }
         };
-        let settled = self.wait_for(ino, ask).await.map(drop).map_err(WriteBackError::heard);
+        let settled = self.wait_for(ino, register).await.map(drop).map_err(WriteBackError::heard);
         settled.inspect_err(|error| self.with(|core, now| core.write_was_told(ino, error, now)))
     }
 
     async fn wait_for(
         &self,
         ino: InodeNo,
-        ask: impl FnOnce(&mut Core, Duration) -> FsResult<Option<Waiter>>,
+        register: impl FnOnce(&mut Core, Duration) -> FsResult<Option<Waiter>>,
     ) -> Result<Option<Attr>, WriteBackError> {
         let answer = {
             let (mut state, now) = self.enter();
-            let told = state.core.is_told(ino);
-            let waiter = ask(&mut state.core, now);
+            let reported = state.core.is_told(ino);
+            let waiter = register(&mut state.core, now);
             let answer = match &waiter {
                 Ok(Some(waiter)) => {
                     let (sender, answer) = oneshot::channel();
@@ -441,23 +445,24 @@ impl Writer {
             };
             self.act(&mut state);
             self.work.notify_one();
-            waiter.map_err(|error| self.earlier_loss(ino, error, told))?;
+            waiter.map_err(|error| self.earlier_error(ino, error, reported))?;
             answer
         };
         let Some(answer) = answer else { return Ok(None) };
         // The core bounds this wait: it fails the inode after a stall of the operation time-out.
-        let shut_down = || self.loss(ino, FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
+        let shut_down =
+            || self.write_back_error(ino, FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
         answer.await.unwrap_or_else(|_| Err(shut_down()))
     }
 
     /// Applies the close policy. True: write-back starts soon, and the caller need not wait.
     pub(crate) fn leave(&self, ino: InodeNo, size: Option<u64>) -> Result<bool, WriteBackError> {
         let (mut state, now) = self.enter();
-        let told = state.core.is_told(ino);
+        let reported = state.core.is_told(ino);
         let left = state.core.leave(ino, size, now);
         self.act(&mut state);
         self.work.notify_one();
-        left.map_err(|error| self.earlier_loss(ino, error, told))
+        left.map_err(|error| self.earlier_error(ino, error, reported))
     }
 
     /// Orders an asynchronous metadata operation after all writes to an inode so far.

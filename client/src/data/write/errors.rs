@@ -21,13 +21,13 @@ impl UnreportedErrors {
 struct Source {
     ino: InodeNo,
     error: FsError,
-    heard: AtomicBool,
+    received: AtomicBool,
     back: UnreportedErrors,
 }
 
 impl Drop for Source {
     fn drop(&mut self) {
-        if !*self.heard.get_mut() {
+        if !*self.received.get_mut() {
             let mut back = self.back.0.lock().unwrap_or_else(PoisonError::into_inner);
             back.push((self.ino, self.error.clone()));
         }
@@ -40,23 +40,23 @@ pub struct WriteBackError(Arc<Source>);
 
 impl WriteBackError {
     pub(super) fn new(ino: InodeNo, error: FsError, back: &UnreportedErrors) -> Self {
-        Self(Arc::new(Source { ino, error, heard: AtomicBool::new(false), back: back.clone() }))
+        Self(Arc::new(Source { ino, error, received: AtomicBool::new(false), back: back.clone() }))
     }
 
     /// Marks the error as reported and returns it.
     #[must_use]
     pub fn heard(self) -> FsError {
-        self.0.heard.store(true, Ordering::Relaxed);
+        self.0.received.store(true, Ordering::Relaxed);
         self.0.error.clone()
     }
 
-    /// Passes the error to `tell`, which returns whether the caller received it. Returns that result.
-    pub fn tell(self, tell: impl FnOnce(FsError) -> bool) -> bool {
-        let heard = tell(self.0.error.clone());
-        if heard {
-            self.0.heard.store(true, Ordering::Relaxed);
+    /// Passes the error to `report`, which returns whether the caller received it. Returns that result.
+    pub fn tell(self, report: impl FnOnce(FsError) -> bool) -> bool {
+        let received = report(self.0.error.clone());
+        if received {
+            self.0.received.store(true, Ordering::Relaxed);
         }
-        heard
+        received
     }
 }
 
@@ -66,15 +66,15 @@ mod tests {
     use dfs_proto::error::ErrorCode;
 
     #[test]
-    fn an_error_comes_back_if_nobody_was_there_to_hear_it() {
+    fn an_error_is_kept_if_no_caller_received_it() {
         let (back, ino) = (UnreportedErrors::default(), InodeNo(5));
         let error = FsError::from(ErrorCode::ErrorIo);
-        let loss = || WriteBackError::new(ino, error.clone(), &back);
-        drop(loss());
-        loss().tell(|_| false);
+        let failure = || WriteBackError::new(ino, error.clone(), &back);
+        drop(failure());
+        failure().tell(|_| false);
         assert_eq!(back.take(), [(ino, error.clone()), (ino, error.clone())]);
-        assert_eq!(loss().heard(), error);
-        let first = loss();
+        assert_eq!(failure().heard(), error);
+        let first = failure();
         let second = first.clone();
         first.tell(|_| false);
         assert!(back.take().is_empty(), "another one may hear it");

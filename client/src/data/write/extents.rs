@@ -123,7 +123,7 @@ impl Extents {
             }
             grow = (buffer.len() < RECORD_MAX).then_some((start, data.len().min(RECORD_MAX - buffer.len())));
         }
-        let taken = grow.map_or(data.len().min(RECORD_MAX), |(_, room)| room);
+        let taken = grow.map_or(data.len().min(RECORD_MAX), |(_, capacity)| capacity);
         self.clear(offset, offset + taken as u64);
         let start = grow.map_or(offset, |(start, _)| start);
         let piece = self

@@ -3,12 +3,12 @@
 //! Other records use chain replication: the first replica forwards them, so a stream crosses the client's link
 //! once. For a small record the extra hop costs more than the extra bytes. Records must not overtake each other, so
 //! a chunk switches between the two modes only while no acknowledgement is outstanding. A stream that waits for the
-//! switch closes the current fan-out (a *burst*) to further records.
+//! switch closes the current fan-out to further records.
 
 use dfs_proto::v1::{AppendReply, Replica};
 
-/// Limit on the bytes of one burst.
-pub const BURST_BYTES: u64 = 64 << 10;
+/// Limit on the bytes of one fan-out.
+pub const FAN_OUT_BYTES: u64 = 64 << 10;
 
 /// What a replica has acknowledged.
 #[derive(Clone, Copy, Debug)]
@@ -56,13 +56,13 @@ impl FanOut {
         Self { begun: acked, held: vec![held; replicas], over: false }
     }
 
-    /// Whether the chunk may grow to this length within the burst.
+    /// Whether the chunk may grow to this length within the fan-out.
     #[must_use]
     pub fn reaches(&self, end: u64) -> bool {
-        !self.over && end - self.begun <= BURST_BYTES
+        !self.over && end - self.begun <= FAN_OUT_BYTES
     }
 
-    /// Records that a writer wants to extend the chunk to `end`. If that exceeds the burst, the burst closes: the
+    /// Records that a writer wants to extend the chunk to `end`. If that exceeds the fan-out, the fan-out closes: the
     /// writer waits for the outstanding replies, and no other record overtakes it.
     pub fn wanted(&mut self, end: u64) {
         self.over = !self.reaches(end);

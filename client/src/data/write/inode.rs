@@ -190,8 +190,8 @@ impl<P: PoolKey> Inode<P> {
     /// Whether no state is left, so that the entry can be removed.
     #[must_use]
     pub fn is_forgettable(&self) -> bool {
-        let told = self.error.is_none() && self.told_write.is_none();
-        self.is_clean() && self.waiters.is_empty() && told && self.kill_priv.is_none()
+        let all_reported = self.error.is_none() && self.told_write.is_none();
+        self.is_clean() && self.waiters.is_empty() && all_reported && self.kill_priv.is_none()
     }
 
     /// The oldest run with uncommitted data or attributes.
@@ -288,12 +288,12 @@ impl<P: PoolKey> Inode<P> {
         bytes
     }
 
-    /// Takes at most `room` bytes from the front of the queue.
-    pub fn take_queued(&mut self, room: u64) -> Option<Run> {
+    /// Takes at most `limit` bytes from the front of the queue.
+    pub fn take_queued(&mut self, limit: u64) -> Option<Run> {
         let front = self.queued.front_mut()?;
-        let taken = match usize::try_from(room) {
-            Ok(room) if room < front.bytes.len() => {
-                let head = Run { bytes: front.bytes.split_to(room), ..front.clone() };
+        let taken = match usize::try_from(limit) {
+            Ok(limit) if limit < front.bytes.len() => {
+                let head = Run { bytes: front.bytes.split_to(limit), ..front.clone() };
                 front.offset += head.bytes.len() as u64;
                 head
             }

@@ -2,7 +2,7 @@
 //! commit names only data that is on disk on every replica.
 //!
 //! ```text
-//!            write()                cut: 1 MiB full,             dispatch: a chunk has room
+//!            write()                cut: 1 MiB full,             dispatch: a chunk has space
 //!                                   old, or flushed              and its window is open
 //! program ───────────▶ unsent piece ────────────────▶ queued run ────────────────────────▶ sent record
 //!                      (merged, overwritten           (never changes                           │
@@ -105,7 +105,7 @@ impl PoolKey for PoolPolicy {
 /// A caller that waits for data to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Waiter {
-    /// A flush, which tells its caller of errors.
+    /// A flush, which reports errors to its caller.
     Flush(u64),
     /// The same, but waits only until the data is durable. The commit may be only prepared.
     Sync(u64),
@@ -148,7 +148,7 @@ pub enum Action<P = PoolPolicy> {
     },
     /// Ask the master for chunks; answer with [`core::Core::allocated`].
     Alloc { policy: P, count: u32 },
-    /// Tell the master that nothing more is appended to a chunk; answer with [`core::Core::sealed`].
+    /// Request that the master seal a chunk; answer with [`core::Core::sealed`].
     Seal { chunk: ChunkId, failed: bool, suspects: Vec<NodeId> },
     /// Wake a waiter: its data is committed, or lost.
     Wake { ino: InodeNo, waiter: Waiter, result: FsResult<Option<v1::Attr>> },

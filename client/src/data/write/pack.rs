@@ -41,7 +41,7 @@ impl<P: PoolKey> Core<P> {
                 continue;
             };
             let (chunk, len) = (ChunkId(request.chunk), request.payload.len());
-            let is_packed = len <= PIECE_MAX && self.has_room_for_packs(chunk);
+            let is_packed = len <= PIECE_MAX && self.has_space_for_packs(chunk);
             if let Some(pack) = open.get_mut(&chunk).filter(|pack| is_packed && pack.len + len <= PACK_MAX) {
                 pack.len += len;
                 pack.others.push(request);
@@ -61,7 +61,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// No packing under backpressure: a nearly full daemon would refuse a whole pack even if some pieces fit.
-    fn has_room_for_packs(&self, chunk: ChunkId) -> bool {
+    fn has_space_for_packs(&self, chunk: ChunkId) -> bool {
         let pool = self.chunks.get(&chunk).and_then(|chunk| self.pools.get(&chunk.policy));
         pool.is_some_and(|pool| pool.tight.is_none())
     }

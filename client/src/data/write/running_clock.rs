@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_stands_still_for_whoever_was_to_look_at_it_and_did_not() {
+    fn the_clock_stands_still_while_the_process_is_paused() {
         let at = Duration::from_secs;
         let mut awake = RunningClock::at(at(100));
         assert_eq!(awake.now(at(200), || false), at(200), "there was nothing to do");

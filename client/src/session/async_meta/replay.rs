@@ -178,9 +178,9 @@ impl SessionState {
             let Some(pending) = self.requests.pending.remove(&seq) else { continue };
             self.async_meta.replay.removed(seq, &pending);
             let pending = pending.again();
-            let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
+            let async_op = change_in(&pending.request).zip(pending.request.behind.as_ref());
             let (touched, born) =
-                told.map(|(change, made)| tracker::touched(change, made)).unwrap_or_default();
+                async_op.map(|(change, made)| tracker::touched(change, made)).unwrap_or_default();
             match pending.place {
                 Some(place) => {
                     self.async_meta.replay.awaiting.remove(&place);

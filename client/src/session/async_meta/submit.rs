@@ -88,9 +88,9 @@ impl PendingRequest {
     /// were set. Returns the inodes whose times are then later than the client reported to applications.
     pub fn made_after(&mut self, time: Option<Timestamp>) -> Vec<InodeNo> {
         let key = |time: Option<Timestamp>| time.map(|time| time.key());
-        match (&mut self.promise, &mut self.request.behind) {
-            (Some(promise), Some(made)) if key(made.made) < key(time) => {
-                (promise.ctime, made.made) = (time, time);
+        match (&mut self.pending_op, &mut self.request.behind) {
+            (Some(pending_op), Some(made)) if key(made.made) < key(time) => {
+                (pending_op.ctime, made.made) = (time, time);
                 touched_by(self).into_iter().map(InodeNo).collect()
             }
             _ => Vec::new(),
@@ -109,22 +109,22 @@ impl SessionState {
         cred: &Cred,
         change: mutation::Op,
         made: v1::Behind,
-        promise: PendingOp,
+        pending_op: PendingOp,
     ) -> Result<(QueuePosition, Option<LeaseRecall>), MustWait> {
         let since = Instant::now();
         let (touched, born) = tracker::touched(&change, &made);
         // Leases end under the mutex that is held here, so from now on they end only after the answer.
         let leased = touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino)));
         // The master must know that a file is open before its last name is removed.
-        let untold =
+        let deferred_errors =
             |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
-        let opens_told = !loses_name(&change, &made).is_some_and(untold);
+        let opens_registered = !loses_name(&change, &made).is_some_and(deferred_errors);
         if !self.connection.welcomed
-            || self.identity.session != promise.session.get()
+            || self.identity.session != pending_op.session.get()
             || !leased
-            || !opens_told
+            || !opens_registered
             || !self.async_meta.tracker.is_allowed(since)
-            || (promise.after_bytes
+            || (pending_op.after_bytes
                 && self.async_meta.queue.awaiting() + self.async_meta.replay.awaiting() >= AWAITING_MAX)
         {
             return Err(MustWait);
@@ -134,11 +134,11 @@ impl SessionState {
         let place = self.async_meta.place(touched.iter().copied(), born);
         let request = in_order(cred, change, made);
         let mut pending = PendingRequest::new(request, since);
-        (pending.promise, pending.place) = (Some(promise), Some(place));
-        let awaits = promise.after_bytes.then_some(promise.ino.get());
+        (pending.pending_op, pending.place) = (Some(pending_op), Some(place));
+        let awaits = pending_op.after_bytes.then_some(pending_op.ino.get());
         self.async_meta.queue.push(place, touched.into_iter().chain(born).collect(), awaits, pending);
         self.release();
-        Ok((place, surplus.map(|(ino, held)| self.leasing.leaving(ino, held, None))))
+        Ok((place, surplus.map(|(ino, held)| self.leasing.recall_of(ino, held, None))))
     }
 
     /// Whether a file's commit must be ordered among unanswered asynchronous operations. If there are none, or the
@@ -176,7 +176,7 @@ impl SessionState {
     }
 
     /// Registers delegated opens with the master. Requests that rely on them must be sent after the answers.
-    pub fn tell_opens(&mut self, opens: Opens) {
+    pub fn register_opens(&mut self, opens: Opens) {
         // There may be very many opens. If nothing is held back, they skip the search for a queue position.
         let at_once = self.async_meta.queue.is_empty() && self.async_meta.replay.is_idle();
         for open in self.handles.delegated_opens.take(opens) {
@@ -228,8 +228,8 @@ impl SessionState {
         match committed {
             Err(error) if !self.async_meta.queue.get(place).is_some_and(needs_none) => {
                 let relies = |later: &PendingRequest| {
-                    let told = change_in(&later.request).zip(later.request.behind.as_ref());
-                    told.is_some_and(|(change, made)| loses_name(change, made).is_some())
+                    let async_op = change_in(&later.request).zip(later.request.behind.as_ref());
+                    async_op.is_some_and(|(change, made)| loses_name(change, made).is_some())
                 };
                 for (place, pending) in self.async_meta.queue.give_up(place, relies) {
                     self.async_meta.tracker.ended(place);
@@ -249,22 +249,22 @@ impl SessionState {
     /// The master applied an operation that was sent with the last commit of its file's data, and that commit is
     /// unanswered. Both were therefore applied in the session that first sent them, under its lease: a later session
     /// would have held the operation back.
-    pub fn was_made_with_bytes(&self, promise: &PendingOp, body: &Body) {
+    pub fn was_made_with_bytes(&self, pending_op: &PendingOp, body: &Body) {
         if let Some(version) = changed(body).1 {
-            self.leasing.leases.was_brought_to(promise.ino, version);
+            self.leasing.leases.was_brought_to(pending_op.ino, version);
         }
     }
 
     /// Compares an operation's predicted outcome with the master's answer.
-    pub fn compare(&mut self, promise: &PendingOp, body: &Body, outcome: &mut Outcome) {
-        match promise.check(body) {
+    pub fn compare(&mut self, pending_op: &PendingOp, body: &Body, outcome: &mut Outcome) {
+        match pending_op.check(body) {
             Prediction::Yes => return,
             Prediction::AsVersion(version) => {
-                self.leasing.leases.corrected(promise.ino, promise.version, version);
+                self.leasing.leases.corrected(pending_op.ino, pending_op.version, version);
             }
             Prediction::No => {}
         }
-        outcome.mistaken.extend([promise.ino, promise.other]);
+        outcome.mistaken.extend([pending_op.ino, pending_op.other]);
     }
 
     /// The barrier for a commit of an inode's data, or for the getattr before that commit: the inode's earlier
@@ -283,8 +283,8 @@ fn loses_name(change: &mutation::Op, made: &v1::Behind) -> Option<u64> {
 
 /// The inodes that an asynchronous operation touches.
 fn touched_by(pending: &PendingRequest) -> Vec<u64> {
-    let told = change_in(&pending.request).zip(pending.request.behind.as_ref());
-    told.map_or_else(Vec::new, |(change, made)| tracker::touched(change, made).0)
+    let async_op = change_in(&pending.request).zip(pending.request.behind.as_ref());
+    async_op.map_or_else(Vec::new, |(change, made)| tracker::touched(change, made).0)
 }
 
 /// A request that the master applies after those sent before it.
@@ -326,16 +326,16 @@ mod tests {
     fn rename(state: &mut SessionState, file: u64, after_bytes: bool) -> QueuePosition {
         let change = v1::Rename { parent: DIR, new_parent: DIR, ..v1::Rename::default() };
         let made = v1::Behind { made: at(5), ino: file, replaced: 0, needs: 0 };
-        told(state, mutation::Op::Rename(change), made, file, after_bytes)
+        submit_op(state, mutation::Op::Rename(change), made, file, after_bytes)
     }
 
     fn unlink(state: &mut SessionState, file: u64, after_bytes: bool) -> QueuePosition {
         let change = v1::Unlink { parent: DIR, ..v1::Unlink::default() };
         let made = v1::Behind { made: at(5), ino: file, replaced: 0, needs: 0 };
-        told(state, mutation::Op::Unlink(change), made, file, after_bytes)
+        submit_op(state, mutation::Op::Unlink(change), made, file, after_bytes)
     }
 
-    fn told(
+    fn submit_op(
         state: &mut SessionState,
         change: mutation::Op,
         made: v1::Behind,
@@ -343,8 +343,8 @@ mod tests {
         after_bytes: bool,
     ) -> QueuePosition {
         let (ino, session) = (InodeNo(of), SessionId(3));
-        let promise = PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes };
-        state.submit_async(&Cred::default(), change, made, promise).expect("told").0
+        let pending_op = PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes };
+        state.submit_async(&Cred::default(), change, made, pending_op).expect("told").0
     }
 
     fn commit(state: &mut SessionState, slices: usize) -> oneshot::Receiver<Response> {
@@ -374,11 +374,11 @@ mod tests {
         let requests = sent(&mut state);
         assert!(requests.len() == 1 && is_commit(&requests[0]));
         // The getattr before a commit does not wait for operations that wait for that commit.
-        let question = request::Op::Query(v1::Query {
+        let query = request::Op::Query(v1::Query {
             op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
         });
-        assert_eq!(state.before(&question), Barrier::All(place));
-        let before = state.before_commit(&question, FILE);
+        assert_eq!(state.before(&query), Barrier::All(place));
+        let before = state.before_commit(&query, FILE);
         assert!(state.async_meta.tracker.is_over(before));
         // The program has written more since. A file's ctime must not go backwards.
         state.followed(place, Ok(Some(v1::Attr { ctime: at(6), ..v1::Attr::default() })));
@@ -393,44 +393,49 @@ mod tests {
         let mut state = connected();
         let place = rename(&mut state, FILE, true);
         let outcome = state.followed(place, Err(ErrorCode::ErrorNoSpace.into()));
-        assert_eq!(outcome.undone.len(), 1);
+        assert_eq!(outcome.failed_ops.len(), 1);
         assert!(sent(&mut state).is_empty() && state.async_meta.tracker.is_over(Barrier::All(place)));
-        let told = state.async_meta.tracker.untold.tell_change(FILE).expect_err("whoever asks next is told");
-        assert_eq!(told.code, ErrorCode::ErrorNoSpace);
+        let error = state
+            .async_meta
+            .tracker
+            .deferred_errors
+            .report_to_mutation(FILE)
+            .expect_err("whoever asks next is told");
+        assert_eq!(error.code, ErrorCode::ErrorNoSpace);
     }
 
     #[test]
-    fn what_was_kept_until_a_new_file_has_its_name_is_not_removed_if_that_was_not_made() {
+    fn a_removal_that_waits_for_a_new_files_name_fails_if_that_name_failed() {
         let mut state = connected();
         let place = rename(&mut state, FILE, true);
         unlink(&mut state, OTHER, false);
         let change = mutation::Op::Create(v1::Create { parent: DIR, ..v1::Create::default() });
-        told(&mut state, change, v1::Behind { made: at(5), ino: 9, replaced: 0, needs: 0 }, DIR, false);
+        submit_op(&mut state, change, v1::Behind { made: at(5), ino: 9, replaced: 0, needs: 0 }, DIR, false);
         let outcome = state.followed(place, Err(ErrorCode::ErrorNoSpace.into()));
-        assert_eq!(outcome.undone.len(), 2);
+        assert_eq!(outcome.failed_ops.len(), 2);
         assert_eq!(sent(&mut state).len(), 1, "what is made later comes");
-        assert!(state.async_meta.tracker.untold.tell_sync(Some(OTHER)).is_err());
+        assert!(state.async_meta.tracker.deferred_errors.report_to_sync(Some(OTHER)).is_err());
     }
 
     #[test]
     fn no_bytes_are_needed_to_remove_a_name() {
         let mut state = connected();
         let place = unlink(&mut state, FILE, true);
-        assert!(state.followed(place, Err(ErrorCode::ErrorNoSpace.into())).undone.is_empty());
+        assert!(state.followed(place, Err(ErrorCode::ErrorNoSpace.into())).failed_ops.is_empty());
         assert_eq!(sent(&mut state).len(), 1);
     }
 
     #[test]
     fn a_file_that_the_master_does_not_know_to_be_open_is_renamed_at_once_but_not_removed() {
         let mut state = connected();
-        assert!(state.open_quietly(&Cred::default(), InodeNo(FILE)));
+        assert!(state.open_delegated(&Cred::default(), InodeNo(FILE)));
         rename(&mut state, FILE, false);
         let made = v1::Behind { made: at(5), ino: FILE, replaced: 0, needs: 0 };
         let (ino, session) = (InodeNo(FILE), SessionId(3));
-        let promise =
+        let pending_op =
             PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes: false };
         let unlink = mutation::Op::Unlink(v1::Unlink { parent: DIR, ..v1::Unlink::default() });
-        assert!(state.submit_async(&Cred::default(), unlink, made, promise).is_err());
+        assert!(state.submit_async(&Cred::default(), unlink, made, pending_op).is_err());
     }
 
     #[test]
@@ -438,9 +443,9 @@ mod tests {
         let mut state = connected();
         let made = v1::Behind { made: at(5), ino: 9, replaced: 0, needs: 0 };
         let create = mutation::Op::Create(v1::Create { parent: DIR, ..v1::Create::default() });
-        told(&mut state, create, made, DIR, false);
-        assert!(state.open_quietly(&Cred::default(), InodeNo(9)));
-        state.tell_opens(Opens::Of(9));
+        submit_op(&mut state, create, made, DIR, false);
+        assert!(state.open_delegated(&Cred::default(), InodeNo(9)));
+        state.register_opens(Opens::Of(9));
         let requests = sent(&mut state);
         let answer = |seq, body| MasterFrame {
             replies: vec![v1::Reply {
@@ -467,8 +472,11 @@ mod tests {
     }
 
     /// Delivers the responses to their callers.
-    fn tell(outcome: Outcome) {
-        outcome.completions.into_iter().for_each(|told| drop(told.reply.send(told.heard)));
+    fn deliver(outcome: Outcome) {
+        outcome
+            .completions
+            .into_iter()
+            .for_each(|completion| drop(completion.reply.send(completion.response)));
     }
 
     fn refused(answer: &mut oneshot::Receiver<Response>) -> ErrorCode {
@@ -482,7 +490,7 @@ mod tests {
         rename(&mut state, FILE, false);
         let (mut bare, mut bytes) = (commit(&mut state, 0), commit(&mut state, 1));
         assert!(sent(&mut state).is_empty(), "everything comes after the bytes of the other file");
-        tell(state.expired(8));
+        deliver(state.expired(8));
         let earlier = vec![EarlierSession { session: 3, nonce: 7 }];
         assert!(
             state
@@ -503,12 +511,12 @@ mod tests {
         rename(&mut state, FILE, false);
         let mut answer = commit(&mut state, 1);
         let later = Instant::now() + BOUND;
-        tell(state.overdue(later, Some(BOUND), String::new));
+        deliver(state.overdue(later, Some(BOUND), String::new));
         assert!(answer.try_recv().is_err());
         state.connection.disconnected("gone".to_owned());
-        tell(state.overdue(later, Some(BOUND), String::new));
+        deliver(state.overdue(later, Some(BOUND), String::new));
         assert!(answer.try_recv().is_err());
-        tell(state.overdue(later + BOUND, Some(BOUND), String::new));
+        deliver(state.overdue(later + BOUND, Some(BOUND), String::new));
         assert_eq!(refused(&mut answer), ErrorCode::ErrorTimedOut);
     }
 
@@ -581,10 +589,10 @@ mod tests {
             answer(&mut state, request, Err(ErrorCode::ErrorHeldBack));
         }
         assert!(sent(&mut state).is_empty());
-        let question = request::Op::Query(v1::Query {
+        let query = request::Op::Query(v1::Query {
             op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
         });
-        let before = state.before_commit(&question, FILE);
+        let before = state.before_commit(&query, FILE);
         assert!(
             state.async_meta.tracker.is_over(before),
             "whoever commits does not wait for what waits for him"
@@ -608,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_was_made_with_its_bytes_before_the_session_was_lost_is_nobody_elses_change() {
+    fn a_name_applied_with_its_data_before_the_session_was_lost_is_not_a_foreign_change() {
         let mut state = connected();
         let place = rename(&mut state, FILE, true);
         let _answer = last_commit(&mut state, FILE, &[place]);
@@ -626,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_made_in_a_later_session_may_come_after_somebody_elses_change() {
+    fn a_name_applied_in_a_later_session_may_follow_a_foreign_change() {
         let mut state = connected();
         let first = rename(&mut state, OTHER, true);
         let second = rename(&mut state, FILE, true);
@@ -666,7 +674,7 @@ mod tests {
         let mut state = connected();
         let place = rename(&mut state, FILE, true);
         let _answer = last_commit(&mut state, FILE, &[place]);
-        state.lifecycle.say_goodbye();
+        state.lifecycle.queue_goodbye();
         let frame = state.frame(Duration::ZERO).expect("something to send");
         assert_eq!((frame.requests.len(), frame.goodbye), (2, None));
         frame.requests.iter().for_each(|request| drop(answer(&mut state, request, Ok(()))));
@@ -682,11 +690,11 @@ mod tests {
         let requests = sent(&mut state);
         answer(&mut state, &requests[0], Err(ErrorCode::ErrorNoSpace));
         assert!(
-            state.followed(place, Err(ErrorCode::ErrorNoSpace.into())).undone.is_empty(),
+            state.followed(place, Err(ErrorCode::ErrorNoSpace.into())).failed_ops.is_empty(),
             "it may have been made"
         );
-        assert!(answer(&mut state, &requests[1], Err(ErrorCode::ErrorHeldBack)).undone.is_empty());
-        assert_eq!(answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack)).undone.len(), 2);
+        assert!(answer(&mut state, &requests[1], Err(ErrorCode::ErrorHeldBack)).failed_ops.is_empty());
+        assert_eq!(answer(&mut state, &requests[2], Err(ErrorCode::ErrorHeldBack)).failed_ops.len(), 2);
         assert!(
             state.async_meta.tracker.is_over(state.async_meta.tracker.all())
                 && state.async_meta.replay.is_idle()

@@ -49,7 +49,7 @@ impl DelegatedLocks {
 
 impl SessionState {
     /// Runs a lock operation locally if the file's locks are delegated. None: ask the master.
-    fn alone<T>(&mut self, ino: u64, decide: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+    fn with_delegation<T>(&mut self, ino: u64, decide: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         let term = *self.handles.delegated_locks.files.get(&ino)?;
         let leases = Arc::clone(&self.leasing.leases);
         // Locks end with the last close, so the master must know the opens of a locked file.
@@ -61,8 +61,8 @@ impl SessionState {
     }
 
     /// Acquires or releases a lock locally. None: ask the master.
-    pub fn lock_alone(&mut self, lock: &Lock) -> Option<FsResult<()>> {
-        self.alone(lock.ino, |state| {
+    pub fn lock_locally(&mut self, lock: &Lock) -> Option<FsResult<()>> {
+        self.with_delegation(lock.ino, |state| {
             if state.handles.reclaim.count_locks() >= LOCKS_MAX {
                 return None;
             }
@@ -77,34 +77,38 @@ impl SessionState {
     }
 
     /// The lock that conflicts with this one. None: ask the master.
-    pub fn conflict_alone(&mut self, lock: &Lock) -> Option<LockState> {
-        self.alone(lock.ino, |state| Some(state.handles.reclaim.conflict(lock).unwrap_or_default()))
+    pub fn local_conflict(&mut self, lock: &Lock) -> Option<LockState> {
+        self.with_delegation(lock.ino, |state| Some(state.handles.reclaim.conflict(lock).unwrap_or_default()))
     }
 
     /// Releases all of an owner's locks on a file locally. False: ask the master.
-    pub fn release_alone(&mut self, ino: u64, owner: u64) -> bool {
+    pub fn release_locally(&mut self, ino: u64, owner: u64) -> bool {
         let release = |state: &mut Self| {
             state.handles.reclaim.release_locks(ino, owner);
             Some(())
         };
-        self.alone(ino, release).is_some()
+        self.with_delegation(ino, release).is_some()
     }
 
     /// The master has granted a lock and reports that no other client has one on the file.
-    pub fn begin_alone(&mut self, ino: u64) {
-        let asks = |op: &request::Op| locks_of(op) == Some(ino);
+    pub fn begin_lock_delegation(&mut self, ino: u64) {
+        let is_lock_request = |op: &request::Op| locks_of(op) == Some(ino);
         // The master has not yet decided lock requests that this client sent meanwhile.
-        let asked = self.requests.locks_pending > 0
-            && self.requests.pending.values().any(|pending| pending.request.op.as_ref().is_some_and(asks));
-        if !asked && self.leasing.leases.kind(InodeNo(ino)) == Some(Kind::Write) {
+        let has_pending_request = self.requests.locks_pending > 0
+            && self
+                .requests
+                .pending
+                .values()
+                .any(|pending| pending.request.op.as_ref().is_some_and(is_lock_request));
+        if !has_pending_request && self.leasing.leases.kind(InodeNo(ino)) == Some(Kind::Write) {
             self.handles.delegated_locks.begin(ino, &self.leasing.leases);
         }
     }
 
     /// Ends the delegation of a file's locks and reports them to the master.
-    pub fn tell_locks(&mut self, ino: u64) {
+    pub fn end_lock_delegation(&mut self, ino: u64) {
         if self.handles.delegated_locks.files.remove(&ino).is_some() {
-            self.tell_opens(Opens::Of(ino));
+            self.register_opens(Opens::Of(ino));
             let locks = self.handles.reclaim.locks_on(ino);
             self.handles.delegated_locks.news.push(FileLocks { ino, locks });
         }
@@ -142,7 +146,7 @@ mod tests {
     }
 
     /// Asks the master for a lock.
-    fn ask(state: &mut SessionState, lock: Lock) -> u64 {
+    fn request_lock(state: &mut SessionState, lock: Lock) -> u64 {
         let hold = v1::Hold { op: Some(hold::Op::Lock(lock)) };
         state.submit(&Cred::default(), request::Op::Hold(hold), None, None, false)
     }
@@ -155,73 +159,76 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_alone_with_a_file_asks_for_one_lock() {
+    fn the_only_user_of_a_file_requests_one_lock() {
         let mut state = connected();
         let first = lock(FILE, 1, 0, Type::Write);
-        assert!(state.lock_alone(&first).is_none(), "others may have some");
-        let seq = ask(&mut state, first);
+        assert!(state.lock_locally(&first).is_none(), "others may have some");
+        let seq = request_lock(&mut state, first);
         give(&mut state, seq);
         frame(&mut state);
-        assert!(state.lock_alone(&lock(FILE, 1, 20, Type::Read)).is_some_and(|done| done.is_ok()));
-        assert!(state.lock_alone(&lock(FILE, 2, 0, Type::Read)).is_some_and(|done| done.is_err()));
+        assert!(state.lock_locally(&lock(FILE, 1, 20, Type::Read)).is_some_and(|done| done.is_ok()));
+        assert!(state.lock_locally(&lock(FILE, 2, 0, Type::Read)).is_some_and(|done| done.is_err()));
         let waits = Lock { wait: true, ..lock(FILE, 2, 0, Type::Read) };
-        assert!(state.lock_alone(&waits).is_none());
+        assert!(state.lock_locally(&waits).is_none());
         assert_eq!(
-            state.conflict_alone(&waits).map(|held| (held.held, held.start, held.pid)),
+            state.local_conflict(&waits).map(|held| (held.held, held.start, held.pid)),
             Some((true, 0, 5))
         );
-        assert!(state.lock_alone(&lock(FILE, 1, 0, Type::Unlock)).is_some_and(|done| done.is_ok()));
-        assert!(!state.conflict_alone(&waits).expect("known").held);
-        assert!(state.release_alone(FILE, 1) && !state.handles.has_locks_on(FILE));
+        assert!(state.lock_locally(&lock(FILE, 1, 0, Type::Unlock)).is_some_and(|done| done.is_ok()));
+        assert!(!state.local_conflict(&waits).expect("known").held);
+        assert!(state.release_locally(FILE, 1) && !state.handles.has_locks_on(FILE));
         assert_eq!(frame(&mut state), ClientFrame::default(), "nobody was told of any of this");
     }
 
     #[test]
-    fn the_master_is_told_of_the_locks_before_it_decides_again() {
-        let told = |frame: &ClientFrame| -> Vec<(u64, Vec<(u64, u64)>)> {
+    fn delegated_locks_are_reported_before_the_master_decides_again() {
+        let reported = |frame: &ClientFrame| -> Vec<(u64, Vec<(u64, u64)>)> {
             let locks = |file: &FileLocks| file.locks.iter().map(|lock| (lock.owner, lock.start)).collect();
             frame.locks.iter().map(|file| (file.ino, locks(file))).collect()
         };
-        let alone = || {
+        let delegated_state = || {
             let mut state = connected();
-            let seq = ask(&mut state, lock(FILE, 1, 0, Type::Write));
+            let seq = request_lock(&mut state, lock(FILE, 1, 0, Type::Write));
             frame(&mut state);
             give(&mut state, seq);
-            assert!(state.lock_alone(&lock(FILE, 2, 20, Type::Write)).is_some());
+            assert!(state.lock_locally(&lock(FILE, 2, 20, Type::Write)).is_some());
             state
         };
         // With the next lock request for the file.
-        let mut state = alone();
-        let waits = ask(&mut state, Lock { wait: true, ..lock(FILE, 3, 20, Type::Write) });
+        let mut state = delegated_state();
+        let waits = request_lock(&mut state, Lock { wait: true, ..lock(FILE, 3, 20, Type::Write) });
         let next = frame(&mut state);
-        assert_eq!(told(&next), [(FILE, vec![(1, 0), (2, 20)])]);
+        assert_eq!(reported(&next), [(FILE, vec![(1, 0), (2, 20)])]);
         assert_eq!(next.requests.iter().map(|request| request.seq).collect::<Vec<_>>(), [waits]);
-        assert!(state.lock_alone(&lock(FILE, 2, 20, Type::Unlock)).is_none(), "somebody waits for it there");
+        assert!(
+            state.lock_locally(&lock(FILE, 2, 20, Type::Unlock)).is_none(),
+            "somebody waits for it there"
+        );
         // With the lease return.
-        let mut state = alone();
+        let mut state = delegated_state();
         let term = state.leasing.leases.tenure(InodeNo(FILE));
         let recall = v1::Recall { ino: FILE, grant: 0, keep: v1::LeaseKind::LeaseRead.into() };
         state.received(MasterFrame { recalls: vec![recall], ..MasterFrame::default() });
-        assert!(state.lock_alone(&lock(FILE, 2, 20, Type::Unlock)).is_none());
+        assert!(state.lock_locally(&lock(FILE, 2, 20, Type::Unlock)).is_none());
         state.give_back(InodeNo(FILE), term, Some(Kind::Read), || true).expect("clean");
         let next = frame(&mut state);
-        assert_eq!((told(&next).len(), next.returned.len()), (1, 1));
+        assert_eq!((reported(&next).len(), next.returned.len()), (1, 1));
         // With the hello of a new stream, which reports all locks.
-        let mut state = alone();
+        let mut state = delegated_state();
         assert_eq!(state.hello("n", "h", Duration::ZERO).locks.len(), 2);
     }
 
     #[test]
-    fn nobody_is_alone_without_the_write_lease_or_while_the_master_decides() {
+    fn locks_are_not_delegated_without_the_write_lease_or_while_the_master_decides() {
         let mut state = connected();
-        let other = ask(&mut state, lock(OTHER, 1, 0, Type::Write));
+        let other = request_lock(&mut state, lock(OTHER, 1, 0, Type::Write));
         let (first, second) = (lock(FILE, 1, 0, Type::Write), lock(FILE, 2, 20, Type::Write));
-        let (first, second) = (ask(&mut state, first), ask(&mut state, second));
+        let (first, second) = (request_lock(&mut state, first), request_lock(&mut state, second));
         give(&mut state, other);
-        assert!(state.lock_alone(&lock(OTHER, 1, 0, Type::Unlock)).is_none());
+        assert!(state.lock_locally(&lock(OTHER, 1, 0, Type::Unlock)).is_none());
         give(&mut state, first);
-        assert!(state.lock_alone(&lock(FILE, 1, 0, Type::Unlock)).is_none());
+        assert!(state.lock_locally(&lock(FILE, 1, 0, Type::Unlock)).is_none());
         give(&mut state, second);
-        assert!(state.lock_alone(&lock(FILE, 1, 0, Type::Unlock)).is_some());
+        assert!(state.lock_locally(&lock(FILE, 1, 0, Type::Unlock)).is_some());
     }
 }

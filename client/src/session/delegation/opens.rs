@@ -85,7 +85,7 @@ impl DelegatedOpens {
             Opens::Of(ino) => self.0.remove_entry(&ino).into_iter().collect(),
             Opens::All => std::mem::take(&mut self.0),
         };
-        let told = |(ino, (cred, count))| OpenFile { ino, count, reader: Some(cred), writer: None };
-        taken.into_iter().map(told).collect()
+        let to_open_file = |(ino, (cred, count))| OpenFile { ino, count, reader: Some(cred), writer: None };
+        taken.into_iter().map(to_open_file).collect()
     }
 }

@@ -125,9 +125,9 @@ impl Client {
         self.inner.settle_lost_soon(ino).await;
         match self.cached_attr(ino) {
             Some((attr, _)) => Ok(attr),
-            None => match self.inner.ask_attr(ino).await {
+            None => match self.inner.fetch_attr(ino).await {
                 Err(error) if error.code == ErrorCode::ErrorStale => self.inner.left_of(ino).ok_or(error),
-                asked => asked,
+                result => result,
             },
         }
     }
@@ -170,12 +170,12 @@ impl Client {
             return Ok(attr);
         }
         self.inner.session.before_change(&[], change.size.is_some()).await?;
-        let mut told = self.inner.set_async(cred, &lighter);
-        let may_be_told = || AttrSet::of(&change, self.inner.master.now()).is_some();
-        if told.is_none() && may_be_told() && self.inner.take_beside(cred, ino).await {
-            told = self.inner.set_async(cred, &change);
+        let mut async_result = self.inner.set_async(cred, &lighter);
+        let may_be_async = || AttrSet::of(&change, self.inner.master.now()).is_some();
+        if async_result.is_none() && may_be_async() && self.inner.lease_siblings(cred, ino).await {
+            async_result = self.inner.set_async(cred, &change);
         }
-        if let Some(attr) = told {
+        if let Some(attr) = async_result {
             return Ok(self.inner.overlaid(attr));
         }
         // A commit that came later would bring back the old size, or the time of the write.
@@ -223,10 +223,10 @@ impl Client {
     pub async fn access(&self, cred: &Cred, ino: InodeNo, mask: u32) -> FsResult<()> {
         self.inner.settle_attrs(ino).await?;
         let ticket = self.inner.cache.ticket();
-        let question = query::Op::Access(v1::Access { ino: ino.get(), mask });
-        let heard = self.inner.session.ask(cred, question).await;
-        let attr = heard.result.and_then(entry)?;
-        self.inner.cache.put_attr(&ticket.at(heard.seen), &attr);
+        let query = query::Op::Access(v1::Access { ino: ino.get(), mask });
+        let response = self.inner.session.ask(cred, query).await;
+        let attr = response.result.and_then(entry)?;
+        self.inner.cache.put_attr(&ticket.at(response.seen), &attr);
         Ok(())
     }
 }
@@ -265,7 +265,7 @@ impl ClientState {
         self.session
             .leases()
             .writing(ino, None, || self.data.set_attrs(ino, cred, set))
-            .filter(|kept| *kept)?;
+            .filter(|retained| *retained)?;
         if set.atime.is_some() {
             self.atimes.forget(ino);
         }
@@ -329,10 +329,10 @@ impl ClientState {
 
     pub async fn lookup_at_master(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<Attr> {
         let ticket = self.cache.ticket();
-        let question = v1::Lookup { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name) };
-        let heard = self.session.ask(cred, query::Op::Lookup(question)).await;
-        let ticket = ticket.at(heard.seen);
-        match heard.result.and_then(entry) {
+        let query = v1::Lookup { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name) };
+        let response = self.session.ask(cred, query::Op::Lookup(query)).await;
+        let ticket = ticket.at(response.seen);
+        match response.result.and_then(entry) {
             Ok(attr) => {
                 self.cache.put_attr(&ticket, &attr);
                 if name != b".." && name != b"." {
@@ -353,7 +353,7 @@ impl ClientState {
     pub async fn know_dir(&self, dir: InodeNo) {
         if self.session.leases().may_write(dir)
             && self.cache.attr(dir).is_none()
-            && let Err(error) = self.ask_attr(dir).await
+            && let Err(error) = self.fetch_attr(dir).await
         {
             tracing::debug!(%dir, %error, "a directory's attributes are not cached");
         }
@@ -369,14 +369,14 @@ impl ClientState {
         })
     }
 
-    pub async fn ask_attr(&self, ino: InodeNo) -> FsResult<Attr> {
+    pub async fn fetch_attr(&self, ino: InodeNo) -> FsResult<Attr> {
         let ticket = self.cache.ticket();
-        let question = query::Op::GetAttr(v1::GetAttr { ino: ino.get(), generation: 0 });
-        let heard = self.session.ask(&own_cred(), question).await;
-        match heard.result? {
+        let query = query::Op::GetAttr(v1::GetAttr { ino: ino.get(), generation: 0 });
+        let response = self.session.ask(&own_cred(), query).await;
+        match response.result? {
             v1::answer::Body::Entry(answer) => {
                 let attr = attr_of(answer.attr)?;
-                self.cache.put_attr(&ticket.at(heard.seen), &attr);
+                self.cache.put_attr(&ticket.at(response.seen), &attr);
                 Ok(self.overlaid(attr))
             }
             other => Err(crate::vfs::unexpected(&other)),
@@ -387,12 +387,12 @@ impl ClientState {
     pub async fn attr_now(&self, ino: InodeNo) -> FsResult<Attr> {
         match self.cache.attr(ino) {
             Some((attr, _)) => Ok(self.overlaid(attr)),
-            None => self.ask_attr(ino).await,
+            None => self.fetch_attr(ino).await,
         }
     }
 }
 
-/// Whether every byte of a file is allocated, as far as its blocks tell.
+/// Whether every byte of a file is allocated, judging by its block count.
 pub(in crate::vfs) fn is_dense(attr: &Attr) -> bool {
     attr.blocks.saturating_mul(512) >= attr.size
 }

@@ -122,10 +122,10 @@ impl ClientState {
     ) -> FsResult<(v1::DirPage, Option<Edition>)> {
         let cache = &self.cache;
         let ticket = cache.ticket();
-        let question = v1::ReadDir { ino: dir.get(), cookie, max_entries: max, plus, take: false };
-        let heard = self.session.ask(cred, query::Op::ReadDir(question)).await;
-        let ticket = ticket.at(heard.seen);
-        let mut page = match heard.result? {
+        let query = v1::ReadDir { ino: dir.get(), cookie, max_entries: max, plus, take: false };
+        let response = self.session.ask(cred, query::Op::ReadDir(query)).await;
+        let ticket = ticket.at(response.seen);
+        let mut page = match response.result? {
             answer::Body::DirPage(page) => page,
             other => return Err(unexpected(&other)),
         };

@@ -70,8 +70,8 @@ impl Client {
         }
         let opening = Opening::begin(inner, ino);
         inner.settle_attrs(ino).await?;
-        let (ticket, asked) = (inner.cache.ticket(), inner.data.asking());
-        let question = v1::Open {
+        let (ticket, layout_ticket) = (inner.cache.ticket(), inner.data.asking());
+        let query = v1::Open {
             ino: ino.get(),
             read: flags.read,
             write: flags.write || flags.truncate,
@@ -79,9 +79,9 @@ impl Client {
             append: flags.append,
             beside: flags == to_read && inner.data.reads_on(ino),
         };
-        let heard = inner.session.get(cred, hold::Op::Open(question)).await;
-        let ticket = ticket.at(heard.seen);
-        let opened = match heard.result? {
+        let response = inner.session.get(cred, hold::Op::Open(query)).await;
+        let ticket = ticket.at(response.seen);
+        let opened = match response.result? {
             answer::Body::Opened(opened) => opened,
             other => return Err(unexpected(&other)),
         };
@@ -97,7 +97,7 @@ impl Client {
         for layout in &opened.beside {
             if let Some(attr) = &layout.attr {
                 inner.cache.put_attr(&ticket, attr);
-                inner.data.learn_layout(InodeNo(attr.ino), layout, asked);
+                inner.data.learn_layout(InodeNo(attr.ino), layout, layout_ticket);
             }
         }
         if flags.write || flags.append {
@@ -111,7 +111,7 @@ impl Client {
                 return Err(error);
             }
         } else if let Some(layout) = &opened.layout {
-            inner.data.learn_layout(ino, layout, asked);
+            inner.data.learn_layout(ino, layout, layout_ticket);
         }
         Ok(file)
     }
@@ -284,15 +284,15 @@ impl Client {
     /// # Errors
     /// As [`Client::write`].
     pub async fn close(&self, file: &OpenFile) -> FsResult<()> {
-        let mut told = Ok(());
-        self.close_for(file, |closed| hear(&mut told, closed)).await;
-        told
+        let mut outcome = Ok(());
+        self.close_for(file, |closed| store_result(&mut outcome, closed)).await;
+        outcome
     }
 
     /// As [`Client::close`], for a program that may stop waiting for the result: see [`Client::fsync_for`].
-    pub async fn close_for(&self, file: &OpenFile, tell: impl FnOnce(FsResult<()>) -> bool) {
+    pub async fn close_for(&self, file: &OpenFile, report: impl FnOnce(FsResult<()>) -> bool) {
         if !file.flags.write && !file.flags.append {
-            tell(Ok(()));
+            report(Ok(()));
             return;
         }
         let inner = &self.inner;
@@ -305,17 +305,17 @@ impl Client {
             let dense = inner.cache.last_attr(file.ino).filter(|attr| is_dense(attr) || is_filled(attr));
             match inner.data.leave(file.ino, dense.map(|attr| attr.size)) {
                 Ok(true) => {
-                    tell(Ok(()));
+                    report(Ok(()));
                     return;
                 }
                 Ok(false) => {}
-                Err(loss) => {
-                    loss.tell(|error| inner.tell(file.ino, Err(error), tell));
+                Err(failure) => {
+                    failure.tell(|error| inner.deliver(file.ino, Err(error), report));
                     return;
                 }
             }
         }
-        self.fsync_for(file.ino, tell).await;
+        self.fsync_for(file.ino, report).await;
     }
 
     /// Returns when the data, size and times of an inode are durable: the data on every replica, the commit on a
@@ -324,23 +324,23 @@ impl Client {
     /// # Errors
     /// As [`Client::write`].
     pub async fn fsync(&self, ino: InodeNo) -> FsResult<()> {
-        let mut told = Ok(());
-        self.fsync_for(ino, |synced| hear(&mut told, synced)).await;
-        told
+        let mut outcome = Ok(());
+        self.fsync_for(ino, |synced| store_result(&mut outcome, synced)).await;
+        outcome
     }
 
-    /// As [`Client::fsync`], for a program that may stop waiting for the result. `tell` returns whether the program
+    /// As [`Client::fsync`], for a program that may stop waiting for the result. `report` returns whether the program
     /// received it. If it did not, and no other caller waited, the next write, sync or close of the file reports the
     /// lost data.
-    pub async fn fsync_for(&self, ino: InodeNo, tell: impl FnOnce(FsResult<()>) -> bool) {
+    pub async fn fsync_for(&self, ino: InodeNo, report: impl FnOnce(FsResult<()>) -> bool) {
         let stored = self.inner.sync(ino).await;
         let caught_up = self.inner.session.caught_up().await;
         let refused = caught_up.as_ref().ok().and_then(|()| self.inner.session.tell_sync(Some(ino)).err());
-        let heard = match stored {
-            Ok(()) => self.inner.tell(ino, caught_up.and(refused.clone().map_or(Ok(()), Err)), tell),
-            Err(loss) => loss.tell(|error| self.inner.tell(ino, Err(error), tell)),
+        let received = match stored {
+            Ok(()) => self.inner.deliver(ino, caught_up.and(refused.clone().map_or(Ok(()), Err)), report),
+            Err(failure) => failure.tell(|error| self.inner.deliver(ino, Err(error), report)),
         };
-        if let Some(error) = refused.filter(|_| !heard) {
+        if let Some(error) = refused.filter(|_| !received) {
             self.inner.session.not_heard(ino, &error);
         }
     }
@@ -443,13 +443,13 @@ impl ClientState {
     }
 
     /// Reports an inode's result to a program. Returns whether the program received it.
-    fn tell(&self, ino: InodeNo, result: FsResult<()>, tell: impl FnOnce(FsResult<()>) -> bool) -> bool {
+    fn deliver(&self, ino: InodeNo, result: FsResult<()>, report: impl FnOnce(FsResult<()>) -> bool) -> bool {
         let failed = result.is_err();
-        let heard = tell(result);
-        if failed && heard {
+        let received = report(result);
+        if failed && received {
             self.session.heard_of(ino);
         }
-        heard
+        received
     }
 
     /// Returns when the bytes of an inode are durable.
@@ -459,9 +459,9 @@ impl ClientState {
 
     /// The inode's size at the masters, if it has no holes and the write lease keeps other clients from seeing it.
     fn plain(&self, ino: InodeNo) -> Option<u64> {
-        let alone = self.session.leases().may_write(ino) && self.session.may_prepare();
+        let may_prepare = self.session.leases().may_write(ino) && self.session.may_prepare();
         // Only the master knows how much of a sparse file is allocated, once it has applied the commit.
-        let plain = self.cache.last_attr(ino).filter(|attr| alone && is_dense(attr) && attr.flags == 0);
+        let plain = self.cache.last_attr(ino).filter(|attr| may_prepare && is_dense(attr) && attr.flags == 0);
         plain.map(|attr| attr.size)
     }
 
@@ -533,9 +533,9 @@ impl ClientState {
     }
 }
 
-/// The `tell` callback of a caller that always waits for the result.
-fn hear(told: &mut FsResult<()>, result: FsResult<()>) -> bool {
-    *told = result;
+/// The `report` callback of a caller that always waits for the result.
+fn store_result(outcome: &mut FsResult<()>, result: FsResult<()>) -> bool {
+    *outcome = result;
     true
 }
 

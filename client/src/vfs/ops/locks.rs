@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 /// How long a close that the kernel sent before this attempt may take to pass through this process.
 const CLOSE_UNDER_WAY: Duration = Duration::from_millis(1);
 /// The retry interval of a blocking lock request while too many requests wait for locks.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often an attempt is repeated because files were closed meanwhile.
 const ATTEMPTS: u32 = 10;
 
@@ -173,8 +173,8 @@ impl ClientState {
             return Ok(known);
         }
         let v1::Lock { ino, owner, start, end, r#type, .. } = *lock;
-        let question = v1::GetLock { ino, owner, start, end, r#type };
-        match self.master.hold(&own_cred(), hold::Op::GetLock(question)).await? {
+        let query = v1::GetLock { ino, owner, start, end, r#type };
+        match self.master.hold(&own_cred(), hold::Op::GetLock(query)).await? {
             answer::Body::Lock(state) => Ok(state),
             other => Err(unexpected(&other)),
         }
@@ -188,7 +188,7 @@ impl ClientState {
             match self.master.hold(&own_cred(), hold::Op::Lock(lock)).await {
                 // The session has no slot for another blocking request.
                 Err(error) if lock.wait && error.code == ErrorCode::ErrorWouldBlock => {
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
                 }
                 decided => return decided.map(drop),
             }

@@ -35,7 +35,7 @@ impl Client {
         if let Some(attr) = made {
             return Ok(Entry { attr: self.inner.overlaid(attr), created: true });
         }
-        let made = self.create_asked(cred, what).await;
+        let made = self.create_sync(cred, what).await;
         self.inner.know_dir(parent).await;
         made
     }
@@ -47,7 +47,7 @@ impl Client {
         self.inner.create_async(cred, what).map(|attr| self.inner.overlaid(attr))
     }
 
-    async fn create_asked(&self, cred: &Cred, what: v1::Create) -> FsResult<Entry> {
+    async fn create_sync(&self, cred: &Cred, what: v1::Create) -> FsResult<Entry> {
         let (parent, name) = (InodeNo(what.parent), what.name.clone());
         let anonymous = what.anonymous;
         let cache = &self.inner.cache;
@@ -172,14 +172,14 @@ impl Client {
         let inner = &self.inner;
         inner.session.before_change(&[parent, new_parent], true).await?;
         let (old, new) = ((parent, name), (new_parent, new_name));
-        let told = || (!exchange).then(|| inner.rename_async(cred, old, new, no_replace)).flatten();
-        if told().is_some() {
+        let try_async = || (!exchange).then(|| inner.rename_async(cred, old, new, no_replace)).flatten();
+        if try_async().is_some() {
             return Ok(());
         }
         if !exchange
             && inner.lacks_entry(parent, name)
             && inner.take_entries(parent).await
-            && told().is_some()
+            && try_async().is_some()
         {
             return Ok(());
         }
@@ -187,10 +187,10 @@ impl Client {
         if exchange {
             flushed |= inner.flush_named(cred, new_parent, new_name).await?;
         }
-        if flushed && told().is_some() {
+        if flushed && try_async().is_some() {
             return Ok(());
         }
-        self.rename_asked(cred, &v1::Rename { no_replace, exchange, ..rename_of(old, new) }).await
+        self.rename_sync(cred, &v1::Rename { no_replace, exchange, ..rename_of(old, new) }).await
     }
 
     /// Renames, and atomically leaves an overlayfs whiteout (a character device 0:0) under the old name. Always synchronous.
@@ -211,10 +211,10 @@ impl Client {
         self.inner.session.before_change(&[parent, new_parent], true).await?;
         self.inner.flush_named(cred, parent, name).await?;
         let change = rename_of((parent, name), (new_parent, new_name));
-        self.rename_asked(cred, &v1::Rename { no_replace, whiteout: true, ..change }).await
+        self.rename_sync(cred, &v1::Rename { no_replace, whiteout: true, ..change }).await
     }
 
-    async fn rename_asked(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
+    async fn rename_sync(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
         let renamed = self.rename_at_master(cred, change).await;
         self.inner.know_dir(InodeNo(change.parent)).await;
         self.inner.know_dir(InodeNo(change.new_parent)).await;
@@ -297,8 +297,8 @@ impl Client {
     /// # Errors
     /// ErrorInvalid when it is no symlink, and the session's.
     pub async fn readlink(&self, ino: InodeNo) -> FsResult<Bytes> {
-        let question = query::Op::ReadLink(v1::ReadLink { ino: ino.get() });
-        match self.inner.master.query(&own_cred(), question).await? {
+        let query = query::Op::ReadLink(v1::ReadLink { ino: ino.get() });
+        match self.inner.master.query(&own_cred(), query).await? {
             answer::Body::Data(target) => Ok(target),
             other => Err(unexpected(&other)),
         }
@@ -316,12 +316,12 @@ impl ClientState {
         if removed.is_some() {
             return Ok(());
         }
-        let removed = self.remove_asked(cred, parent, name, directory).await;
+        let removed = self.remove_sync(cred, parent, name, directory).await;
         self.know_dir(parent).await;
         removed
     }
 
-    async fn remove_asked(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
+    async fn remove_sync(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
         if cred.uid != 0
             && let Some((Some(ino), _)) = self.cache.name(parent, name)
             && let Err(error) = self.settle_attrs(ino).await
@@ -413,8 +413,8 @@ impl ClientState {
     /// Drops the unstored data of a file that has no name and is not open here, unless other clients may have it open.
     /// If there is no space for the data, it is dropped anyway, because removing files is how users free space.
     pub(in crate::vfs) fn abandon(&self, ino: InodeNo) {
-        let alone = self.session.leases().is_ours_alone(ino);
-        if alone || self.data.dirty(ino).is_none() || self.data.lacks_room(ino) {
+        let is_unshared = self.session.leases().is_ours_alone(ino);
+        if is_unshared || self.data.dirty(ino).is_none() || self.data.lacks_room(ino) {
             self.data.abandon(ino);
         } else {
             self.data.forget_layout(ino);

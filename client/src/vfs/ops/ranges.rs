@@ -13,7 +13,7 @@ const COPIED_MAX: usize = 64 << 10;
 /// Smaller allocations skip the free space check, so only the write reports a lack of space.
 const ALLOCATED_UNASKED: u64 = 1 << 20;
 /// Within this time, every chunk daemon has reported to the leader, including its space.
-const HEARD_OF_ALL: Duration = Duration::from_millis(limits::NODE_SUSPECT_MS);
+const SPACE_REPORT_PERIOD: Duration = Duration::from_millis(limits::NODE_SUSPECT_MS);
 
 /// A block that contains any data counts as data, as on a disk. Programs look up the block size and expect nothing smaller.
 const BLOCK: u64 = 4096;
@@ -29,7 +29,7 @@ impl Client {
     /// fallocate(2). Flushes the file's buffered data first.
     ///
     /// # Errors
-    /// ErrorInvalid, ErrorFileTooBig, ErrorNotSupported, ErrorNoSpace (more than there is room for), and those of the flush.
+    /// ErrorInvalid, ErrorFileTooBig, ErrorNotSupported, ErrorNoSpace (more than the free space), and those of the flush.
     #[expect(clippy::too_many_arguments, reason = "they are fallocate's, its mode as names")]
     pub async fn fallocate(
         &self,
@@ -48,7 +48,7 @@ impl Client {
         let inner = &self.inner;
         inner.flush_if_dirty(file.ino).await?;
         if !punch_hole && !zero_range {
-            self.check_room(file.ino, length).await?;
+            self.check_free_space(file.ino, length).await?;
         }
         let change = v1::Fallocate { ino: file.ino.get(), offset, length, keep_size, punch_hole, zero_range };
         let touched = Touched::inode(file.ino);
@@ -68,7 +68,7 @@ impl Client {
 
     /// Refuses an allocation that certainly exceeds the free space. Nothing is reserved, but a program that allocates
     /// first gets the error early.
-    async fn check_room(&self, ino: InodeNo, length: u64) -> FsResult<()> {
+    async fn check_free_space(&self, ino: InodeNo, length: u64) -> FsResult<()> {
         if length < ALLOCATED_UNASKED {
             return Ok(());
         }
@@ -81,12 +81,12 @@ impl Client {
         for first in [true, false] {
             let v1::FsStats { free_bytes, given_up_bytes, .. } = self.statfs().await?;
             // Free space fluctuates, so allow a margin.
-            let room = free_bytes.saturating_add(free_bytes / 16).saturating_add(given_up_bytes);
-            if needed <= room {
+            let available = free_bytes.saturating_add(free_bytes / 16).saturating_add(given_up_bytes);
+            if needed <= available {
                 return Ok(());
             }
             if first {
-                tokio::time::sleep(HEARD_OF_ALL).await;
+                tokio::time::sleep(SPACE_REPORT_PERIOD).await;
             }
         }
         Err(FsError::new(ErrorCode::ErrorNoSpace, format!("no free space for {missing} bytes")))
@@ -187,8 +187,8 @@ impl Client {
 
     async fn layout(&self, ino: InodeNo, offset: u64, length: u64) -> FsResult<v1::Layout> {
         let max_slices = limits::LAYOUT_SLICES_MAX;
-        let question = query::Op::GetSlices(v1::GetSlices { ino: ino.get(), offset, length, max_slices });
-        match self.inner.master.query(&own_cred(), question).await? {
+        let query = query::Op::GetSlices(v1::GetSlices { ino: ino.get(), offset, length, max_slices });
+        match self.inner.master.query(&own_cred(), query).await? {
             answer::Body::Layout(layout) => Ok(layout),
             other => Err(unexpected(&other)),
         }

@@ -23,10 +23,10 @@ impl Client {
             return Err(FsError::new(ErrorCode::ErrorNameTooLong, format!("a path of {} bytes", path.len())));
         }
         let ticket = self.inner.cache.ticket();
-        let question = query::Op::ResolvePath(v1::ResolvePath { path: Bytes::copy_from_slice(path) });
-        let heard = self.inner.session.ask(cred, question).await;
-        let attr = heard.result.and_then(entry)?;
-        self.inner.cache.put_attr(&ticket.at(heard.seen), &attr);
+        let query = query::Op::ResolvePath(v1::ResolvePath { path: Bytes::copy_from_slice(path) });
+        let response = self.inner.session.ask(cred, query).await;
+        let attr = response.result.and_then(entry)?;
+        self.inner.cache.put_attr(&ticket.at(response.seen), &attr);
         Ok(self.inner.overlaid(attr))
     }
 }

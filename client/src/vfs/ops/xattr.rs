@@ -33,8 +33,8 @@ impl Client {
         if self.lacks_xattr(ino, name) {
             return Err(ErrorCode::ErrorNoData.into());
         }
-        let question = v1::GetXattr { ino: ino.get(), name: Bytes::copy_from_slice(name) };
-        match self.inner.master.query(cred, query::Op::GetXattr(question)).await? {
+        let query = v1::GetXattr { ino: ino.get(), name: Bytes::copy_from_slice(name) };
+        match self.inner.master.query(cred, query::Op::GetXattr(query)).await? {
             answer::Body::Data(value) => Ok(value),
             other => Err(unexpected(&other)),
         }
@@ -78,8 +78,8 @@ impl Client {
         if self.lacks_xattrs(ino) {
             return Ok(Vec::new());
         }
-        let question = query::Op::ListXattr(v1::ListXattr { ino: ino.get() });
-        match self.inner.master.query(cred, question).await? {
+        let query = query::Op::ListXattr(v1::ListXattr { ino: ino.get() });
+        match self.inner.master.query(cred, query).await? {
             answer::Body::Names(names) => Ok(names.names),
             other => Err(unexpected(&other)),
         }
@@ -98,12 +98,12 @@ impl Client {
     /// Changes an xattr. It may be an ACL, which changes the mode, so the answer carries the attributes.
     async fn change_xattr(&self, cred: &Cred, ino: InodeNo, change: mutation::Op) -> FsResult<()> {
         self.inner.session.before_change(&[], false).await?;
-        let told = || {
+        let try_async = || {
             let labelled = self.inner.xattr_async(cred, ino, &change);
             labelled.or_else(|| self.inner.set_plain_acl(cred, ino, &change)).is_some()
         };
         let is_bare = || self.inner.cache.attr(ino).is_some_and(|(attr, _)| attr.bare);
-        if told() || (is_bare() && self.inner.take_beside(cred, ino).await && told()) {
+        if try_async() || (is_bare() && self.inner.lease_siblings(cred, ino).await && try_async()) {
             return Ok(());
         }
         self.inner.settle_attrs(ino).await?;

@@ -230,11 +230,11 @@ impl<P: PoolKey> Core<P> {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         self.noted += 1;
         let (lost, ended) = (ahead.fate == Fate::Lost, session < self.session);
-        let (kept, again) = if lost { (Vec::new(), records) } else { (records, Vec::new()) };
+        let (retained, again) = if lost { (Vec::new(), records) } else { (records, Vec::new()) };
         if ended {
-            self.take_out(ino, kept);
+            self.take_out(ino, retained);
         } else {
-            inode.prepared = Some(Prepared { records: kept, ahead, since: now, session });
+            inode.prepared = Some(Prepared { records: retained, ahead, since: now, session });
         }
         self.send_again(ino, again, now);
     }

@@ -70,7 +70,7 @@ proptest! {
         let mut world = World::new(capacity, 20_000);
         world.forgets = true;
         if full {
-            (world.failure, world.room) = (ErrorCode::ErrorNoSpace, 10_000);
+            (world.failure, world.free_space) = (ErrorCode::ErrorNoSpace, 10_000);
         }
         for event in events {
             match event {
@@ -127,7 +127,7 @@ proptest! {
 }
 
 #[test]
-fn a_small_write_that_is_synced_has_its_commit_beside_the_bytes() {
+fn a_small_synced_write_sends_its_commit_in_parallel_with_the_data() {
     let mut world = World::new(1 << 20, 1 << 20);
     let ino = InodeNo(1);
     let sync = |world: &mut World, at: u64| {
@@ -235,7 +235,7 @@ fn attributes_that_are_refused_are_reported_and_the_bytes_go_without_them() {
 }
 
 #[test]
-fn gathered_files_share_a_record_whose_end_their_commits_name() {
+fn batched_files_share_a_record_whose_end_their_commits_name() {
     let mut world = World::new(1 << 20, 1 << 20);
     for ino in 1..=3 {
         world.write(ino, 0, 100);
@@ -254,7 +254,7 @@ fn gathered_files_share_a_record_whose_end_their_commits_name() {
 }
 
 #[test]
-fn short_writes_here_and_there_share_records_and_long_ones_keep_their_own() {
+fn short_scattered_writes_share_records_and_long_ones_have_their_own() {
     let mut world = World::new(8 << 20, 8 << 20);
     for nth in 0..22 {
         world.write(1, nth * 8192, 4096);
@@ -372,11 +372,11 @@ fn a_close_waits_for_what_might_not_be_stored_and_for_nothing_else() {
     assert!(world.leave(1), "it was as long before");
     world.flush(1);
     world.store();
-    world.room = ROOMY_BYTES - 1;
+    world.free_space = ROOMY_BYTES - 1;
     assert!(written(&mut world, 100));
     world.store();
     assert!(!written(&mut world, 100), "a daemon is nearly full");
-    world.room = ROOMY_BYTES;
+    world.free_space = ROOMY_BYTES;
     world.flush(1);
     world.store();
     assert!(written(&mut world, 100));
@@ -424,7 +424,7 @@ fn a_close_waits_for_what_might_not_be_stored_and_for_nothing_else() {
 }
 
 #[test]
-fn files_that_nobody_waits_for_are_stored_with_one_sync() {
+fn files_without_a_waiter_are_stored_with_one_sync() {
     let mut world = World::new(1 << 20, 1 << 20);
     let close = |world: &mut World, ino| {
         world.write(ino, 0, 10);
@@ -453,7 +453,7 @@ fn files_that_nobody_waits_for_are_stored_with_one_sync() {
 }
 
 #[test]
-fn a_change_of_names_follows_the_bytes_and_tells_nobody_of_their_loss() {
+fn a_name_change_follows_the_data_and_does_not_consume_its_error() {
     let mut world = World::new(1 << 20, 1 << 20);
     world.write(1, 0, 100);
     world.flush(1);
@@ -516,7 +516,7 @@ fn attributes_that_are_refused_hold_no_change_of_names_up() {
 }
 
 #[test]
-fn an_error_of_a_file_that_was_left_is_told_to_the_next_call() {
+fn a_write_back_error_after_close_is_reported_to_the_next_call() {
     let mut world = World::new(1 << 20, 1 << 20);
     for _ in 0..2 {
         world.write(1, 0, 100);
@@ -537,19 +537,19 @@ fn an_error_of_a_file_that_was_left_is_told_to_the_next_call() {
 }
 
 #[test]
-fn an_error_that_a_write_was_answered_is_told_to_the_next_sync_or_close_too() {
+fn an_error_returned_by_a_write_is_also_reported_to_the_next_sync_or_close() {
     let mut world = World::new(1 << 20, 1 << 20);
     let (ino, time) = (InodeNo(1), Timestamp::default());
     for closes in [false, true] {
         world.core.keep_error(ino, ErrorCode::ErrorIo.into(), false, world.now);
         assert!(world.core.write(ino, 0, b"x", time, world.now).expect("room").is_err());
         assert!(world.core.write(ino, 0, b"x", time, world.now).expect("room").is_ok(), "once");
-        let told = if closes {
+        let reported = if closes {
             world.core.leave(ino, None, world.now).is_err()
         } else {
             world.core.sync(ino, None, world.now).is_err()
         };
-        assert!(told && world.core.sync(ino, None, world.now).is_ok());
+        assert!(reported && world.core.sync(ino, None, world.now).is_ok());
     }
 }
 
@@ -566,7 +566,7 @@ fn a_write_that_never_came_ends_no_privileges_later() {
 }
 
 #[test]
-fn full_runs_are_sent_unsynced_while_the_program_goes_on_and_a_flush_asks_for_one_sync() {
+fn full_runs_are_sent_unsynced_in_the_background_and_a_flush_requests_one_sync() {
     let mut world = World::new(64 << 20, 256 << 20);
     for mib in 0..3 {
         world.write(1, mib << 20, 1 << 20);
@@ -630,7 +630,7 @@ fn a_stream_that_is_ahead_of_its_disks_goes_on_to_others_if_there_are_any() {
 }
 
 #[test]
-fn a_stream_that_goes_on_to_another_chunk_waits_for_the_burst_there() {
+fn a_stream_that_moves_to_another_chunk_waits_for_its_fan_out() {
     let mut world = World::new(64 << 20, 256 << 20);
     world.nodes = 4;
     for mib in 0..12 {
@@ -739,7 +739,7 @@ fn when_every_daemon_is_full_the_error_comes_soon_but_only_when_that_is_certain(
 }
 
 #[test]
-fn all_room_is_used_before_bytes_are_lost_for_want_of_it() {
+fn all_free_space_is_used_before_a_write_fails() {
     let mut world = World::new(64 << 20, 256 << 20);
     world.disk = Some(5 << 20);
     world.write(1, 0, 9 << 20);
@@ -753,9 +753,9 @@ fn all_room_is_used_before_bytes_are_lost_for_want_of_it() {
 }
 
 #[test]
-fn bytes_that_a_name_waits_for_do_not_wait_for_the_commits_of_others_though_there_is_little_room() {
+fn data_that_a_name_waits_for_does_not_wait_for_other_commits_under_backpressure() {
     let mut world = World::new(1 << 20, 1 << 20);
-    (world.failure, world.room) = (ErrorCode::ErrorNoSpace, 1000);
+    (world.failure, world.free_space) = (ErrorCode::ErrorNoSpace, 1000);
     world.write(1, 0, 5000);
     world.flush(1);
     world.deliver_alloc();
@@ -771,7 +771,7 @@ fn bytes_that_a_name_waits_for_do_not_wait_for_the_commits_of_others_though_ther
 }
 
 #[test]
-fn bytes_that_a_chunk_takes_are_not_lost_though_there_is_no_room_for_another_chunk() {
+fn data_that_fits_an_open_chunk_is_stored_without_space_for_another_chunk() {
     let mut world = World::new(64 << 20, 256 << 20);
     world.write(1, 0, 100);
     world.flush(1);

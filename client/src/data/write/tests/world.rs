@@ -88,7 +88,7 @@ pub struct World {
     pub disk: Option<u64>,
     pub next_write: u8,
     /// The free space that the daemons report.
-    pub room: u64,
+    pub free_space: u64,
     /// Files have no holes up to this offset.
     pub dense: Option<u64>,
 }
@@ -133,7 +133,7 @@ impl World {
             nodes: 3,
             disk: None,
             next_write: 0,
-            room: ROOMY_BYTES,
+            free_space: ROOMY_BYTES,
             dense: Some(0),
         }
     }
@@ -316,7 +316,7 @@ impl World {
             }
             Ok(None) if wanted.is_empty() => {}
             Ok(None) => self.check_flushed(ino, &wanted),
-            Err(_) => assert!(self.core.dirty_inodes().contains(&ino), "it is still to be told"),
+            Err(_) => assert!(self.core.dirty_inodes().contains(&ino), "the error is still unreported"),
         }
         self.act();
     }
@@ -349,13 +349,13 @@ impl World {
         let ino = InodeNo(ino);
         let time = Timestamp { seconds: self.next_time - 1, nanos: 0 };
         let set = AttrSet { mtime: Some(time), ..AttrSet::default() };
-        let kept = self.core.set_attrs(ino, &v1::Cred::default(), set, Timestamp::default(), self.now);
-        if kept {
+        let retained = self.core.set_attrs(ino, &v1::Cred::default(), set, Timestamp::default(), self.now);
+        if retained {
             self.next_time -= 1;
             self.due_times.insert(ino, time.seconds);
         }
         self.act();
-        kept
+        retained
     }
 
     pub fn deliver_append(&mut self, nth: usize) {
@@ -398,7 +398,7 @@ impl World {
             assert!(data.len() as u64 <= self.capacity);
             reply.length = data.len() as u64;
             reply.synced = if request.sync { reply.length } else { 0 };
-            reply.free_bytes = self.room.min(left - reply.length);
+            reply.free_bytes = self.free_space.min(left - reply.length);
         }
         self.core.append_replied(address, reply, self.now);
         self.act();
