@@ -1,10 +1,9 @@
 //! Type conversions between the FUSE library and dfs.
 
 use dfs_client::OpenFlags;
-use dfs_proto::v1::{Attr, Kind, Timestamp, lock};
+use dfs_proto::v1::{Attr, Kind, Lock, Timestamp, lock};
 use dfs_proto::{FsError, FsResult, v1::ErrorCode};
-use fuser::{FileAttr, FileType, TimeOrNow};
-use std::time::SystemTime;
+use fuser::{FileAttr, FileType, LockOwner, TimeOrNow};
 
 /// What stat(2) calls the preferred size of I/O, in bytes. Programs take it as the size of their buffers.
 const BLOCK_SIZE: u32 = 4096;
@@ -68,18 +67,8 @@ pub fn time_change(time: Option<TimeOrNow>) -> (Option<Timestamp>, bool) {
     match time {
         None => (None, false),
         Some(TimeOrNow::Now) => (None, true),
-        Some(TimeOrNow::SpecificTime(time)) => (Some(stamp(time)), false),
+        Some(TimeOrNow::SpecificTime(time)) => (Some(Timestamp::from_system(time)), false),
     }
-}
-
-/// The FUSE library reads a time before 1970 as if its nanoseconds counted backwards, as its seconds do
-/// (fuser 0.18, `system_time_from_time`): that is undone here.
-fn stamp(time: SystemTime) -> Timestamp {
-    let stamp = Timestamp::from_system(time);
-    if stamp.seconds < 0 && stamp.nanos > 0 {
-        return Timestamp { seconds: stamp.seconds + 1, nanos: 1_000_000_000 - stamp.nanos };
-    }
-    stamp
 }
 
 /// How a file is opened.
@@ -95,6 +84,18 @@ pub fn open_flags(flags: i32) -> OpenFlags {
         exec: flags & FMODE_EXEC != 0,
         sync: flags & (libc::O_SYNC | libc::O_DSYNC) != 0,
     }
+}
+
+/// A lock on the bytes from `range.0` to `range.1` inclusive; `None` if `typ` is not a lock type.
+pub fn file_lock(owner: LockOwner, range: (u64, u64), typ: i32, pid: u32) -> Option<Lock> {
+    Some(Lock {
+        owner: owner.0,
+        start: range.0,
+        end: lock_end(range.1),
+        r#type: lock_type(typ)?.into(),
+        pid,
+        ..Lock::default()
+    })
 }
 
 /// The type of a lock; `None` when it is none.
@@ -151,17 +152,6 @@ mod tests {
         assert!(open_flags(FMODE_EXEC).exec && open_flags(libc::O_RDONLY).read);
         let flags = open_flags(libc::O_ACCMODE);
         assert!(flags.read && flags.write);
-    }
-
-    #[test]
-    fn times_before_1970_arrive_as_they_were_sent() {
-        let as_fuser_reads =
-            |seconds: u64, nanos| SystemTime::UNIX_EPOCH - std::time::Duration::new(seconds, nanos);
-        assert_eq!(stamp(as_fuser_reads(10, 500)), Timestamp { seconds: -10, nanos: 500 });
-        assert_eq!(stamp(as_fuser_reads(1, 999_999_999)), Timestamp { seconds: -1, nanos: 999_999_999 });
-        assert_eq!(stamp(as_fuser_reads(10, 0)), Timestamp { seconds: -10, nanos: 0 });
-        let later = SystemTime::UNIX_EPOCH + std::time::Duration::new(5_000_000_000, 7);
-        assert_eq!(stamp(later), Timestamp { seconds: 5_000_000_000, nanos: 7 });
     }
 
     #[test]

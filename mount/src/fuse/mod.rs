@@ -17,19 +17,20 @@ pub use ops::ioctl::SERVER_PID;
 pub use state::Dfs;
 
 use crate::kernel_cache::dir_cache::DirCacheMode;
-use convert::{kind_of_mode, time_change};
+use convert::{file_lock, kind_of_mode, time_change};
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind};
 use dfs_proto::{InodeNo, limits};
 use errno::errno;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
-    ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use interrupt::InterruptPolicy;
 use ops::dirs::Dir;
 use ops::files::WriteTo;
+use ops::locks::LockKind;
 use reply::{Caller, Responder, at_once};
 use state::ask_kernel;
 use std::ffi::OsStr;
@@ -168,6 +169,7 @@ impl Filesystem for Dfs {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let (atime, atime_now) = time_change(atime);
@@ -214,6 +216,7 @@ impl Filesystem for Dfs {
         mode: u32,
         umask: u32,
         rdev: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let what = kind_of_mode(mode).map(|kind| v1::Create {
@@ -236,6 +239,7 @@ impl Filesystem for Dfs {
         child: &OsStr,
         mode: u32,
         umask: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let what = v1::Create {
@@ -264,6 +268,7 @@ impl Filesystem for Dfs {
         parent: fuser::INodeNo,
         child: &OsStr,
         target: &Path,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let what = v1::Create {
@@ -286,6 +291,7 @@ impl Filesystem for Dfs {
         new_parent: fuser::INodeNo,
         new_child: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (parent, new_parent) = (self.inode(parent), self.inode(new_parent));
@@ -337,7 +343,14 @@ impl Filesystem for Dfs {
         });
     }
 
-    fn open(&self, request: &Request, node: fuser::INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         let (ino, caller) = (self.inode(node), Caller::of(request));
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.open(caller, ino, flags.0, answer).await;
@@ -352,6 +365,8 @@ impl Filesystem for Dfs {
         mode: u32,
         umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
         reply: ReplyCreate,
     ) {
         let what = v1::Create {
@@ -392,7 +407,7 @@ impl Filesystem for Dfs {
             self.0.inodes.reads_pages(file.open.ino);
             self.0.hearers.asks(request.pid());
         }
-        let id = request.unique().0;
+        let id = request.request_id().0;
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             if direct {
                 fs.read_directly(&file, offset, size, answer).await;
@@ -641,7 +656,7 @@ impl Filesystem for Dfs {
         reply: ReplyLock,
     ) {
         let ino = self.inode(node);
-        let Some(lock) = self.lock(owner, (start, end), typ, pid) else {
+        let Some(lock) = file_lock(owner, (start, end), typ, pid) else {
             return reply.error(Errno::EINVAL);
         };
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
@@ -662,21 +677,27 @@ impl Filesystem for Dfs {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let ino = self.inode(node);
-        let Some(lock) = self.lock(owner, (start, end), typ, pid) else {
+        let Some(lock) = file_lock(owner, (start, end), typ, pid) else {
             return reply.error(Errno::EINVAL);
         };
-        if typ != libc::F_UNLCK
-            && let Some(file) = self.0.files.get(handle)
-        {
-            file.lockers.add(owner);
-        }
-        let lock = v1::Lock { wait: sleep && typ != libc::F_UNLCK, ..lock };
-        let patience = if lock.wait { InterruptPolicy::AnySignal } else { InterruptPolicy::Killed };
-        let thread = request.pid();
-        self.0.serve(request, reply, patience, move |fs, answer| async move {
-            fs.setlk(ino, lock, thread, answer).await;
-        });
+        self.serve_lock(request, node, handle, v1::Lock { wait: sleep, ..lock }, LockKind::Range, reply);
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let Some(lock) = file_lock(owner, (0, u64::MAX), typ, pid) else {
+            return reply.error(Errno::EINVAL);
+        };
+        self.serve_lock(request, node, handle, v1::Lock { wait: sleep, ..lock }, LockKind::Flock, reply);
     }
 
     fn ioctl(

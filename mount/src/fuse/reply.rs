@@ -27,7 +27,9 @@ pub struct Caller {
 
 impl Caller {
     pub fn of(request: &Request) -> Self {
-        Self { uid: request.uid(), gid: request.gid(), thread: request.pid() }
+        // Only an idmapped mount omits the ids, and the mount does not offer FUSE_ALLOW_IDMAP. No user has the id -1.
+        let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
+        Self { uid, gid, thread: request.pid() }
     }
 
     /// Where groups do not count.
@@ -263,7 +265,7 @@ impl MountState {
     ) {
         let slot = ReplySlot::new(reply);
         let interrupt = Arc::clone(&slot) as Arc<dyn Interrupt>;
-        let (unique, thread) = (request.unique().0, request.pid());
+        let (unique, thread) = (request.request_id().0, request.pid());
         // A reply that is dropped is EIO.
         dfs_env::begin(&self.runtime, work(Arc::clone(self), Responder { slot, thread }), || {
             self.registry.add(unique, thread, patience, interrupt)

@@ -1,6 +1,5 @@
 //! Mount state: what all request handlers share, and the helpers that they have in common.
 
-use super::convert::{lock_end, lock_type};
 use super::file_growth::SizeRecipients;
 use super::handles::Handles;
 use super::interrupt::{InterruptPolicy, PendingRequests};
@@ -18,7 +17,7 @@ use bytes::Bytes;
 use dfs_client::Client;
 use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
-use fuser::{InitFlags, KernelConfig, LockOwner, ReplyEmpty, ReplyEntry, Request};
+use fuser::{InitFlags, KernelConfig, ReplyEmpty, ReplyEntry, Request};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -29,8 +28,8 @@ const REQUEST_MAX: u32 = 1 << 20;
 /// How many readahead and write-back requests may be under way; beyond three quarters the kernel holds back.
 const BACKGROUND_MAX: u16 = 128;
 
-/// What is asked of the kernel, each as far as it offers it. Never: WRITEBACK_CACHE (the kernel would trust its own
-/// sizes), ASYNC_DIO (parts of a direct write would fail side by side), SETXATTR_EXT (the FUSE library panics), OVER_IO_URING.
+/// The capabilities to request, if the kernel offers them. Never WRITEBACK_CACHE (the kernel would trust its own sizes)
+/// or ASYNC_DIO (parts of a direct write would fail independently).
 const WANTED: [InitFlags; 16] = [
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_POSIX_LOCKS,
@@ -124,7 +123,7 @@ impl Dfs {
         dir: InodeNo,
         change: impl FnOnce(&Client, &Cred) -> Option<T>,
     ) -> Option<FsResult<T>> {
-        let cred = (request.uid() == 0).then(|| Caller::of(request).without_groups())?;
+        let cred = (request.uid() == Some(0)).then(|| Caller::of(request).without_groups())?;
         let _runtime = self.0.runtime.enter();
         let done = match std::panic::catch_unwind(AssertUnwindSafe(|| change(&self.0.client, &cred))) {
             Ok(done) => Ok(done?),
@@ -185,17 +184,6 @@ impl Dfs {
             let ttl = fs.name_ttl(parent, &name);
             answer.entry(&fs, made, ttl);
         });
-    }
-
-    pub fn lock(&self, owner: LockOwner, range: (u64, u64), typ: i32, pid: u32) -> Option<v1::Lock> {
-        Some(v1::Lock {
-            owner: owner.0,
-            start: range.0,
-            end: lock_end(range.1),
-            r#type: lock_type(typ)?.into(),
-            pid,
-            ..v1::Lock::default()
-        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! FUSE notifications: the messages that make the kernel invalidate its caches.
 //!
-//! They are written directly to the device (see fs/fuse/dev.c). The FUSE library does not support epochs, and does not
-//! report whether the kernel knew the inode.
+//! They are written directly to the device (see fs/fuse/dev.c). The FUSE library's notifier does not report whether the
+//! kernel knew the inode.
 
 use std::fs::File;
 use std::io::{self, Write};

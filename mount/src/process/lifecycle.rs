@@ -259,7 +259,7 @@ impl Served {
         let (ended, mut end) = oneshot::channel();
         let thread = std::thread::Builder::new().name("fuse".to_owned()).spawn(move || {
             // The receiver is gone when the process is about to exit.
-            let _ = ended.send(serve_kernel(session));
+            let _ = ended.send(session.run());
         });
         // A thread that cannot be started has dropped the session, which unmounts.
         if let Err(error) = thread {
@@ -399,15 +399,6 @@ impl Served {
             tracing::error!(%error, "a dead mount stays behind");
         }
     }
-}
-
-/// Serves the kernel's requests until it has no more.
-fn serve_kernel(session: Session<Dfs>) -> io::Result<()> {
-    let mut session = session.spawn()?;
-    let thread = std::mem::replace(&mut session.guard, std::thread::Builder::new().spawn(|| Ok(()))?);
-    // Dropped, it would unmount whatever is mounted there by then: the FUSE library takes a connection that has ended for a mount.
-    std::mem::forget(session);
-    thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread panicked")))
 }
 
 /// Returns whether the kernel has ended the session: nothing was wrong here.

@@ -189,7 +189,7 @@ impl MountState {
         };
         let direct = file.is_direct() && !write_back;
         let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
-        let (ino, id) = (file.open.ino, request.unique().0);
+        let (ino, id) = (file.open.ino, request.request_id().0);
         let range = to.offset..to.offset.saturating_add(data.len() as u64);
         if !direct {
             let _runtime = self.runtime.enter();

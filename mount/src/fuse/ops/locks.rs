@@ -1,20 +1,53 @@
 //! Advisory locks (flock and fcntl).
 //!
-//! The FUSE library does not report which kind a lock is, so both share one lock space, as on NFS. Where the kind
-//! matters, in the conversion of an flock, the handler looks up the calling thread in `/proc`.
+//! Both kinds share one lock space, as on NFS: an flock is a lock on the whole file. They differ only in how a blocking
+//! request converts an existing lock.
 
 use crate::fuse::convert::{kernel_lock_end, lock_number};
+use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::Responder;
-use crate::fuse::state::MountState;
+use crate::fuse::state::{Dfs, MountState};
 use crate::procfs;
 use dfs_proto::v1::{self, ErrorCode, lock};
 use dfs_proto::{FsResult, InodeNo};
-use fuser::{ReplyEmpty, ReplyLock};
+use fuser::{FileHandle, LockOwner, ReplyEmpty, ReplyLock, Request};
 use std::time::Duration;
 
 /// How often, and after how long, it is looked again at a thread that has not begun to wait for the answer to its request.
 const LOOKS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(1);
+
+/// The system call that requested a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockKind {
+    /// fcntl(2).
+    Range,
+    /// flock(2).
+    Flock,
+}
+
+impl Dfs {
+    /// Serves SETLK and SETLKW.
+    pub fn serve_lock(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: FileHandle,
+        lock: v1::Lock,
+        kind: LockKind,
+        reply: ReplyEmpty,
+    ) {
+        let (ino, acquires) = (self.inode(node), lock.r#type() != lock::Type::Unlock);
+        if acquires && let Some(file) = self.0.files.get(handle) {
+            file.lockers.add(LockOwner(lock.owner));
+        }
+        let lock = v1::Lock { wait: lock.wait && acquires, ..lock };
+        let policy = if lock.wait { InterruptPolicy::AnySignal } else { InterruptPolicy::Killed };
+        self.0.serve(request, reply, policy, move |fs, answer| async move {
+            fs.setlk(ino, lock, kind, answer).await;
+        });
+    }
+}
 
 impl MountState {
     /// Tells which lock is in the way.
@@ -33,13 +66,13 @@ impl MountState {
     }
 
     /// Takes or gives up a lock, waiting for it when `lock.wait` says so, until a signal comes or the masters have been silent
-    /// for too long. `thread`: who asks.
-    pub async fn setlk(&self, ino: InodeNo, lock: v1::Lock, thread: u32, answer: Responder<ReplyEmpty>) {
+    /// for too long.
+    async fn setlk(&self, ino: InodeNo, lock: v1::Lock, kind: LockKind, answer: Responder<ReplyEmpty>) {
         let taken = tokio::select! {
             biased;
             // Dropping the wait takes it back at the master, also if the lock comes at this moment: its owner has what it had before.
             () = answer.interrupted(), if lock.wait => return,
-            taken = self.take(ino, lock, thread) => taken,
+            taken = self.take(ino, lock, kind) => taken,
         };
         match taken {
             Ok(()) => {
@@ -55,14 +88,9 @@ impl MountState {
         }
     }
 
-    async fn take(&self, ino: InodeNo, lock: v1::Lock, thread: u32) -> FsResult<()> {
-        let is_whole = lock.start == 0 && lock.end == u64::MAX;
-        if lock.wait
-            && is_whole
-            && self.client.may_have_locks(ino, lock.owner)
-            && in_call(thread, &[libc::SYS_flock]).await
-        {
-            // flock(2) gives the old lock up before it waits for the new one: of two who share one and both want it alone, one gets it.
+    async fn take(&self, ino: InodeNo, lock: v1::Lock, kind: LockKind) -> FsResult<()> {
+        if lock.wait && kind == LockKind::Flock && self.client.may_have_locks(ino, lock.owner) {
+            // flock(2) releases the old lock before it waits, so two holders of a shared lock can both upgrade.
             match self.client.setlk(ino, v1::Lock { wait: false, ..lock }).await {
                 Err(error) if error.code == ErrorCode::ErrorWouldBlock => {}
                 decided => return decided,
