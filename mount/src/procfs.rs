@@ -17,49 +17,13 @@ const ROOM: usize = 4096;
 /// read it, and that is done for nearly every request of somebody who is not root.
 static OPEN: [Mutex<Option<(u32, File)>>; KEPT] = [const { Mutex::new(None) }; KEPT];
 
-/// The part of a thread's state that decides whether its request is interrupted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Signals {
-    /// Signals that wait, for the thread or its process; bit `n - 1` stands for signal `n`.
-    pub pending: u64,
-    pub blocked: u64,
-    /// Those that have a handler.
-    pub caught: u64,
-}
-
-const fn bit(signal: i32) -> u64 {
-    1 << (signal - 1)
-}
-
-impl Signals {
-    /// Nothing the thread could still do matters: SIGKILL waits.
-    #[must_use]
-    pub const fn killed(self) -> bool {
-        self.pending & bit(libc::SIGKILL) != 0
-    }
-
-    /// A system call that may be interrupted would return: something waits that is neither blocked nor merely stops the
-    /// process for a while.
-    #[must_use]
-    pub const fn interrupted(self) -> bool {
-        let stops = bit(libc::SIGSTOP)
-            | bit(libc::SIGTSTP)
-            | bit(libc::SIGTTIN)
-            | bit(libc::SIGTTOU)
-            | bit(libc::SIGCONT);
-        self.killed() || self.pending & !self.blocked & !(stops & !self.caught) != 0
-    }
-}
-
-/// The signals in the text of `/proc/TID/status`; `None` when it is not such a text.
-#[must_use]
-pub fn parse_signals(status: &str) -> Option<Signals> {
+/// Whether the text of `/proc/TID/status` shows a pending SIGKILL, for the thread or its process.
+fn parse_killed(status: &str) -> bool {
     let mask = |key: &str| u64::from_str_radix(field(status, key)?, 16).ok();
-    Some(Signals {
-        pending: mask("SigPnd:")? | mask("ShdPnd:")?,
-        blocked: mask("SigBlk:")?,
-        caught: mask("SigCgt:")?,
-    })
+    ["SigPnd:", "ShdPnd:"]
+        .into_iter()
+        .filter_map(mask)
+        .any(|pending| pending & (1 << (libc::SIGKILL - 1)) != 0)
 }
 
 /// Whether the text of `/proc/filesystems` is of a kernel that runs SELinux.
@@ -175,10 +139,10 @@ fn field<'a>(status: &'a str, key: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(key)).map(str::trim)
 }
 
-/// The signals of a thread; `None` when it is gone.
+/// Whether SIGKILL is pending for a thread. The kernel also turns most other fatal signals into SIGKILL.
 #[must_use]
-pub fn signals(thread: u32) -> Option<Signals> {
-    parse_signals(&status(thread)?)
+pub fn is_killed(thread: u32) -> bool {
+    status(thread).is_some_and(|status| parse_killed(&status))
 }
 
 /// As whom a thread works on files, by the text of `/proc/TID/status`.
@@ -302,9 +266,10 @@ mod tests {
     fn groups_and_signals_are_read_from_status() {
         let text = status(1 << 8, 1 << 1, 3, 4);
         assert_eq!(parse_groups(&text), [4, 24, 1000]);
-        assert_eq!(parse_signals(&text), Some(Signals { pending: 0x102, blocked: 3, caught: 4 }));
+        assert!(parse_killed(&text) && parse_killed(&status(0, 1 << 8, 0, 0)));
+        assert!(!parse_killed(&status(1 << 1, 1 << 14, 1 << 8, 1 << 8)));
         assert_eq!(parse_groups("Groups:\t\n"), Vec::<u32>::new());
-        assert_eq!(parse_signals("Name: x\n"), None);
+        assert!(!parse_killed("Name: x\n"));
     }
 
     #[test]
@@ -325,18 +290,6 @@ mod tests {
     fn selinux_is_found_among_the_file_systems() {
         assert!(parse_has_selinux("nodev\tsysfs\nnodev\tselinuxfs\n\text4\n"));
         assert!(!parse_has_selinux("nodev\tsysfs\n\text4\n"));
-    }
-
-    #[test]
-    fn sigkill_always_counts_others_only_when_they_would_interrupt() {
-        let of = |pending, blocked, caught| Signals { pending, blocked, caught };
-        assert!(of(bit(libc::SIGKILL), u64::MAX, 0).killed());
-        assert!(!of(bit(libc::SIGINT), 0, 0).killed());
-        assert!(of(bit(libc::SIGINT), 0, 0).interrupted());
-        assert!(!of(bit(libc::SIGINT), bit(libc::SIGINT), 0).interrupted());
-        assert!(!of(bit(libc::SIGTSTP), 0, 0).interrupted());
-        assert!(of(bit(libc::SIGTSTP), 0, bit(libc::SIGTSTP)).interrupted());
-        assert!(!of(0, 0, 0).interrupted());
     }
 
     fn stat(flags: u64, code: u64) -> String {
@@ -382,7 +335,7 @@ mod tests {
             unsafe { libc::prctl(libc::PR_SET_NAME, c"cut in a \xc3".as_ptr()) };
             let own = own_thread();
             // The second time its file is open.
-            [signals(own), signals(own)].map(|signals| signals.is_some_and(|signals| !signals.killed()))
+            [user(own), user(own)].map(|user| user.is_some())
         });
         assert_eq!(named.join().expect("no panic"), [true, true]);
     }
@@ -398,9 +351,9 @@ mod tests {
     #[test]
     fn the_own_process_is_readable() {
         let own = std::process::id();
-        assert!(signals(own).is_some_and(|signals| !signals.killed()));
+        assert!(user(own).is_some() && !is_killed(own));
         assert!(!dying(own));
-        assert!(signals(u32::MAX).is_none());
+        assert!(!is_killed(u32::MAX));
         assert_eq!(rights(0), Rights::default());
     }
 }

@@ -13,6 +13,7 @@ import signal
 import struct
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 import unittest
@@ -698,6 +699,82 @@ class Locks(Base):
         os.kill(waiter, signal.SIGKILL)
         self.assertTrue(within(5, lambda: os.waitpid(waiter, os.WNOHANG)[0] == waiter))
         self.assertEqual(end(), 0)
+
+    def hold_f(self):
+        """Locks all of "f" in another process; returns the function that ends it."""
+        def work():
+            self.kept = open("f", "r+b")
+            fcntl.lockf(self.kept, fcntl.LOCK_EX)
+
+        return self.child(work)[1]
+
+    def test_a_signal_ends_the_wait_of_one_thread_only(self):
+        end, results = self.hold_f(), []
+        signal.signal(signal.SIGALRM, lambda *_: None)
+        with open("f", "r+b") as file:
+            def wait(start):
+                try:
+                    libc_lock(file.fileno(), start, 1)
+                    results.append(0)
+                except OSError as error:
+                    results.append(error.errno)
+
+            others = [threading.Thread(target=wait, args=(start,), daemon=True) for start in (1, 2, 3)]
+            for thread in others:
+                thread.start()
+            # The kernel delivers a signal for the process to its main thread.
+            signal.setitimer(signal.ITIMER_REAL, 0.7, 5)
+            try:
+                self.fails(errno.EINTR, libc_lock, file.fileno(), 0, 1)
+            finally:
+                signal.setitimer(signal.ITIMER_REAL, 0)
+                time.sleep(0.3)
+                end()
+            for thread in others:
+                thread.join(10)
+            self.assertEqual(results, [0, 0, 0])
+            # The interrupted request was not granted later.
+            self.assertEqual(as_user(0, self.held("f", fcntl.LOCK_EX | fcntl.LOCK_NB, 0, 1)), 0)
+
+    def test_a_signal_with_sa_restart_continues_a_wait(self):
+        end = self.hold_f()
+        signal.signal(signal.SIGALRM, lambda *_: None)
+        signal.siginterrupt(signal.SIGALRM, False)
+        self.addCleanup(signal.siginterrupt, signal.SIGALRM, True)
+        self.addCleanup(signal.setitimer, signal.ITIMER_REAL, 0)
+        release = threading.Timer(1, end)
+        release.start()
+        with open("f", "r+b") as file:
+            signal.setitimer(signal.ITIMER_REAL, 0.01, 0.01)
+            libc_lock(file.fileno(), 0, 1)
+            release.join(10)
+            self.assertEqual(as_user(0, self.held("f", fcntl.LOCK_EX | fcntl.LOCK_NB, 0, 1)), errno.EAGAIN)
+
+    def test_a_signal_kills_a_waiter_outside_the_pid_namespace_of_the_mount(self):
+        top = TOP
+        while not os.path.ismount(top):
+            top = os.path.dirname(top)
+        second = tempfile.mkdtemp()
+        self.addCleanup(os.rmdir, second)
+        mount = subprocess.Popen(["unshare", "--pid", "--kill-child", "dfs-mount", "--foreground", "--log", "error", second])
+        try:
+            self.assertTrue(within(30, lambda: os.path.ismount(second)))
+            end = self.hold_f()
+            path = os.path.join(second, os.path.relpath("f", top))
+            script = "import fcntl, sys; file = open(sys.argv[1], 'r+b'); print(flush=True); fcntl.lockf(file, fcntl.LOCK_EX)"
+            with subprocess.Popen([sys.executable, "-c", script, path], stdout=subprocess.PIPE) as waiter:
+                try:
+                    waiter.stdout.readline()
+                    time.sleep(0.5)
+                    waiter.kill()
+                    self.assertEqual(waiter.wait(5), -signal.SIGKILL)
+                finally:
+                    end()
+        finally:
+            subprocess.run(["umount", "--lazy", second], timeout=30, check=False)
+            within(20, lambda: mount.poll() is not None)
+            mount.kill()
+            mount.wait(10)
 
 
 def libc_lock(fd, start, length):

@@ -19,6 +19,44 @@ export DFS_MASTERS
 timeout 600 python3 "$ROOT/tests/posix/promises.py" "$MNT/promises" "$@" 2>"$WORK/promises.log" || { cat "$WORK/promises.log"; fail "a promise is broken"; }
 unittest_summary "$WORK/promises.log"
 
+step "a call that waits for the cluster survives a handled signal, and ends on a later SIGKILL"
+timeout 60 python3 - "$MNT/signalled" "$(pid master-1)" <<'PY' || fail "signals end the wrong calls"
+import os, signal, subprocess, sys, time
+# Through libc, because Python repeats a call after EINTR.
+WAITER = """
+import ctypes, os, signal, sys
+signal.signal(signal.SIGUSR1, lambda *_: None)
+fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+os.write(fd, b"first")
+os.fsync(fd)
+os.write(fd, b" second")
+print(flush=True)
+input()
+os.write(fd, b" third")
+os._exit(ctypes.CDLL(None).fsync(fd) != 0)
+"""
+path, master = sys.argv[1], int(sys.argv[2])
+survivor, victim = waiters = [
+    subprocess.Popen([sys.executable, "-c", WAITER, f"{path}{n}"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) for n in (0, 1)]
+for waiter in waiters:
+    waiter.stdout.readline()
+os.kill(master, signal.SIGSTOP)
+try:
+    for waiter in waiters:
+        waiter.stdin.write(b"\n")
+    time.sleep(0.3)
+    for waiter in waiters:
+        waiter.send_signal(signal.SIGUSR1)
+    time.sleep(0.6)
+    assert [waiter.poll() for waiter in waiters] == [None, None], "fsync did not wait"
+    victim.kill()
+    assert victim.wait(3) == -signal.SIGKILL
+finally:
+    os.kill(master, signal.SIGCONT)
+assert survivor.wait(30) == 0, "fsync failed"
+assert open(f"{path}0", "rb").read() == b"first second third"
+PY
+
 step "an unlinked file and its lock outlive a master's restart"
 cat >"$WORK/holder.py" <<'PY'
 import fcntl, os, sys

@@ -1,9 +1,14 @@
 //! Request interrupts and timeouts: releases a thread whose request is still waiting for the cluster.
 //!
-//! The FUSE library answers FUSE_INTERRUPT with ENOSYS. After that, the kernel keeps a thread in a sent request even
-//! against SIGKILL. So a watcher looks up the threads of slow requests in `/proc`. If SIGKILL is pending (for a
-//! blocking lock: any signal that would interrupt it), it replies EINTR. The operation runs on to its end and finds the
-//! reply already used.
+//! The kernel keeps a thread in a sent request even against SIGKILL. It sends FUSE_INTERRUPT when the first signal
+//! reaches the thread, without naming the signal, and never a second one (`request_wait_answer` in fs/fuse/dev.c). The
+//! interrupt marks the request, and a watcher acts on it once the request is [`AGE`] old:
+//!
+//! * A lock wait is cancelled, and then replies EINTR. The kernel turns that into ERESTARTSYS, which only a thread with
+//!   a pending signal can handle: any other thread would see errno 512. So only FUSE_INTERRUPT may end a lock wait.
+//! * Any other request must survive a handled signal. The watcher polls the marked request's thread in `/proc` until
+//!   SIGKILL is pending, and then replies EINTR. The operation runs to its end and finds the reply already used.
+//! * Readahead and the closes of an exiting thread get no FUSE_INTERRUPT, so they are polled without a mark.
 //!
 //! One operation may make several calls to the cluster, each with its own timeout. To keep the total near one timeout,
 //! the watcher replies ETIMEDOUT to older requests in the same way. Lock waits are exempt: the client ends them itself
@@ -17,9 +22,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// How old a request is before anybody looks whether its asker was killed.
+/// A younger request is never interrupted, so a signal does not fail the request for a lock that is free.
 const AGE: Duration = Duration::from_millis(200);
-/// How often that is looked at.
+/// How often the watcher checks the pending requests.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// A check that is later than this means that the watcher was not scheduled.
 const LATE: Duration = Duration::from_secs(1);
@@ -27,13 +32,16 @@ const LATE: Duration = Duration::from_secs(1);
 /// What may interrupt a waiting request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InterruptPolicy {
-    /// SIGKILL.
+    /// SIGKILL, after FUSE_INTERRUPT.
     Killed,
+    /// SIGKILL, for a request that the kernel may send in the background (readahead), without FUSE_INTERRUPT. The thread
+    /// may be waiting for the request's pages.
+    KilledInBackground,
     /// SIGKILL, also when the process is already closing its files because of it; and execve(2), which closes files, too.
     KilledOrDying,
-    /// Any signal that would interrupt a system call.
+    /// FUSE_INTERRUPT, whatever the signal. The operation must await [`ReplySlot::interrupted`] and reply itself.
     AnySignal,
-    /// Nothing but time: no process asks (closing), or an error would lose bytes of somebody else (write-back of shared pages).
+    /// Only the timeout: no process waits (release), or an error would lose another process's data (write-back).
     Endless,
 }
 
@@ -92,7 +100,7 @@ impl<R: ErrorReply> ReplySlot<R> {
         self.timed_out.load(Ordering::Relaxed)
     }
 
-    /// Returns when the request was answered EINTR or ETIMEDOUT.
+    /// Returns when the request was cancelled, or answered with EINTR or ETIMEDOUT.
     pub async fn interrupted(&self) {
         self.interrupted.notified().await;
     }
@@ -102,6 +110,8 @@ impl<R: ErrorReply> ReplySlot<R> {
 pub trait Interrupt: Send + Sync {
     /// Answers EINTR unless there was an answer before.
     fn interrupt(&self);
+    /// Asks the operation to stop and to send the reply itself.
+    fn cancel(&self);
     /// Answers ETIMEDOUT unless there was an answer before; the operation goes on. False: there was one.
     fn time_out(&self) -> bool;
 }
@@ -114,6 +124,10 @@ impl<R: ErrorReply> Interrupt for ReplySlot<R> {
         }
     }
 
+    fn cancel(&self) {
+        self.interrupted.notify_one();
+    }
+
     fn time_out(&self) -> bool {
         let Some(reply) = self.take() else { return false };
         self.timed_out.store(true, Ordering::Relaxed);
@@ -123,10 +137,13 @@ impl<R: ErrorReply> Interrupt for ReplySlot<R> {
     }
 }
 
+#[derive(Clone)]
 struct PendingRequest {
     thread: u32,
     since: Instant,
     patience: InterruptPolicy,
+    /// The kernel has sent FUSE_INTERRUPT for it.
+    signalled: bool,
     request: Arc<dyn Interrupt>,
 }
 
@@ -159,25 +176,34 @@ impl PendingRequests {
         patience: InterruptPolicy,
         request: Arc<dyn Interrupt>,
     ) -> Option<PendingGuard> {
-        // Thread 0 is the kernel itself or another pid namespace: nobody to look up.
+        // Thread 0 is the kernel or a thread of another pid namespace. A fatal signal looks like a handled one there.
         let patience = if thread == 0 && patience != InterruptPolicy::AnySignal {
             InterruptPolicy::Endless
         } else {
             patience
         };
-        if (patience == InterruptPolicy::Endless && self.limit.is_none())
-            || thread == 0 && patience == InterruptPolicy::AnySignal
-        {
+        if patience == InterruptPolicy::Endless && self.limit.is_none() {
             return None;
         }
         let mut table = self.lock();
         let first = table.waiting.is_empty();
-        table.waiting.insert(unique, PendingRequest { thread, since: Instant::now(), patience, request });
+        table.waiting.insert(
+            unique,
+            PendingRequest { thread, since: Instant::now(), patience, signalled: false, request },
+        );
         drop(table);
         if first {
             self.changed.notify_one();
         }
         Some(PendingGuard { registry: Arc::clone(self), unique })
+    }
+
+    /// Records a FUSE_INTERRUPT. An unknown request was answered already or is not registered yet. In the second case
+    /// the FUSE library repeats the interrupt when the handler returns, and handlers register before they return.
+    pub fn signal(&self, unique: u64) {
+        if let Some(waiting) = self.lock().waiting.get_mut(&unique) {
+            waiting.signalled = true;
+        }
     }
 
     /// Starts the thread that looks after the requests.
@@ -192,7 +218,7 @@ impl PendingRequests {
                 std::thread::sleep(INTERVAL);
                 let now = Instant::now();
                 registry.was_away((now - before).saturating_sub(LATE), now);
-                registry.sweep(now, procfs::signals, procfs::dying);
+                registry.sweep(now, procfs::is_killed, procfs::dying);
             }
         })
     }
@@ -222,42 +248,28 @@ impl PendingRequests {
         }
     }
 
-    /// Interrupts what is old enough and whose asker was sent home, and what is too old.
-    fn sweep(
-        &self,
-        now: Instant,
-        signals: impl Fn(u32) -> Option<procfs::Signals>,
-        dying: impl Fn(u32) -> bool,
-    ) {
+    /// Applies the timeout and the interrupt policy to every request that is at least [`AGE`] old.
+    fn sweep(&self, now: Instant, is_killed: impl Fn(u32) -> bool, dying: impl Fn(u32) -> bool) {
         let age = |waiting: &PendingRequest| now.saturating_duration_since(waiting.since);
-        let old: Vec<(u32, InterruptPolicy, Duration, Arc<dyn Interrupt>)> = self
-            .lock()
-            .waiting
-            .values()
-            .filter(|waiting| age(waiting) >= AGE)
-            .map(|waiting| (waiting.thread, waiting.patience, age(waiting), Arc::clone(&waiting.request)))
-            .collect();
-        // One thread may have many requests under way (readahead): it is looked up once.
-        let mut seen: HashMap<u32, Option<procfs::Signals>> = HashMap::new();
-        for (thread, patience, age, request) in old {
-            if patience != InterruptPolicy::AnySignal && self.limit.is_some_and(|limit| age >= limit) {
-                if request.time_out() {
-                    tracing::warn!(seconds = age.as_secs(), "a request timed out");
+        let old: Vec<_> =
+            self.lock().waiting.values().filter(|waiting| age(waiting) >= AGE).cloned().collect();
+        // One thread may have many requests in flight (readahead): it is looked up once.
+        let mut seen: HashMap<u32, bool> = HashMap::new();
+        let mut killed = |thread| *seen.entry(thread).or_insert_with(|| is_killed(thread));
+        for waiting in old {
+            let (age, PendingRequest { thread, patience, signalled, request, .. }) = (age(&waiting), waiting);
+            match patience {
+                InterruptPolicy::AnySignal if signalled => request.cancel(),
+                InterruptPolicy::AnySignal => {}
+                _ if self.limit.is_some_and(|limit| age >= limit) => {
+                    if request.time_out() {
+                        tracing::warn!(seconds = age.as_secs(), "a request timed out");
+                    }
                 }
-                continue;
-            }
-            if patience == InterruptPolicy::Endless {
-                continue;
-            }
-            let Some(state) = *seen.entry(thread).or_insert_with(|| signals(thread)) else { continue };
-            let leaves = match patience {
-                InterruptPolicy::Killed => state.killed(),
-                InterruptPolicy::KilledOrDying => state.killed() || dying(thread),
-                InterruptPolicy::AnySignal => state.interrupted(),
-                InterruptPolicy::Endless => false,
-            };
-            if leaves {
-                request.interrupt();
+                InterruptPolicy::Killed if signalled && killed(thread) => request.interrupt(),
+                InterruptPolicy::KilledInBackground if killed(thread) => request.interrupt(),
+                InterruptPolicy::KilledOrDying if killed(thread) || dying(thread) => request.interrupt(),
+                _ => {}
             }
         }
     }
@@ -283,6 +295,7 @@ impl Drop for PendingGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use std::sync::mpsc;
 
     impl ErrorReply for mpsc::Sender<Option<i32>> {
@@ -291,46 +304,66 @@ mod tests {
         }
     }
 
-    fn pending(signal: i32) -> procfs::Signals {
-        procfs::Signals { pending: 1 << (signal - 1), ..procfs::Signals::default() }
+    type Slot = Arc<ReplySlot<mpsc::Sender<Option<i32>>>>;
+
+    /// A registry with one pending request, number 1.
+    fn one_request(
+        thread: u32,
+        policy: InterruptPolicy,
+    ) -> (Arc<PendingRequests>, Slot, mpsc::Receiver<Option<i32>>, PendingGuard) {
+        let registry = Arc::new(PendingRequests::default());
+        let (sender, answers) = mpsc::channel();
+        let slot = ReplySlot::new(sender);
+        let guard =
+            registry.add(1, thread, policy, Arc::clone(&slot) as Arc<dyn Interrupt>).expect("registered");
+        (registry, slot, answers, guard)
     }
 
     #[test]
-    fn only_old_requests_of_killed_threads_are_answered_and_only_once() {
-        let registry = Arc::new(PendingRequests::default());
-        let (sender, answers) = mpsc::channel();
-        let slots: Vec<_> = (0..4).map(|_| ReplySlot::new(sender.clone())).collect();
-        let patience = [
-            InterruptPolicy::Killed,
-            InterruptPolicy::AnySignal,
-            InterruptPolicy::KilledOrDying,
-            InterruptPolicy::Endless,
-        ];
-        let guards: Vec<_> = slots
-            .iter()
-            .zip(patience)
-            .zip(10..)
-            .map(|((slot, patience), thread)| {
-                registry.add(u64::from(thread), thread, patience, Arc::clone(slot) as Arc<dyn Interrupt>)
-            })
-            .collect();
-        assert!(guards[..3].iter().all(Option::is_some) && guards[3].is_none());
-        let killed = |_| Some(pending(libc::SIGKILL));
-        registry.sweep(Instant::now(), killed, |_| false);
-        assert!(answers.try_recv().is_err(), "too young");
+    fn an_operation_survives_a_handled_signal_and_ends_once_on_a_later_sigkill() {
+        let (registry, _slot, answers, guard) = one_request(7, InterruptPolicy::Killed);
         let later = Instant::now() + AGE;
-        registry.sweep(later, |_| Some(pending(libc::SIGINT)), |_| false);
-        assert_eq!(answers.try_recv(), Ok(Some(libc::EINTR)));
-        assert!(slots[1].take().is_none() && answers.try_recv().is_err());
-        registry.sweep(later, |_| Some(procfs::Signals::default()), |thread| thread == 12);
-        assert!(slots[2].take().is_none());
-        assert_eq!(answers.try_recv(), Ok(Some(libc::EINTR)));
-        // The operation was quicker: the interruption finds nothing to answer.
-        slots[0].take().expect("not answered yet").send(None).expect("the test listens");
-        registry.sweep(later, killed, |_| false);
-        assert_eq!(answers.try_iter().collect::<Vec<_>>(), [None]);
-        drop(guards);
-        assert!(registry.lock().waiting.is_empty());
+        registry.sweep(later, |_| unreachable!("no poll without an interrupt"), |_| false);
+        registry.signal(1);
+        registry.sweep(later, |_| false, |_| false);
+        assert!(answers.try_recv().is_err());
+        registry.sweep(later, |_| true, |_| false);
+        registry.sweep(later, |_| true, |_| false);
+        assert_eq!(answers.try_iter().collect::<Vec<_>>(), [Some(libc::EINTR)]);
+        drop(guard);
+        registry.signal(1);
+        assert!(registry.lock().waiting.is_empty(), "an interrupt after the reply leaves nothing");
+    }
+
+    #[test]
+    fn a_lock_wait_is_cancelled_only_by_its_own_interrupt_in_any_pid_namespace() {
+        for thread in [0, 7] {
+            let began = Instant::now();
+            let (registry, slot, _answers, _guard) = one_request(thread, InterruptPolicy::AnySignal);
+            let cancelled_at = |now| {
+                registry.sweep(now, |_| true, |_| true);
+                slot.interrupted().now_or_never().is_some()
+            };
+            registry.signal(2);
+            assert!(!cancelled_at(Instant::now() + AGE));
+            registry.signal(1);
+            assert!(!cancelled_at(began), "too young");
+            assert!(cancelled_at(Instant::now() + AGE));
+            assert!(slot.take().is_some(), "the operation replies");
+        }
+    }
+
+    #[test]
+    fn readahead_and_implicit_closes_end_without_an_interrupt() {
+        for (policy, killed) in
+            [(InterruptPolicy::KilledInBackground, true), (InterruptPolicy::KilledOrDying, false)]
+        {
+            let (registry, _slot, answers, _guard) = one_request(7, policy);
+            registry.sweep(Instant::now() + AGE, |_| false, |_| false);
+            assert!(answers.try_recv().is_err());
+            registry.sweep(Instant::now() + AGE, |_| killed, |_| !killed);
+            assert_eq!(answers.try_recv(), Ok(Some(libc::EINTR)));
+        }
     }
 
     #[test]
@@ -352,7 +385,7 @@ mod tests {
                 registry.add(unique, thread, patience, Arc::clone(slot) as Arc<dyn Interrupt>)
             })
             .collect();
-        let alive = |_| Some(procfs::Signals::default());
+        let alive = |_| false;
         registry.sweep(Instant::now() + limit - Duration::from_secs(1), alive, |_| false);
         assert!(answers.try_recv().is_err(), "in time");
         registry.sweep(Instant::now() + limit, alive, |_| false);
@@ -369,7 +402,7 @@ mod tests {
         let (sender, answers) = mpsc::channel();
         let slot = ReplySlot::new(sender);
         let _waits = registry.add(1, 7, InterruptPolicy::Killed, slot);
-        let alive = |_| Some(procfs::Signals::default());
+        let alive = |_| false;
         let hour = Duration::from_secs(3600);
         let woken = Instant::now() + hour;
         registry.was_away(hour - LATE, woken);

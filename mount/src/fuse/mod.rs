@@ -25,7 +25,7 @@ use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, IoctlFlags,
     KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use interrupt::InterruptPolicy;
 use ops::dirs::Dir;
@@ -50,6 +50,11 @@ fn name(name: &OsStr) -> bytes::Bytes {
 impl Filesystem for Dfs {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         ask_kernel(config);
+        Ok(())
+    }
+
+    fn interrupt(&self, _request: &Request, interrupted: RequestId) -> Result<(), Errno> {
+        self.0.registry.signal(interrupted.0);
         Ok(())
     }
 
@@ -408,7 +413,8 @@ impl Filesystem for Dfs {
             self.0.hearers.asks(request.pid());
         }
         let id = request.request_id().0;
-        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+        let policy = if direct { InterruptPolicy::Killed } else { InterruptPolicy::KilledInBackground };
+        self.0.serve(request, reply, policy, move |fs, answer| async move {
             if direct {
                 fs.read_directly(&file, offset, size, answer).await;
             } else {

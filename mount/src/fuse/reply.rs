@@ -58,7 +58,7 @@ impl Caller {
 
     /// Whether it was sent SIGKILL: it will not see what becomes of its request.
     pub fn is_killed(self) -> bool {
-        procfs::signals(self.thread).is_some_and(procfs::Signals::killed)
+        procfs::is_killed(self.thread)
     }
 }
 

@@ -70,14 +70,15 @@ impl MountState {
     async fn setlk(&self, ino: InodeNo, lock: v1::Lock, kind: LockKind, answer: Responder<ReplyEmpty>) {
         let taken = tokio::select! {
             biased;
-            // Dropping the wait takes it back at the master, also if the lock comes at this moment: its owner has what it had before.
-            () = answer.interrupted(), if lock.wait => return,
             taken = self.take(ino, lock, kind) => taken,
+            // Dropping the wait cancels it at the master, even if the lock is being granted: the owner keeps what it had.
+            // The reply follows the drop, so a restarted call cannot overtake the cancellation.
+            () = answer.interrupted(), if lock.wait => Err(ErrorCode::ErrorInterrupted.into()),
         };
         match taken {
             Ok(()) => {
                 if !answer.send(ReplyEmpty::ok) && lock.r#type() != lock::Type::Unlock {
-                    // Granted at the moment the signal came: nobody will give it up.
+                    // A non-blocking request was killed or timed out, so its caller will not release the lock.
                     let back = v1::Lock { r#type: lock::Type::Unlock.into(), wait: false, ..lock };
                     if let Err(error) = self.client.setlk(ino, back).await {
                         tracing::warn!(%ino, %error, "a lock could not be released");
