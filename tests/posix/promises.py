@@ -786,6 +786,26 @@ def libc_lock(fd, start, length):
 
 
 class Times(Base):
+    def test_statx_reports_the_birth_time(self):
+        def birth(name):
+            at_fdcwd, at_symlink_nofollow, statx_btime = -100, 0x100, 0x800
+            result = ctypes.create_string_buffer(256)
+            self.assertEqual(libc.statx(at_fdcwd, name.encode(), at_symlink_nofollow, statx_btime, result), 0)
+            self.assertTrue(struct.unpack_from("I", result)[0] & statx_btime)
+            seconds, nanos = struct.unpack_from("qI", result, 80)
+            return seconds * 10**9 + nanos
+
+        if tuple(map(int, os.uname().release.split("-")[0].split(".")[:2])) < (6, 6):
+            self.skipTest("FUSE_STATX needs Linux 6.6")
+        for name, make in (("f", write), ("d", os.mkdir), ("s", lambda name: os.symlink("f", name))):
+            make(name)
+            born = birth(name)
+            self.assertEqual(born, os.lstat(name).st_mtime_ns)
+            time.sleep(0.02)
+            os.utime(name, (1, 1), follow_symlinks=False)
+            os.rename(name, name + "2")
+            self.assertEqual(birth(name + "2"), born)
+
     def test_times_from_long_ago_to_far_ahead(self):
         write("f")
         for seconds in (-62_135_596_800, -86_400, -1, 0, 2**31, 4_102_444_800, 253_402_300_799):

@@ -64,6 +64,7 @@ refuse!(
     ReplyData,
     ReplyEntry,
     ReplyAttr,
+    ReplyStatx,
     ReplyOpen,
     ReplyWrite,
     ReplyStatfs,

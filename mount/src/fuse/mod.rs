@@ -25,7 +25,7 @@ use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, IoctlFlags,
     KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
 };
 use interrupt::InterruptPolicy;
 use ops::dirs::Dir;
@@ -135,27 +135,19 @@ impl Filesystem for Dfs {
         _handle: Option<FileHandle>,
         reply: ReplyAttr,
     ) {
-        let (ino, fs) = (self.inode(node), &self.0);
-        fs.inodes.attr_asked(ino, request.pid());
-        fs.hearers.asks(request.pid());
-        // The kernel asks for the directory's before almost every change in it.
-        if let Some((attr, left)) = fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.ends_too_early(attr))
-            && let Ok(shown) = fs.shown(&attr)
-        {
-            let ttl = if fs.is_guess(&attr) { Duration::ZERO } else { left };
-            fs.tells_attr(request.pid(), &attr, ttl);
-            return reply.attr(&ttl, &shown);
-        }
-        fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            let (attr, _settled) = match fs.settle_end(ino).await {
-                Some((attr, settled)) => (attr, Some(settled)),
-                None => (fs.client.getattr(ino).await, None),
-            };
-            match attr {
-                Ok(attr) => answer.attr(&fs, &attr),
-                Err(error) => answer.fail(&error),
-            }
-        });
+        self.serve_getattr(request, node, reply);
+    }
+
+    fn statx(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        _handle: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        self.serve_getattr(request, node, reply);
     }
 
     fn setattr(

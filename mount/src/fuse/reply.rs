@@ -11,7 +11,10 @@ use crate::procfs::{self, Rights};
 use dfs_client::{Client, FsError};
 use dfs_proto::v1::{Attr, Cred, ErrorCode, Kind};
 use dfs_proto::{FsResult, InodeNo};
-use fuser::{Errno, FileAttr, Generation, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyXattr, Request};
+use fuser::{
+    Errno, FileAttr, Generation, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyStatx, ReplyXattr, Request,
+    StatxAttr,
+};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -232,7 +235,27 @@ impl Responder<ReplyEntry> {
     }
 }
 
-impl Responder<ReplyAttr> {
+/// A reply that carries the attributes of an inode.
+pub trait AttrReply: ErrorReply {
+    /// `shown` is `attr` as converted by [`MountState::shown`].
+    fn send_attr(self, ttl: Duration, attr: &Attr, shown: FileAttr);
+}
+
+impl AttrReply for ReplyAttr {
+    fn send_attr(self, ttl: Duration, _attr: &Attr, shown: FileAttr) {
+        self.attr(&ttl, &shown);
+    }
+}
+
+impl AttrReply for ReplyStatx {
+    fn send_attr(self, ttl: Duration, attr: &Attr, shown: FileAttr) {
+        // No immutable or append-only attribute: `fuse_do_statx` in fs/fuse/dir.c discards them.
+        let btime = attr.btime.map(|_| shown.crtime);
+        self.statx(&ttl, &StatxAttr { btime, ..shown.into() });
+    }
+}
+
+impl<R: AttrReply> Responder<R> {
     /// Tells of attributes that were asked for.
     pub fn attr(&self, fs: &MountState, attr: &Attr) {
         self.attr_for(fs, attr, fs.ttl(attr));
@@ -247,7 +270,7 @@ impl Responder<ReplyAttr> {
         match fs.shown(attr) {
             Ok(shown) => {
                 fs.tells_attr(self.thread, attr, ttl);
-                self.send(|reply| reply.attr(&ttl, &shown));
+                self.send(|reply| reply.send_attr(ttl, attr, shown));
             }
             Err(error) => self.fail(&error),
         }

@@ -4,6 +4,7 @@ pub mod close_state;
 pub mod direct_io;
 pub mod dirs;
 pub mod files;
+pub mod getattr;
 pub mod ioctl;
 pub mod locks;
 pub mod rename_race;
