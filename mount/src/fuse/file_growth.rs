@@ -8,7 +8,7 @@
 //!   meantime. So an append waits for these *size recipients* and then invalidates the page.
 
 use super::state::MountState;
-use crate::kernel_cache::inflight_io::PAGE;
+use crate::kernel_cache::inflight_io::page_size;
 use crate::procfs::{self, ThreadActivity};
 use dfs_proto::v1::Attr;
 use dfs_proto::{FsResult, InodeNo};
@@ -178,7 +178,7 @@ impl MountState {
         let has_pages =
             || self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.client.is_open(ino);
         // The hearers have one lock for all files: they are asked last.
-        if thread != 0 && !attr.size.is_multiple_of(PAGE) && has_pages() && is_new() {
+        if thread != 0 && !attr.size.is_multiple_of(page_size()) && has_pages() && is_new() {
             self.hearers.add(ino, thread);
         }
     }

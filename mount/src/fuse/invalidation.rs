@@ -13,7 +13,7 @@
 //!   stale data.
 
 use super::state::MountState;
-use crate::kernel_cache::inflight_io::{ALL, PAGE, without};
+use crate::kernel_cache::inflight_io::{all_pages, page_size, without};
 use crate::kernel_cache::notify::{KernelNotifier, NotifyOutcome};
 use crate::procfs;
 use dfs_proto::{InodeNo, acl};
@@ -132,7 +132,7 @@ impl MountState {
 
     /// Drops the kernel's pages of a file; those that were changed through a mapping are written back.
     pub(super) async fn forget_pages(self: &Arc<Self>, ino: InodeNo, node: fuser::INodeNo) {
-        self.forget_some(ino, node, &ALL).await;
+        self.forget_some(ino, node, &all_pages()).await;
     }
 
     /// The same of some pages.
@@ -175,13 +175,13 @@ impl MountState {
     /// the lease lasts. `id`: of the write, which is known to wait.
     pub(super) async fn show_written(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) {
         let Ok(node) = self.inodes.node(ino) else { return };
-        let last = range.end.saturating_sub(1) / PAGE;
+        let last = range.end.saturating_sub(1) / page_size();
         // If it is held for the write itself, nobody has read it; if for a read, that begins again.
-        let holds = !self.drop_unless_held(node, last * PAGE).await;
+        let holds = !self.drop_unless_held(node, last * page_size()).await;
         self.requests.tried(ino, id, holds);
-        if range.start / PAGE < last {
+        if range.start / page_size() < last {
             // Without waiting for reads: they may wait for a lease, and that for this write.
-            self.forget_some(ino, node, &(range.start / PAGE..last)).await;
+            self.forget_some(ino, node, &(range.start / page_size()..last)).await;
         }
     }
 
@@ -192,7 +192,7 @@ impl MountState {
         let own = Arc::clone(&thread);
         let mut dropping = tokio::task::spawn_blocking(move || {
             own.store(procfs::own_thread(), Ordering::Relaxed);
-            fs.drop_now(node, offset, PAGE);
+            fs.drop_now(node, offset, page_size());
         });
         let began = Instant::now();
         // A thread that is neither asleep nor done is waiting for a CPU.

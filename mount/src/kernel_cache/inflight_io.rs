@@ -6,20 +6,32 @@
 use dfs_proto::InodeNo;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-pub const PAGE: u64 = 4096;
-/// Every page of a file.
-pub const ALL: Range<u64> = 0..u64::MAX / PAGE;
 /// How many reads that have ended are remembered, for writes that the kernel has asked for before them and nobody has seen yet.
 const ENDED: usize = 64;
 /// Of how many files it is remembered that pages were dropped since a program wrote to them.
 const DROPPED: usize = 64;
 /// A request that has waited this long may keep waiting for as long as the cluster is unresponsive.
 const STUCK: Duration = Duration::from_secs(1);
+
+/// The kernel's page size, in bytes.
+pub fn page_size() -> u64 {
+    static SIZE: LazyLock<u64> = LazyLock::new(|| {
+        // SAFETY: it takes no pointer and has no side effect.
+        let size = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+        u64::try_from(size).expect("Linux always reports its page size")
+    });
+    *SIZE
+}
+
+/// Every page of a file.
+pub fn all_pages() -> Range<u64> {
+    0..u64::MAX / page_size()
+}
 
 /// A request that has no reply yet.
 struct InflightRequest {
@@ -37,7 +49,8 @@ struct InflightRequest {
 
 /// Whether some page is in both ranges of bytes.
 fn share_a_page(one: &Range<u64>, other: &Range<u64>) -> bool {
-    one.start / PAGE < other.end.div_ceil(PAGE) && other.start / PAGE < one.end.div_ceil(PAGE)
+    one.start / page_size() < other.end.div_ceil(page_size())
+        && other.start / page_size() < one.end.div_ceil(page_size())
 }
 
 impl InflightRequest {
@@ -47,19 +60,19 @@ impl InflightRequest {
 
     /// The part of its range that is in the last page.
     fn last_page(&self) -> Range<u64> {
-        let last = self.range.end.saturating_sub(1) / PAGE * PAGE;
+        let last = self.range.end.saturating_sub(1) / page_size() * page_size();
         self.range.start.max(last)..self.range.end
     }
 
     /// The pages that the kernel holds locked for it: of a read all, of a write the last one if it writes a part of it.
     fn pages(&self) -> Range<u64> {
-        let (first, end) = (self.range.start / PAGE, self.range.end.div_ceil(PAGE));
+        let (first, end) = (self.range.start / page_size(), self.range.end.div_ceil(page_size()));
         let last = end.saturating_sub(1);
         match self.left_out {
             Some(_) => first..end,
             None if self.holds == Some(false) => end..end,
             // To write it whole takes more than to write up to its end.
-            None if self.range.start <= last * PAGE && self.range.end == end * PAGE => end..end,
+            None if self.range.start <= last * page_size() && self.range.end == end * page_size() => end..end,
             None => last..end,
         }
     }
@@ -191,7 +204,7 @@ impl InflightIo {
         let page = end..end + 1;
         let reads =
             |request: &mut InflightRequest| !request.is_write() && share_a_page(&request.range, &page);
-        let is_being_read = !end.is_multiple_of(PAGE) && known.of(ino).any(reads);
+        let is_being_read = !end.is_multiple_of(page_size()) && known.of(ino).any(reads);
         drop(known);
         is_being_read || self.outgrown().contains(&ino)
     }
@@ -262,7 +275,7 @@ impl InflightIo {
         let mut known = self.lock();
         let writes = known.of(ino).filter(|other| other.is_write() && other.holds.is_none());
         let untried = writes.filter(|write| write.began.elapsed() < STUCK && !write.pages().is_empty());
-        let untried: Vec<_> = untried.map(|write| (write.id, write.pages().start * PAGE)).collect();
+        let untried: Vec<_> = untried.map(|write| (write.id, write.pages().start * page_size())).collect();
         if !untried.is_empty() {
             return Err(untried);
         }
@@ -289,12 +302,15 @@ pub fn without(all: &Range<u64>, others: &[Range<u64>]) -> Vec<(u64, u64)> {
     for pages in others {
         let end = pages.start.min(all.end);
         if end > at {
-            ranges.push((at * PAGE, (end - at) * PAGE));
+            ranges.push((at * page_size(), (end - at) * page_size()));
         }
         at = at.max(pages.end);
     }
     if at < all.end {
-        ranges.push((at * PAGE, if all.end == ALL.end { 0 } else { (all.end - at) * PAGE }));
+        ranges.push((
+            at * page_size(),
+            if all.end == all_pages().end { 0 } else { (all.end - at) * page_size() },
+        ));
     }
     ranges
 }
@@ -306,25 +322,31 @@ mod tests {
     #[test]
     fn pages_of_requests_that_wait_are_left_out() {
         let (requests, ino) = (InflightIo::default(), InodeNo(3));
-        assert_eq!(without(&ALL, &requests.leave_out(ino).unwrap()), [(0, 0)]);
+        assert_eq!(without(&all_pages(), &requests.leave_out(ino).unwrap()), [(0, 0)]);
         requests.begin_write(ino, 1, 100..200);
-        requests.begin_write(ino, 2, 0..2 * PAGE);
-        requests.begin_write(ino, 3, PAGE..3 * PAGE + 1);
+        requests.begin_write(ino, 2, 0..2 * page_size());
+        requests.begin_write(ino, 3, page_size()..3 * page_size() + 1);
         assert_eq!(
             requests.leave_out(ino),
-            Err(vec![(1, 0), (3, 3 * PAGE)]),
+            Err(vec![(1, 0), (3, 3 * page_size())]),
             "the kernel may have had their pages before"
         );
         requests.tried(ino, 1, true);
         requests.tried(ino, 3, true);
         assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..4]));
-        assert_eq!(without(&ALL, &[0..1, 3..4]), [(PAGE, 2 * PAGE), (4 * PAGE, 0)]);
-        assert_eq!(without(&(2..6), &[0..1, 3..4, 8..9]), [(2 * PAGE, PAGE), (4 * PAGE, 2 * PAGE)]);
-        assert_eq!(without(&(2..6), &[0..3, 5..9]), [(3 * PAGE, 2 * PAGE)]);
-        requests.begin_read(ino, 4, 3 * PAGE..10 * PAGE);
+        assert_eq!(
+            without(&all_pages(), &[0..1, 3..4]),
+            [(page_size(), 2 * page_size()), (4 * page_size(), 0)]
+        );
+        assert_eq!(
+            without(&(2..6), &[0..1, 3..4, 8..9]),
+            [(2 * page_size(), page_size()), (4 * page_size(), 2 * page_size())]
+        );
+        assert_eq!(without(&(2..6), &[0..3, 5..9]), [(3 * page_size(), 2 * page_size())]);
+        requests.begin_read(ino, 4, 3 * page_size()..10 * page_size());
         assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..10]));
-        requests.begin_write(ino, 5, 12 * PAGE - 512..12 * PAGE);
-        assert_eq!(requests.leave_out(ino), Err(vec![(5, 11 * PAGE)]), "one that came since");
+        requests.begin_write(ino, 5, 12 * page_size() - 512..12 * page_size());
+        assert_eq!(requests.leave_out(ino), Err(vec![(5, 11 * page_size())]), "one that came since");
         requests.tried(ino, 5, false);
         assert_eq!(requests.leave_out(ino), Ok(vec![0..1, 3..10]));
         for id in 1..=5 {
@@ -336,24 +358,27 @@ mod tests {
     #[test]
     fn the_kernel_hears_of_no_end_in_a_page_that_is_being_read_or_dropped() {
         let (requests, ino) = (InflightIo::default(), InodeNo(3));
-        requests.begin_read(ino, 1, PAGE..2 * PAGE);
+        requests.begin_read(ino, 1, page_size()..2 * page_size());
         let has_none = |end| requests.has_no_end(ino, end);
-        assert_eq!([PAGE - 1, PAGE, PAGE + 1, 2 * PAGE].map(has_none), [false, false, true, false]);
+        assert_eq!(
+            [page_size() - 1, page_size(), page_size() + 1, 2 * page_size()].map(has_none),
+            [false, false, true, false]
+        );
         requests.end(ino, 1);
-        requests.begin_write(ino, 2, PAGE..PAGE + 1);
-        assert!(!has_none(PAGE + 1));
+        requests.begin_write(ino, 2, page_size()..page_size() + 1);
+        assert!(!has_none(page_size() + 1));
         requests.outgrows(ino);
         requests.outgrows(ino);
         requests.has_dropped(ino);
-        assert!(has_none(PAGE + 1), "another one is not done");
+        assert!(has_none(page_size() + 1), "another one is not done");
         requests.has_dropped(ino);
-        assert!(!has_none(PAGE + 1));
+        assert!(!has_none(page_size() + 1));
     }
 
     #[test]
     fn a_read_that_was_left_out_begins_again() {
         let (requests, ino) = (InflightIo::default(), InodeNo(3));
-        requests.begin_read(ino, 1, 0..PAGE);
+        requests.begin_read(ino, 1, 0..page_size());
         assert!(!requests.end_read_if(ino, 1, || false), "its lease has ended");
         requests.leave_out(ino).unwrap();
         assert!(!requests.end_read_if(ino, 1, || true), "what it has may be old");
@@ -374,10 +399,10 @@ mod tests {
     fn a_write_hears_of_reads_that_ended_while_it_waited() {
         let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_write(ino, 1, 0..100);
-        requests.begin_read(ino, 2, PAGE..2 * PAGE);
+        requests.begin_read(ino, 2, page_size()..2 * page_size());
         requests.end(ino, 2);
         assert!(!requests.written(ino, 1), "that was another page");
-        requests.begin_read(ino, 3, 0..2 * PAGE);
+        requests.begin_read(ino, 3, 0..2 * page_size());
         assert!(!requests.written(ino, 1));
         assert!(!requests.end_read_if(ino, 3, || true), "what it has may be from before the write");
         assert!(requests.end_read_if(ino, 3, || true));
@@ -388,7 +413,7 @@ mod tests {
     #[test]
     fn a_page_may_be_held_for_a_write_that_came_after_a_read_was_given_up() {
         let (requests, ino) = (InflightIo::default(), InodeNo(3));
-        requests.begin_read(ino, 1, 0..PAGE);
+        requests.begin_read(ino, 1, 0..page_size());
         requests.begin_write(ino, 2, 0..100);
         requests.end(ino, 1);
         assert_eq!(requests.leave_out(ino), Err(vec![(2, 0)]));
@@ -398,7 +423,7 @@ mod tests {
     fn a_write_hears_of_reads_that_the_kernel_asked_for_after_it_and_that_ended_before_it_was_seen() {
         let (requests, ino, other) = (InflightIo::default(), InodeNo(3), InodeNo(4));
         let read = |ino, id, at| {
-            requests.begin_read(ino, id, at * PAGE..(at + 1) * PAGE);
+            requests.begin_read(ino, id, at * page_size()..(at + 1) * page_size());
             requests.end(ino, id);
         };
         read(ino, 10, 0);
@@ -409,7 +434,7 @@ mod tests {
         read(ino, 20, 1);
         read(other, 22, 0);
         assert!(!at_once(15), "other pages, and those of another file");
-        requests.begin_read(ino, 24, 0..PAGE);
+        requests.begin_read(ino, 24, 0..page_size());
         assert!(!at_once(15));
         assert!(
             !requests.end_read_if(ino, 24, || true),
