@@ -183,7 +183,7 @@ impl Disk for RealDisk {
     fn space(&self, path: &Path) -> io::Result<Space> {
         let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
         let mut stat = MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: `path` ends with a zero byte and `stat` has room for the answer; both outlive the call.
+        // SAFETY: `path` ends with a zero byte and `stat` is large enough for the result; both outlive the call.
         if unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) } != 0 {
             return Err(io::Error::last_os_error());
         }
@@ -235,17 +235,17 @@ impl RealFile {
         Ok(Self { file: unsafe { fs::File::from_raw_fd(fd) }, waits: false })
     }
 
-    /// Reads into the beginning of `room`; answers how many bytes.
-    fn read_into(&self, room: &mut [MaybeUninit<u8>], offset: u64) -> io::Result<usize> {
-        let part = libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() };
+    /// Reads into the beginning of `target`. Returns the number of bytes.
+    fn read_into(&self, target: &mut [MaybeUninit<u8>], offset: u64) -> io::Result<usize> {
+        let part = libc::iovec { iov_base: target.as_mut_ptr().cast(), iov_len: target.len() };
         let at = libc::off_t::try_from(offset).map_err(io::Error::other)?;
         // RWF_NOWAIT alone would begin to read what is missing, and may wait for the device's queue.
-        if !self.waits && !self.is_cached(offset, room.len() as u64)? {
+        if !self.waits && !self.is_cached(offset, target.len() as u64)? {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let flags = if self.waits { 0 } else { libc::RWF_NOWAIT };
         loop {
-            // SAFETY: the kernel writes at most `room.len()` bytes to `room`.
+            // SAFETY: the kernel writes at most `target.len()` bytes to `target`.
             let read = unsafe { libc::preadv2(self.file.as_raw_fd(), &raw const part, 1, at, flags) };
             match usize::try_from(read).map_err(|_| io::Error::last_os_error()) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -313,8 +313,8 @@ impl RealFile {
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         // SAFETY: both have one layout, and the kernel writes nothing there but bytes.
-        let room = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
-        self.read_into(room, offset)
+        let target = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };
+        self.read_into(target, offset)
     }
 
     /// Into memory that was not zeroed before: for a long buffer jemalloc would ask the kernel for zeroed pages, and the
@@ -324,8 +324,8 @@ impl DiskFile for RealFile {
         buffer.reserve(length);
         let mut done = 0;
         while done < length {
-            let room = &mut buffer.spare_capacity_mut()[..length - done];
-            let error = match self.read_into(room, offset + done as u64) {
+            let target = &mut buffer.spare_capacity_mut()[..length - done];
+            let error = match self.read_into(target, offset + done as u64) {
                 Ok(0) => io::ErrorKind::UnexpectedEof.into(),
                 Ok(read) => {
                     done += read;

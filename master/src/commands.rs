@@ -65,7 +65,7 @@ impl Packed {
         }
         let before = self.bytes.len();
         self.bytes.push(Self::COMMAND);
-        command.encode_length_delimited(&mut self.bytes).expect("a vector has room");
+        command.encode_length_delimited(&mut self.bytes).expect("a vector grows as needed");
         if self.commands > 0 && self.bytes.len() > limits::BATCH_BYTES_MAX {
             self.bytes.truncate(before);
             return false;
@@ -191,7 +191,7 @@ pub fn full_disk_refusal(kv: &dyn Kv, command: &Command, everything: bool) -> Op
     // outcome is unknown.
     let undecided = answered || ends || is_undecided(kv, command).unwrap_or(true);
     let code = if undecided { ErrorCode::ErrorUnavailable } else { ErrorCode::ErrorNoSpace };
-    let failure: v1::Failure = FsError::new(code, "the masters have no room for changes").into();
+    let failure: v1::Failure = FsError::new(code, "the masters are out of disk space").into();
     Some(match command.body {
         Some(v1::command::Body::System(_)) => {
             let body = Some(v1::system_answer::Body::Failure(failure));

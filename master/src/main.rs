@@ -1,4 +1,4 @@
-//! `dfs-master`: reads its configuration, serves until it is told to stop.
+//! `dfs-master`: reads its configuration, and serves until it receives a stop signal.
 
 use clap::Parser;
 use clap::error::ErrorKind;

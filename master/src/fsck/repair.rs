@@ -36,11 +36,11 @@ pub async fn repair_state(
         for faults in findings.faults.chunks(MEND_FAULTS_MAX) {
             // The requester may disconnect at any time. A separate task keeps the claim until the proposal completes.
             let repairing = tokio::spawn(repair_faults(Arc::clone(namespace), seen, faults.to_vec()));
-            let mended = repairing.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
-            let Some(lines) = mended else { continue };
+            let repaired = repairing.await.map_err(|error| Stop::Failed(unfinished(&error)))??;
+            let Some(lines) = repaired else { continue };
             seen += 1;
             for line in &lines {
-                tracing::warn!("mended: {line}");
+                tracing::warn!("repaired: {line}");
             }
             any |= !lines.is_empty();
             reply.mended = lines;

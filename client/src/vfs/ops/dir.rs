@@ -50,7 +50,7 @@ impl Client {
         // The permission to list the directory was checked when it was opened.
         let (page, edition) = match self.known_page(ino, cookie, max, plus) {
             Some(page) => (page, edition),
-            None => inner.ask_page(cred, ino, cookie, max, plus).await?,
+            None => inner.fetch_page(cred, ino, cookie, max, plus).await?,
         };
         if cookie == 0 {
             inner.directory_accessed(ino);
@@ -58,7 +58,7 @@ impl Client {
                 && !inner.session.squashes_root()
                 && let Some((attr, _)) = inner.cache.attr(ino)
             {
-                inner.walk_on(cred, &attr, &page, max);
+                inner.prefetch_subdirectories(cred, &attr, &page, max);
             }
         }
         Ok((page, edition))
@@ -112,7 +112,7 @@ impl ClientState {
     }
 
     /// Fetches a page of entries from the master and caches it.
-    async fn ask_page(
+    async fn fetch_page(
         &self,
         cred: &Cred,
         dir: InodeNo,
@@ -143,7 +143,7 @@ impl ClientState {
     }
 
     /// Statahead: a program has listed a directory, so prefetch those that it will probably list next.
-    fn walk_on(self: &Arc<Self>, cred: &Cred, dir: &v1::Attr, page: &v1::DirPage, max: u32) {
+    fn prefetch_subdirectories(self: &Arc<Self>, cred: &Cred, dir: &v1::Attr, page: &v1::DirPage, max: u32) {
         let is_dir = |entry: &&v1::DirEntry| entry.kind == v1::Kind::Dir as i32;
         let within = page.entries.iter().filter(is_dir).map(|entry| InodeNo(entry.ino)).collect();
         for (next, coming) in self.statahead.listed(InodeNo(dir.ino), InodeNo(dir.parent), within) {
@@ -154,7 +154,7 @@ impl ClientState {
             let (inner, cred) = (Arc::clone(self), cred.clone());
             let asks = async move {
                 let _coming = coming;
-                if let Err(error) = inner.ask_page(&cred, next, 0, max, true).await {
+                if let Err(error) = inner.fetch_page(&cred, next, 0, max, true).await {
                     tracing::debug!(dir = %next, %error, "statahead of a directory failed");
                 }
             };

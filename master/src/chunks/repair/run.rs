@@ -189,7 +189,7 @@ pub async fn copy(
     let wait = transfer_timeout(chunk.committed, limit);
     match order_within(manager, to, &op, wait).await {
         Ok(_) => {
-            tracing::info!(chunk = %id, node = hex(to), length = chunk.committed, anew = rebuild, "a replica was created");
+            tracing::info!(chunk = %id, node = hex(to), length = chunk.committed, rebuild, "a replica was created");
             Ok(())
         }
         Err(error) => {

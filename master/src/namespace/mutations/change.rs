@@ -76,8 +76,8 @@ impl Change {
         let on_parents = Some(if names_wanted == Names::Wanted { Kind::Write } else { Kind::Read });
         let mut change = Self { link: Arc::clone(link), turn: None, claim: None, seen, parents, on_parents };
         if !names.is_empty() {
-            let told = behind.map(|_| link.session);
-            let (turn, waiting) = link.namespace.tables().names.take_names(names, told);
+            let async_session = behind.map(|_| link.session);
+            let (turn, waiting) = link.namespace.tables().names.take_names(names, async_session);
             change.turn = Some(turn);
             if let Some(waiting) = waiting {
                 waiting.await.map_err(|_| NotLeading::default())?;
@@ -169,8 +169,8 @@ impl Change {
             Some(Body::Copied(copied)) => ([copied.attr, None], false),
             _ => ([None, None], true),
         };
-        let told = attrs.into_iter().flatten().filter(|_| self.on_parents.is_some());
-        for attr in told.filter(|attr| attr.nlink > 0 || opened) {
+        let reported = attrs.into_iter().flatten().filter(|_| self.on_parents.is_some());
+        for attr in reported.filter(|attr| attr.nlink > 0 || opened) {
             let (ino, writes) = (InodeNo(attr.ino), opened && attr.kind() == v1::Kind::File);
             let _ = (writes && grant(&mut tables, ino, Kind::Write)) || grant(&mut tables, ino, Kind::Read);
         }

@@ -110,7 +110,7 @@ impl Auth {
         let envelope = Envelope { from: self.id, to, call, group: self.group.number(), body: Some(body) };
         let levels = Levels { committed: self.group.level.get().get(), newest: FeatureLevel::NEWEST.get() };
         let mut body = Vec::with_capacity(envelope.encoded_len() + levels.encoded_len());
-        envelope.encode(&mut body).and_then(|()| levels.encode(&mut body)).expect("a vector has room");
+        envelope.encode(&mut body).and_then(|()| levels.encode(&mut body)).expect("a vector grows as needed");
         let body = Bytes::from(body);
         let proof = self.key.mac(MESSAGE, &body).to_vec().into();
         v1::RaftMessage {
