@@ -9,13 +9,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// Threads whose status is kept open, at most.
-const KEPT: usize = 64;
-/// Room for the status of a thread that is in few groups, in bytes.
-const ROOM: usize = 4096;
+const OPEN_MAX: usize = 64;
+/// The initial buffer for a status file, in bytes. It suffices for a thread with few groups.
+const STATUS_BUFFER: usize = 4096;
 
-/// The status of threads that were looked at lately, each at a place of its number: to open it and to close it again takes longer than to
-/// read it, and that is done for nearly every request of somebody who is not root.
-static OPEN: [Mutex<Option<(u32, File)>>; KEPT] = [const { Mutex::new(None) }; KEPT];
+/// Open status files of recent threads, indexed by thread id. Opening and closing one takes longer than reading it, and
+/// nearly every request of a user other than root reads one.
+static OPEN: [Mutex<Option<(u32, File)>>; OPEN_MAX] = [const { Mutex::new(None) }; OPEN_MAX];
 
 /// Whether the text of `/proc/TID/status` shows a pending SIGKILL, for the thread or its process.
 fn parse_killed(status: &str) -> bool {
@@ -73,11 +73,11 @@ pub enum ImplicitClose {
     Execs,
 }
 
-/// By the text of `/proc/TID/status`: who becomes another program has none of its code yet, and who ends has no
-/// memory any more. Nor has a thread of the kernel, such as one of its NFS server, which does hear of errors: `stat`,
-/// the text of `/proc/TID/stat`, tells these two apart.
+/// Parses `/proc/TID/status`. A thread in execve(2) has no code yet, and an exiting thread has no memory. A kernel
+/// thread, such as the NFS server's, has no memory either but does handle errors. `stat`, the text of `/proc/TID/stat`,
+/// distinguishes the two.
 #[must_use]
-pub fn parse_leaving(status: &str, stat: impl FnOnce() -> Option<String>) -> Option<ImplicitClose> {
+pub fn parse_implicit_close(status: &str, stat: impl FnOnce() -> Option<String>) -> Option<ImplicitClose> {
     match field(status, "VmExe:") {
         None => parse_exiting(&stat()?).map(ImplicitClose::Exits),
         Some("0 kB") => Some(ImplicitClose::Execs),
@@ -105,7 +105,7 @@ fn was_killed(status: u64) -> bool {
 
 /// What a file of `/proc` says now. There may be a thread's name in it, which need not be text.
 fn read(file: &File) -> io::Result<String> {
-    let (mut text, mut length) = (vec![0; ROOM], 0);
+    let (mut text, mut length) = (vec![0; STATUS_BUFFER], 0);
     loop {
         length += file.read_at(&mut text[length..], length as u64)?;
         // A read fills the buffer if it can, so a short read is the end.
@@ -118,7 +118,7 @@ fn read(file: &File) -> io::Result<String> {
 
 /// The text of `/proc/TID/status`, as it is now; `None` when the thread is gone.
 fn status(thread: u32) -> Option<String> {
-    let place = &OPEN[thread as usize % KEPT];
+    let place = &OPEN[thread as usize % OPEN_MAX];
     // Every change is a single step: a poisoned place is whole.
     let mut kept = place.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some((of, file)) = &*kept
@@ -152,18 +152,18 @@ pub fn parse_user(status: &str) -> Option<u32> {
     field(status, "Uid:")?.split_ascii_whitespace().nth(3)?.parse().ok()
 }
 
-/// As whom a thread works on files, in whosever name a file system on top of this one does it; `None` when it is gone or of another pid
-/// namespace.
+/// A thread's own file system uid, even if a stacked file system acts with other credentials. `None` if the thread is
+/// gone or in another pid namespace.
 #[must_use]
 pub fn user(thread: u32) -> Option<u32> {
     parse_user(&status(thread)?)
 }
 
-/// Whether a thread that closes its files is not to wait for it: SIGKILL is ending it, or it becomes another program. As long as that one
-/// waits, everybody waits who looks at it in `/proc`, as ps(1) does, and nobody looks at what the closing answers.
+/// Whether a thread must not wait for its closes, because SIGKILL is ending it or it is in execve(2). While it waits,
+/// readers of its `/proc` files such as ps(1) block too, and no program sees the result.
 #[must_use]
 pub fn dying(thread: u32) -> bool {
-    match leaving(thread) {
+    match implicit_close(thread) {
         Some(ImplicitClose::Execs) => true,
         Some(ImplicitClose::Exits(status)) => was_killed(status),
         None => false,
@@ -172,8 +172,8 @@ pub fn dying(thread: u32) -> bool {
 
 /// Why a thread is closing its files implicitly. `None` for an explicit close, or if the thread is gone.
 #[must_use]
-pub fn leaving(thread: u32) -> Option<ImplicitClose> {
-    parse_leaving(&status(thread)?, || read(&File::open(format!("/proc/{thread}/stat")).ok()?).ok())
+pub fn implicit_close(thread: u32) -> Option<ImplicitClose> {
+    parse_implicit_close(&status(thread)?, || read(&File::open(format!("/proc/{thread}/stat")).ok()?).ok())
 }
 
 /// How the kernel's functions begin in which a thread waits for a locked page, since Linux 5.16 and before.
@@ -244,7 +244,7 @@ pub fn rights(thread: u32) -> Rights {
     Rights { groups: parse_groups(&status), reads_all: parse_reads_all(&status) && shares_users(thread) }
 }
 
-/// Whether a thread is in this process's user namespace: in one of its own anybody has all capabilities.
+/// Whether a thread is in this process's user namespace. Any user can have all capabilities in a new one.
 fn shares_users(thread: u32) -> bool {
     let users = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/user")).ok();
     users("self").is_some_and(|own| users(&thread.to_string()) == Some(own))
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_read_everything_is_told_by_his_capabilities() {
+    fn capabilities_show_whether_a_thread_may_read_everything() {
         let may = |mask: u64| parse_reads_all(&format!("CapPrm:\t{:016x}\nCapEff:\t{mask:016x}\n", u64::MAX));
         assert!(may(1 << 1) && may(1 << 2) && !may(1) && !may(0));
         assert!(!parse_reads_all("Name:\tx\n"));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn the_user_is_the_one_who_counts_for_files() {
+    fn the_user_is_the_file_system_uid() {
         assert_eq!(parse_user("Name:\tUid: 9\nUid:\t1\t2\t3\t4\nGid:\t5\t6\t7\t8\n"), Some(4));
         assert_eq!((parse_user("Name:\tx\n"), user(u32::MAX)), (None, None));
     }
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_ends_by_sigkill_is_told_from_one_that_ends_by_itself() {
+    fn the_exit_status_shows_sigkill() {
         assert!(parse_exiting(&stat(0x0040_0004, 9)).is_some_and(was_killed));
         assert!(parse_exiting(&stat(0x0040_0004, 0)).is_some_and(|status| !was_killed(status)));
         assert_eq!(parse_exiting(&stat(0x0040_0000, 9)), None);
@@ -306,20 +306,21 @@ mod tests {
     }
 
     #[test]
-    fn who_closes_his_files_without_being_told_to_is_known_by_his_memory() {
-        let without_memory = |flags| parse_leaving("State:\tD (disk sleep)\n", || Some(stat(flags, 9)));
+    fn the_memory_of_a_thread_shows_an_implicit_close() {
+        let without_memory =
+            |flags| parse_implicit_close("State:\tD (disk sleep)\n", || Some(stat(flags, 9)));
         assert_eq!(without_memory(0x0040_0004), Some(ImplicitClose::Exits(9)));
         assert_eq!(without_memory(0x0020_0040), None, "a thread of the kernel");
         let with_code = |size| {
             let status = format!("VmStk:\t     132 kB\nVmExe:\t{size:8} kB\n");
-            parse_leaving(&status, || unreachable!("whoever becomes another program holds its lock"))
+            parse_implicit_close(&status, || unreachable!("execve holds the lock of that file"))
         };
         assert_eq!((with_code(0), with_code(2792)), (Some(ImplicitClose::Execs), None));
-        assert_eq!((leaving(std::process::id()), leaving(u32::MAX)), (None, None));
+        assert_eq!((implicit_close(std::process::id()), implicit_close(u32::MAX)), (None, None));
     }
 
     #[test]
-    fn who_waits_in_flock_is_told_from_who_waits_elsewhere_and_from_who_runs() {
+    fn the_system_call_is_known_unless_the_thread_runs() {
         let text = |number| format!("{number} 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffe 0x7f1e\n");
         assert_eq!(parse_in_call(&text(libc::SYS_flock), &[libc::SYS_fcntl, libc::SYS_flock]), Some(true));
         assert_eq!(parse_in_call(&text(libc::SYS_fcntl), &[libc::SYS_flock]), Some(false));
@@ -341,11 +342,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_longer_than_the_room_for_it_is_read_whole() {
+    fn a_file_longer_than_the_buffer_is_read_whole() {
         let mut file = tempfile::tempfile().expect("a file");
-        let text: String = (0..ROOM).map(|number| format!("{number} ")).collect();
+        let text: String = (0..STATUS_BUFFER).map(|number| format!("{number} ")).collect();
         file.write_all(text.as_bytes()).expect("written");
-        assert!(text.len() > 4 * ROOM && read(&file).expect("readable") == text);
+        assert!(text.len() > 4 * STATUS_BUFFER && read(&file).expect("readable") == text);
     }
 
     #[test]

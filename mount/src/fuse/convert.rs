@@ -1,9 +1,12 @@
 //! Type conversions between the FUSE library and dfs.
 
+use bytes::Bytes;
 use dfs_client::OpenFlags;
 use dfs_proto::v1::{Attr, Kind, Lock, Timestamp, lock};
 use dfs_proto::{FsError, FsResult, v1::ErrorCode};
 use fuser::{FileAttr, FileType, LockOwner, TimeOrNow};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 /// What stat(2) calls the preferred size of I/O, in bytes. Programs take it as the size of their buffers.
 const BLOCK_SIZE: u32 = 4096;
@@ -12,7 +15,12 @@ const FMODE_EXEC: i32 = 0x20;
 /// The last byte of a lock to the end of the file, as the kernel says it (OFFSET_MAX) and as the master does.
 const LOCK_TO_END: u64 = i64::MAX.unsigned_abs();
 
-/// The kernel's word for a kind of inode.
+/// A name or a link target, as the client takes it.
+pub fn name(name: &OsStr) -> Bytes {
+    Bytes::copy_from_slice(name.as_bytes())
+}
+
+/// The kernel's file type for a kind of inode.
 pub fn file_type(kind: i32) -> FsResult<FileType> {
     match Kind::try_from(kind) {
         Ok(Kind::File) => Ok(FileType::RegularFile),

@@ -3,7 +3,7 @@
 use dfs_proto::v1::ErrorCode;
 use fuser::Errno;
 
-/// The errno of an error code. Exhaustive: a new code does not compile before somebody has decided here.
+/// The errno of an error code. The match is exhaustive, so a new code does not compile without an entry here.
 #[must_use]
 pub fn errno(code: ErrorCode) -> Errno {
     match code {

@@ -21,13 +21,13 @@ use tokio::sync::Notify;
 const END_SETTLED: Duration = Duration::from_secs(1);
 
 /// How long after its reply a size recipient is waited for.
-const HEARD: Duration = Duration::from_millis(500);
-/// A hearer who has had a processor for so long is done.
+const RECIPIENT_WAIT: Duration = Duration::from_millis(500);
+/// A recipient that has used this much CPU time has applied the size.
 const RAN: Duration = Duration::from_millis(1);
-/// How often it is looked what a hearer does.
+/// How often a recipient's activity is polled.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Hearers that are remembered.
-const HEARERS_MAX: usize = 64;
+/// The most recipients that are tracked.
+const RECIPIENTS_MAX: usize = 64;
 
 /// Marks a file as being extended by a program while this lives; see
 /// [`crate::kernel_cache::inflight_io::InflightIo::outgrows`].
@@ -66,7 +66,7 @@ impl Drop for SettledSize {
 struct SizeRecipient {
     ino: InodeNo,
     thread: u32,
-    told: Instant,
+    replied_at: Instant,
 }
 
 /// Threads that received a new size of an open file and may not have applied it yet.
@@ -82,7 +82,7 @@ impl SizeRecipients {
     fn lock(&self) -> MutexGuard<'_, VecDeque<SizeRecipient>> {
         // Every change is a single step: a poisoned list is whole.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        while all.back().is_some_and(|hearer| hearer.told.elapsed() > HEARD) {
+        while all.back().is_some_and(|recipient| recipient.replied_at.elapsed() > RECIPIENT_WAIT) {
             all.pop_back();
         }
         all
@@ -91,28 +91,28 @@ impl SizeRecipients {
     fn add(&self, ino: InodeNo, thread: u32) {
         let mut all = self.lock();
         all.retain(|other| (other.ino, other.thread) != (ino, thread));
-        all.truncate(HEARERS_MAX - 1);
-        all.push_front(SizeRecipient { ino, thread, told: Instant::now() });
+        all.truncate(RECIPIENTS_MAX - 1);
+        all.push_front(SizeRecipient { ino, thread, replied_at: Instant::now() });
     }
 
     /// Whether a file has any.
     pub fn has(&self, ino: InodeNo) -> bool {
-        self.lock().iter().any(|hearer| hearer.ino == ino)
+        self.lock().iter().any(|recipient| recipient.ino == ino)
     }
 
     fn of(&self, ino: InodeNo) -> Vec<SizeRecipient> {
-        self.lock().iter().filter(|hearer| hearer.ino == ino).copied().collect()
+        self.lock().iter().filter(|recipient| recipient.ino == ino).copied().collect()
     }
 
     /// A new request from a thread proves that it has applied its previous reply.
-    pub fn asks(&self, thread: u32) {
-        self.remove(|hearer| hearer.thread == thread);
+    pub fn saw_request(&self, thread: u32) {
+        self.remove(|recipient| recipient.thread == thread);
     }
 
     fn remove(&self, is_done: impl Fn(&SizeRecipient) -> bool) {
         let mut all = self.lock();
         let before = all.len();
-        all.retain(|hearer| !is_done(hearer));
+        all.retain(|recipient| !is_done(recipient));
         if all.len() < before {
             drop(all);
             self.done.notify_waiters();
@@ -145,55 +145,56 @@ impl MountState {
         }
     }
 
-    /// Whether the kernel would hear of a new end of a file too early, see [`crate::kernel_cache::inflight_io::InflightIo::has_no_end`].
+    /// Whether it is too early to report a new size; see [`crate::kernel_cache::inflight_io::InflightIo::has_no_end`].
     pub fn ends_too_early(&self, attr: &Attr) -> bool {
         let (ino, end) = (InodeNo(attr.ino), attr.size);
         // What the kernel does not know it has no pages of. The requests have one lock for all files: they are asked last.
-        self.inodes.size_told(ino).is_some_and(|told| told != end) && self.requests.has_no_end(ino, end)
+        self.inodes.reported_size(ino).is_some_and(|size| size != end) && self.requests.has_no_end(ino, end)
     }
 
     /// Records that a thread is about to receive a name and attributes, which the kernel may cache for these times.
-    pub fn tells_entry(&self, thread: u32, attr: &Attr, name_ttl: Duration, attr_ttl: Duration) {
-        self.tells_end(thread, attr);
-        self.inodes.told(attr, name_ttl, attr_ttl);
+    pub fn record_entry_reply(&self, thread: u32, attr: &Attr, name_ttl: Duration, attr_ttl: Duration) {
+        self.record_size_recipient(thread, attr);
+        self.inodes.record_entry(attr, name_ttl, attr_ttl);
     }
 
     /// Records that a thread is about to receive attributes, which the kernel may cache for `ttl`.
-    pub fn tells_attr(&self, thread: u32, attr: &Attr, ttl: Duration) {
-        self.tells_end(thread, attr);
-        self.inodes.attr_told(attr, ttl);
+    pub fn record_attr_reply(&self, thread: u32, attr: &Attr, ttl: Duration) {
+        self.record_size_recipient(thread, attr);
+        self.inodes.record_attr(attr, ttl);
     }
 
     /// Records that a thread is about to receive attributes that the kernel must not cache.
-    pub fn shows_attr(&self, thread: u32, attr: &Attr) {
-        self.tells_end(thread, attr);
+    pub fn record_uncached_attr_reply(&self, thread: u32, attr: &Attr) {
+        self.record_size_recipient(thread, attr);
         self.inodes.attr_shown(attr);
     }
 
     /// Before the length is noted of the inode. Threads of other pid namespaces have no number here, and cannot be waited for.
-    fn tells_end(&self, thread: u32, attr: &Attr) {
+    fn record_size_recipient(&self, thread: u32, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         // If several threads receive the same size, any of them may apply it first.
-        let is_new = || self.inodes.size_told(ino) != Some(attr.size) || self.hearers.has(ino);
+        let is_new = || self.inodes.reported_size(ino) != Some(attr.size) || self.size_recipients.has(ino);
         let has_pages =
             || self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.client.is_open(ino);
-        // The hearers have one lock for all files: they are asked last.
+        // The recipients have one lock for all files, so they are checked last.
         if thread != 0 && !attr.size.is_multiple_of(page_size()) && has_pages() && is_new() {
-            self.hearers.add(ino, thread);
+            self.size_recipients.add(ino, thread);
         }
     }
 
-    /// Waits until the current recipients of a new size have zeroed the last page, for at most [`HEARD`].
-    pub async fn outwait_hearers(&self, ino: InodeNo) {
+    /// Waits until the current recipients of a new size have zeroed the last page, for at most [`RECIPIENT_WAIT`].
+    pub async fn wait_for_size_recipients(&self, ino: InodeNo) {
         // Each with its CPU time when it was first seen running.
-        let mut awaited: Vec<_> = self.hearers.of(ino).into_iter().map(|hearer| (hearer, None)).collect();
+        let mut awaited: Vec<_> =
+            self.size_recipients.of(ino).into_iter().map(|recipient| (recipient, None)).collect();
         loop {
-            let done = self.hearers.done.notified();
-            let left = self.hearers.of(ino);
-            awaited.retain_mut(|(hearer, ran_before)| {
-                let goes_on = left.contains(hearer) && may_still_clear(hearer, ran_before);
+            let done = self.size_recipients.done.notified();
+            let left = self.size_recipients.of(ino);
+            awaited.retain_mut(|(recipient, ran_before)| {
+                let goes_on = left.contains(recipient) && may_still_clear(recipient, ran_before);
                 if !goes_on {
-                    self.hearers.remove(|other| other == hearer);
+                    self.size_recipients.remove(|other| other == recipient);
                 }
                 goes_on
             });
@@ -206,10 +207,10 @@ impl MountState {
 }
 
 /// Whether a recipient's current activity suggests that it may still zero the page.
-fn may_still_clear(hearer: &SizeRecipient, ran_before: &mut Option<Duration>) -> bool {
-    match procfs::doing(hearer.thread) {
+fn may_still_clear(recipient: &SizeRecipient, ran_before: &mut Option<Duration>) -> bool {
+    match procfs::doing(recipient.thread) {
         ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,
-        ThreadActivity::Runs { ran: None } => hearer.told.elapsed() < 10 * RAN,
+        ThreadActivity::Runs { ran: None } => recipient.replied_at.elapsed() < 10 * RAN,
         ThreadActivity::WaitsForPage => true,
         ThreadActivity::Other => false,
     }
@@ -220,16 +221,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hearer_is_done_when_he_asks_again_or_was_told_long_ago() {
-        let (hearers, ino) = (SizeRecipients::default(), InodeNo(3));
-        let threads = || hearers.of(ino).iter().map(|hearer| hearer.thread).collect::<Vec<_>>();
+    fn a_recipient_is_done_after_its_next_request_or_the_time_limit() {
+        let (recipients, ino) = (SizeRecipients::default(), InodeNo(3));
+        let threads = || recipients.of(ino).iter().map(|recipient| recipient.thread).collect::<Vec<_>>();
         // However long this test has no processor.
-        let told = Instant::now() + 1000 * HEARD;
-        hearers.lock().extend([3, 2, 1].map(|thread| SizeRecipient { ino, thread, told }));
-        hearers.asks(2);
-        assert!(hearers.has(ino) && !hearers.has(InodeNo(4)));
+        let replied_at = Instant::now() + 1000 * RECIPIENT_WAIT;
+        recipients.lock().extend([3, 2, 1].map(|thread| SizeRecipient { ino, thread, replied_at }));
+        recipients.saw_request(2);
+        assert!(recipients.has(ino) && !recipients.has(InodeNo(4)));
         assert_eq!(threads(), [3, 1]);
-        hearers.lock().back_mut().unwrap().told = Instant::now().checked_sub(2 * HEARD).unwrap();
+        recipients.lock().back_mut().unwrap().replied_at =
+            Instant::now().checked_sub(2 * RECIPIENT_WAIT).unwrap();
         assert_eq!(threads(), [3]);
     }
 }

@@ -91,7 +91,7 @@ impl<R: ErrorReply> ReplySlot<R> {
         Arc::new(Self { reply: Mutex::new(Some(reply)), timed_out, interrupted })
     }
 
-    /// The reply, for the first who asks.
+    /// Takes the reply. Only the first caller gets it.
     pub fn take(&self) -> Option<R> {
         self.reply.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -142,7 +142,7 @@ impl<R: ErrorReply> Interrupt for ReplySlot<R> {
 struct PendingRequest {
     thread: u32,
     since: Instant,
-    patience: InterruptPolicy,
+    policy: InterruptPolicy,
     /// The kernel has sent FUSE_INTERRUPT for it.
     signalled: bool,
     request: Arc<dyn Interrupt>,
@@ -174,23 +174,23 @@ impl PendingRequests {
         self: &Arc<Self>,
         unique: u64,
         thread: u32,
-        patience: InterruptPolicy,
+        policy: InterruptPolicy,
         request: Arc<dyn Interrupt>,
     ) -> Option<PendingGuard> {
         // Thread 0 is the kernel or a thread of another pid namespace. A fatal signal looks like a handled one there.
-        let patience = if thread == 0 && patience != InterruptPolicy::AnySignal {
+        let policy = if thread == 0 && policy != InterruptPolicy::AnySignal {
             InterruptPolicy::Endless
         } else {
-            patience
+            policy
         };
-        if patience == InterruptPolicy::Endless && self.limit.is_none() {
+        if policy == InterruptPolicy::Endless && self.limit.is_none() {
             return None;
         }
         let mut table = self.lock();
         let first = table.waiting.is_empty();
         table.waiting.insert(
             unique,
-            PendingRequest { thread, since: Instant::now(), patience, signalled: false, request },
+            PendingRequest { thread, since: Instant::now(), policy, signalled: false, request },
         );
         drop(table);
         if first {
@@ -258,12 +258,13 @@ impl PendingRequests {
         let mut seen: HashMap<u32, bool> = HashMap::new();
         let mut killed = |thread| *seen.entry(thread).or_insert_with(|| is_killed(thread));
         for waiting in old {
-            let (age, PendingRequest { thread, patience, signalled, request, .. }) = (age(&waiting), waiting);
-            match patience {
+            let (age, PendingRequest { thread, policy, signalled, request, .. }) = (age(&waiting), waiting);
+            match policy {
                 InterruptPolicy::AnySignal if signalled => request.cancel(),
                 InterruptPolicy::AnySignal => {}
                 _ if self.limit.is_some_and(|limit| age >= limit) => {
-                    if request.time_out() {
+                    let was_unanswered = request.time_out();
+                    if was_unanswered {
                         tracing::warn!(seconds = age.as_secs(), "a request timed out");
                     }
                 }
@@ -368,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_old_is_answered_whoever_asks_except_waits_for_locks() {
+    fn every_request_times_out_except_lock_waits() {
         let limit = Duration::from_secs(9);
         let registry = Arc::new(PendingRequests::new(Some(limit)));
         let (sender, answers) = mpsc::channel();
@@ -382,8 +383,8 @@ mod tests {
         let guards: Vec<_> = (0..)
             .zip(&slots)
             .zip(asked)
-            .filter_map(|((unique, slot), (thread, patience))| {
-                registry.add(unique, thread, patience, Arc::clone(slot) as Arc<dyn Interrupt>)
+            .filter_map(|((unique, slot), (thread, policy))| {
+                registry.add(unique, thread, policy, Arc::clone(slot) as Arc<dyn Interrupt>)
             })
             .collect();
         let alive = |_| false;
@@ -391,7 +392,7 @@ mod tests {
         assert!(answers.try_recv().is_err(), "in time");
         registry.sweep(Instant::now() + limit, alive, |_| false);
         assert_eq!(answers.try_iter().collect::<Vec<_>>(), [Some(libc::ETIMEDOUT); 3]);
-        assert!(slots[3].take().is_some(), "somebody may hold the lock for days");
+        assert!(slots[3].take().is_some(), "a lock may be held for days");
         drop(guards);
         assert!(registry.lock().waiting.is_empty());
     }
@@ -414,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn the_watching_thread_sleeps_without_requests_and_ends_when_told() {
+    fn the_watcher_sleeps_without_requests_and_ends_when_stopped() {
         let registry = Arc::new(PendingRequests::default());
         let thread = registry.watch().expect("a thread");
         registry.stop();

@@ -43,7 +43,7 @@ impl dfs_client::Kernel for Invalidator {
         let fs = self.0.upgrade();
         async move {
             if let Some(fs) = fs {
-                fs.forget(ino).await;
+                fs.invalidate(ino).await;
             }
         }
         .boxed()
@@ -51,60 +51,60 @@ impl dfs_client::Kernel for Invalidator {
 }
 
 impl MountState {
-    async fn forget(self: &Arc<Self>, ino: InodeNo) {
+    async fn invalidate(self: &Arc<Self>, ino: InodeNo) {
         let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) else { return };
         let Some(known) = self.inodes.known(ino) else { return };
         let began = Instant::now();
         self.inodes.attr_dropped(ino);
         self.inodes.rights_changed(ino);
-        while self.told(kernel.forget_attr(node)) == Some(NotifyOutcome::Unknown) {
+        while self.log_failure(kernel.invalidate_attr(node)) == Some(NotifyOutcome::Unknown) {
             if self.inodes.known(ino).is_none() || began.elapsed() > ON_ITS_WAY {
                 break;
             }
             tokio::time::sleep(PAUSE).await;
         }
         if known.is_dir {
-            self.forget_names(kernel, ino).await;
+            self.invalidate_names(kernel, ino).await;
         } else if kernel.epochs && self.inodes.is_named(ino) {
             // While the name is cached, the kernel uses the cached owner to decide who may change or remove the file.
             self.inodes.names_dropped();
-            self.told(kernel.forget_names().map(|()| NotifyOutcome::Done));
+            self.log_failure(kernel.invalidate_names().map(|()| NotifyOutcome::Done));
         }
         let listed = known.is_dir && self.listings.dropped(ino);
         if known.has_pages || listed {
             self.inodes.pages_dropped(ino);
             self.requests.pages_dropped(ino);
-            self.forget_pages(ino, node).await;
+            self.invalidate_pages(ino, node).await;
         }
     }
 
-    async fn forget_names(&self, kernel: &KernelNotifier, dir: InodeNo) {
+    async fn invalidate_names(&self, kernel: &KernelNotifier, dir: InodeNo) {
         let listed = self.dirs.latest(|handle| handle.listed(dir));
         if let Some(left) = listed.and_then(|at| LISTING.checked_sub(at.elapsed())) {
             tokio::time::sleep(left).await;
         }
         self.inodes.names_dropped();
         if kernel.epochs {
-            self.told(kernel.forget_names().map(|()| NotifyOutcome::Done));
+            self.log_failure(kernel.invalidate_names().map(|()| NotifyOutcome::Done));
         } else {
             tokio::time::sleep(NAME_TTL + NAME_TTL / 10).await;
         }
     }
 
     /// Invalidates an inode's attributes after a change that the kernel does not know of.
-    pub(super) fn forget_attr(&self, ino: InodeNo) {
+    pub(super) fn invalidate_attr(&self, ino: InodeNo) {
         if let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) {
             self.inodes.attr_dropped(ino);
-            self.told(kernel.forget_attr(node));
+            self.log_failure(kernel.invalidate_attr(node));
         }
     }
 
-    /// [`MountState::forget_attr`] of a file that may have lost set-user-id or set-group-id.
-    pub(super) fn forget_privileges(&self, ino: InodeNo) {
+    /// [`MountState::invalidate_attr`] of a file that may have lost set-user-id or set-group-id.
+    pub(super) fn invalidate_privileges(&self, ino: InodeNo) {
         // The next exec requests the mode. That reply must not be discarded because the file gets another link
         // meanwhile.
         self.inodes.rights_changed(ino);
-        self.forget_attr(ino);
+        self.invalidate_attr(ino);
     }
 
     /// A thread has changed these inodes, and the kernel will invalidate their attributes on the reply. But it would
@@ -117,7 +117,7 @@ impl MountState {
         let is_open = |ino| has_pages(ino) && self.files.any(|file| file.open.ino == ino);
         for ino in inos {
             if self.inodes.changed(ino, thread) && !is_open(ino) {
-                self.forget_attr(ino);
+                self.invalidate_attr(ino);
             }
         }
     }
@@ -131,12 +131,12 @@ impl MountState {
     }
 
     /// Drops the kernel's pages of a file; those that were changed through a mapping are written back.
-    pub(super) async fn forget_pages(self: &Arc<Self>, ino: InodeNo, node: fuser::INodeNo) {
-        self.forget_some(ino, node, &all_pages()).await;
+    pub(super) async fn invalidate_pages(self: &Arc<Self>, ino: InodeNo, node: fuser::INodeNo) {
+        self.invalidate_page_range(ino, node, &all_pages()).await;
     }
 
     /// The same of some pages.
-    async fn forget_some(self: &Arc<Self>, ino: InodeNo, node: fuser::INodeNo, pages: &Range<u64>) {
+    async fn invalidate_page_range(self: &Arc<Self>, ino: InodeNo, node: fuser::INodeNo, pages: &Range<u64>) {
         loop {
             let mut begun = pin!(self.requests.next_begin());
             let left_out = match self.requests.leave_out(ino) {
@@ -176,12 +176,12 @@ impl MountState {
     pub(super) async fn show_written(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) {
         let Ok(node) = self.inodes.node(ino) else { return };
         let last = range.end.saturating_sub(1) / page_size();
-        // If it is held for the write itself, nobody has read it; if for a read, that begins again.
+        // If the page is locked for this write, no program has read it. If it is locked for a read, that read restarts.
         let holds = !self.drop_unless_held(node, last * page_size()).await;
         self.requests.tried(ino, id, holds);
         if range.start / page_size() < last {
             // Without waiting for reads: they may wait for a lease, and that for this write.
-            self.forget_some(ino, node, &(range.start / page_size()..last)).await;
+            self.invalidate_page_range(ino, node, &(range.start / page_size()..last)).await;
         }
     }
 
@@ -218,13 +218,13 @@ impl MountState {
     /// The same on this thread, which sleeps as long as the kernel holds one of the pages.
     fn drop_now(&self, node: fuser::INodeNo, offset: u64, length: u64) {
         if let Some(kernel) = self.kernel.get() {
-            self.told(kernel.forget_pages(node, offset, length));
+            self.log_failure(kernel.invalidate_pages(node, offset, length));
         }
     }
 
-    fn told(&self, answer: std::io::Result<NotifyOutcome>) -> Option<NotifyOutcome> {
+    fn log_failure(&self, answer: std::io::Result<NotifyOutcome>) -> Option<NotifyOutcome> {
         match answer {
-            Ok(told) => Some(told),
+            Ok(outcome) => Some(outcome),
             // The mount is gone, and its caches with it.
             Err(error) => {
                 tracing::debug!(%error, "kernel cache invalidation failed");

@@ -65,15 +65,15 @@ impl Caller {
     }
 }
 
-/// Answers a request on the thread that read it, if what it asks for is known. A panic ends that request alone: the mount
-/// lives as long as this thread does. Gives the reply back if nothing is known.
-pub fn at_once<R, T>(reply: R, know: impl FnOnce() -> Option<T>, tell: impl FnOnce(R, T)) -> Option<R> {
+/// Answers a request on the thread that read it, if the result is cached; otherwise returns the reply. A panic fails
+/// only that request, because the mount ends with this thread.
+pub fn at_once<R, T>(reply: R, know: impl FnOnce() -> Option<T>, respond: impl FnOnce(R, T)) -> Option<R> {
     let mut reply = Some(reply);
     let answering = AssertUnwindSafe(|| {
         if let Some(known) = know()
             && let Some(reply) = reply.take()
         {
-            tell(reply, known);
+            respond(reply, known);
         }
     });
     // The panic hook has logged it, and a reply that is dropped is EIO.
@@ -89,7 +89,7 @@ pub struct Responder<R: ErrorReply> {
 }
 
 impl<R: ErrorReply> Responder<R> {
-    /// For a request that need not wait: nobody interrupts it.
+    /// For a request that does not wait, and so cannot be interrupted.
     pub fn at_once(request: &Request, reply: R) -> Self {
         Self { slot: ReplySlot::new(reply), thread: request.pid() }
     }
@@ -137,24 +137,24 @@ impl Responder<ReplyEmpty> {
 
     /// Replies. Returns false if the result was an error that no program saw: the caller was gone, or its files were
     /// being closed by exit or exec. A caller that got a timeout counts as having seen the error.
-    pub fn is_heard(&self, result: FsResult<()>) -> bool {
+    pub fn deliver(&self, result: FsResult<()>) -> bool {
         let Err(error) = result else {
             self.empty(Ok(()));
             return true;
         };
         // Once it is answered it may be gone.
-        let leaving = procfs::leaving(self.thread).is_some();
-        (self.send_error(&error) || self.slot.timed_out()) && !leaving
+        let implicit_close = procfs::implicit_close(self.thread).is_some();
+        (self.send_error(&error) || self.slot.timed_out()) && !implicit_close
     }
 }
 
 impl Responder<ReplyXattr> {
     /// As getxattr(2) and listxattr(2): the length if the buffer size is 0, and ERANGE if the value does not fit.
-    pub fn value(&self, value: &[u8], room: u32) {
+    pub fn value(&self, value: &[u8], buffer_size: u32) {
         let length = u32::try_from(value.len()).unwrap_or(u32::MAX);
-        if room == 0 {
+        if buffer_size == 0 {
             self.send(|reply| reply.size(length));
-        } else if length > room {
+        } else if length > buffer_size {
             self.refuse(Errno::ERANGE);
         } else {
             self.send(|reply| reply.data(value));
@@ -165,28 +165,28 @@ impl Responder<ReplyXattr> {
 impl Responder<ReplyEntry> {
     /// Replies to a link. The kernel stores this reply without checking for newer ones, so it must not be cacheable.
     pub fn linked(&self, fs: &MountState, found: FsResult<Attr>) {
-        self.told(fs, found, Duration::ZERO, |_| Duration::ZERO);
+        self.send_entry(fs, found, Duration::ZERO, |_| Duration::ZERO);
     }
 
     /// Replies with an inode that was looked up or created. `ttl` is the cache lifetime of its name.
     pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, ttl: Duration) {
-        self.told(fs, found, ttl, |attr| fs.ttl(attr));
+        self.send_entry(fs, found, ttl, |attr| fs.ttl(attr));
     }
 
     /// Replies with a cached lookup result and its cache lifetime.
     pub fn known(&self, fs: &MountState, (found, ttl): (Option<Attr>, Duration)) {
         match found {
             Some(attr) => self.entry(fs, Ok(attr), ttl),
-            None => self.absent(&fs.as_kernel_can(ttl)),
+            None => self.absent(&fs.cap_name_ttl(ttl)),
         }
     }
 
     /// Replies with an inode whose attributes must not be cached.
-    pub fn stranger(&self, fs: &MountState, attr: &Attr) {
-        self.told(fs, Ok(*attr), Duration::ZERO, |_| Duration::ZERO);
+    pub fn uncached_entry(&self, fs: &MountState, attr: &Attr) {
+        self.send_entry(fs, Ok(*attr), Duration::ZERO, |_| Duration::ZERO);
     }
 
-    fn told(
+    fn send_entry(
         &self,
         fs: &MountState,
         found: FsResult<Attr>,
@@ -201,8 +201,8 @@ impl Responder<ReplyEntry> {
             Ok(shown) => {
                 let ino = InodeNo(attr.ino);
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
-                let (ttl, attr_ttl) = (fs.as_kernel_can(ttl), attr_ttl(&attr));
-                fs.tells_entry(self.thread, &attr, ttl, attr_ttl);
+                let (ttl, attr_ttl) = (fs.cap_name_ttl(ttl), attr_ttl(&attr));
+                fs.record_entry_reply(self.thread, &attr, ttl, attr_ttl);
                 let generation = Generation(attr.generation);
                 if !self.send(|reply| reply.entry_with_ttls(&attr_ttl, &ttl, &shown, generation)) {
                     fs.inodes.forget(ino, 1);
@@ -256,7 +256,7 @@ impl AttrReply for ReplyStatx {
 }
 
 impl<R: AttrReply> Responder<R> {
-    /// Tells of attributes that were asked for.
+    /// Replies to a getattr or statx.
     pub fn attr(&self, fs: &MountState, attr: &Attr) {
         self.attr_for(fs, attr, fs.ttl(attr));
     }
@@ -269,7 +269,7 @@ impl<R: AttrReply> Responder<R> {
     fn attr_for(&self, fs: &MountState, attr: &Attr, ttl: Duration) {
         match fs.shown(attr) {
             Ok(shown) => {
-                fs.tells_attr(self.thread, attr, ttl);
+                fs.record_attr_reply(self.thread, attr, ttl);
                 self.send(|reply| reply.send_attr(ttl, attr, shown));
             }
             Err(error) => self.fail(&error),
@@ -283,7 +283,7 @@ impl MountState {
         self: &Arc<Self>,
         request: &Request,
         reply: R,
-        patience: InterruptPolicy,
+        policy: InterruptPolicy,
         work: impl FnOnce(Arc<Self>, Responder<R>) -> W,
     ) {
         let slot = ReplySlot::new(reply);
@@ -291,7 +291,7 @@ impl MountState {
         let (unique, thread) = (request.request_id().0, request.pid());
         // A reply that is dropped is EIO.
         dfs_env::begin(&self.runtime, work(Arc::clone(self), Responder { slot, thread }), || {
-            self.registry.add(unique, thread, patience, interrupt)
+            self.registry.add(unique, thread, policy, interrupt)
         });
     }
 

@@ -22,7 +22,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Directories of which something is known; those that hold nobody up go when there are more.
+/// The most directories that are tracked. Beyond that, those without unsettled handles are evicted.
 const MOST: usize = 65_536;
 
 /// How a directory's handle uses the kernel's cache.
@@ -49,14 +49,14 @@ pub struct DirReader {
 
 #[derive(Default)]
 struct CachedListing {
-    /// Of what edition everything in the kernel's cache is; none: of several, or nobody knows.
+    /// The edition of all entries in the kernel's cache. None: mixed or unknown.
     edition: Option<Edition>,
     /// Names the time that `edition` was set.
     filling: u64,
     /// What was there before `edition` is gone.
     good: bool,
     /// When the kernel's cached names in it expire, in seconds since the mount.
-    believed: u32,
+    names_expiry: u32,
     /// Handles that are unsettled.
     unsettled: usize,
 }
@@ -91,7 +91,7 @@ impl DirCache {
         }
         let cached = all.entry(dir).or_default();
         let mode = match cached.edition == Some(edition) {
-            true if cached.good && cached.believed > now + 1 => DirCacheMode::Keep,
+            true if cached.good && cached.names_expiry > now + 1 => DirCacheMode::Keep,
             true => DirCacheMode::Fill,
             false if cached.unsettled == 0 => {
                 (cached.edition, cached.good) = (Some(edition), false);
@@ -130,9 +130,9 @@ impl DirCache {
     }
 
     /// Records when the kernel's cached names of the entries expire.
-    pub fn believes(&self, dir: InodeNo, until: u32) {
+    pub fn set_names_expiry(&self, dir: InodeNo, until: u32) {
         if let Some(cached) = self.lock().get_mut(&dir) {
-            cached.believed = until;
+            cached.names_expiry = until;
         }
     }
 
@@ -179,16 +179,16 @@ mod tests {
             all.reads(DIR, &mut reader);
             all.answers(DIR, &mut reader, now);
         }
-        all.believes(DIR, 18);
+        all.set_names_expiry(DIR, 18);
         all.closes(DIR, &mut reader);
         mode
     }
 
     #[test]
-    fn entries_are_kept_while_their_edition_lasts_and_the_names_are_believed() {
+    fn entries_are_kept_while_their_edition_lasts_and_the_names_are_cached() {
         let (all, one) = (DirCache::default(), edition(1, 1));
         assert_eq!([list(&all, one), list(&all, one)], [DirCacheMode::Fill, DirCacheMode::Keep]);
-        assert_eq!(all.open(DIR, one, 17).1, DirCacheMode::Fill, "the names are to be told anew");
+        assert_eq!(all.open(DIR, one, 17).1, DirCacheMode::Fill, "the names must be sent again");
         assert_eq!(all.open(DIR, None, 0).1, DirCacheMode::Off);
         for next in [edition(1, 2), edition(2, 2)] {
             assert_eq!([list(&all, next), list(&all, next)], [DirCacheMode::Fill, DirCacheMode::Keep]);
@@ -217,7 +217,7 @@ mod tests {
         let (mut first, mode) = all.open(DIR, two, 0);
         assert_eq!((mode, all.open(DIR, two, 0).1), (DirCacheMode::Fill, DirCacheMode::Fill));
         all.reads(DIR, &mut first);
-        all.believes(DIR, 18);
+        all.set_names_expiry(DIR, 18);
         assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Keep);
     }
 
@@ -235,7 +235,7 @@ mod tests {
         all.reads(DIR, &mut reader);
         assert_eq!(all.open(DIR, two, 0).1, DirCacheMode::Fill);
         all.reads(DIR, &mut early);
-        all.believes(DIR, 18);
+        all.set_names_expiry(DIR, 18);
         assert_eq!(
             all.open(DIR, two, 0).1,
             DirCacheMode::Fill,

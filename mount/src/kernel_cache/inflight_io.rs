@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// How many reads that have ended are remembered, for writes that the kernel has asked for before them and nobody has seen yet.
+/// How many completed reads are kept, for writes that the kernel issued earlier and the mount has not seen yet.
 const ENDED: usize = 64;
 /// Of how many files it is remembered that pages were dropped since a program wrote to them.
 const DROPPED: usize = 64;
@@ -42,8 +42,8 @@ struct InflightRequest {
     left_out: Option<bool>,
     /// Of a write: a read of its pages has ended since it began.
     passed: bool,
-    /// Of a write: whether the kernel holds its last page for it if it writes a part of that. A page that it had before is free, and can be
-    /// read meanwhile. None: nobody has tried.
+    /// For a write: whether the kernel keeps a partly written last page locked. A page that was already cached is not
+    /// locked, and can be read meanwhile. None: not probed yet.
     holds: Option<bool>,
 }
 
@@ -82,7 +82,8 @@ impl InflightRequest {
 #[derive(Default)]
 pub struct InflightIo {
     known: Mutex<InflightTable>,
-    /// Files to which a program here adds something, until their old last page is dropped. Locked alone.
+    /// Files that a local program is extending, until their old last page is invalidated. Never locked together with
+    /// `known`.
     outgrown: Mutex<Vec<InodeNo>>,
     /// One has begun.
     begun: Notify,
@@ -197,8 +198,9 @@ impl InflightIo {
         self.ended.notified()
     }
 
-    /// Whether the kernel must not hear yet that a file ends there. It has an older last page that is about to go; or it is reading the page
-    /// with the new end, of which it would clear the rest when it has it, also what others have added until then (`truncate_pagecache`).
+    /// Whether this size must not be reported yet. Either the kernel's old last page is about to be invalidated, or the
+    /// kernel is reading the page with the new end. It would then zero the rest of that page, including data appended
+    /// meanwhile (`truncate_pagecache`).
     pub fn has_no_end(&self, ino: InodeNo, end: u64) -> bool {
         let mut known = self.lock();
         let page = end..end + 1;
@@ -214,7 +216,7 @@ impl InflightIo {
         self.outgrown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A program adds something to a file; [`InflightIo::has_dropped`] tells that the old last page is gone.
+    /// Marks a file as being extended, until [`InflightIo::has_dropped`].
     pub fn outgrows(&self, ino: InodeNo) {
         self.outgrown().push(ino);
     }
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_hears_of_no_end_in_a_page_that_is_being_read_or_dropped() {
+    fn no_size_is_reported_in_a_page_that_is_being_read_or_dropped() {
         let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_read(ino, 1, page_size()..2 * page_size());
         let has_none = |end| requests.has_no_end(ino, end);
@@ -383,11 +385,11 @@ mod tests {
         requests.leave_out(ino).unwrap();
         assert!(!requests.end_read_if(ino, 1, || true), "what it has may be old");
         assert!(requests.end_read_if(ino, 1, || true));
-        assert_eq!(requests.leave_out(ino), Ok(vec![]), "whoever drops pages now waits for its answer");
+        assert_eq!(requests.leave_out(ino), Ok(vec![]), "an invalidation now waits for its reply");
     }
 
     #[test]
-    fn nobody_waits_in_the_kernel_for_a_write_that_is_stuck() {
+    fn no_thread_waits_in_the_kernel_for_a_stuck_write() {
         let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_write(ino, 1, 0..100);
         assert_eq!(requests.leave_out(ino), Err(vec![(1, 0)]));
@@ -396,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_hears_of_reads_that_ended_while_it_waited() {
+    fn a_write_detects_reads_that_ended_while_it_waited() {
         let (requests, ino) = (InflightIo::default(), InodeNo(3));
         requests.begin_write(ino, 1, 0..100);
         requests.begin_read(ino, 2, page_size()..2 * page_size());
@@ -420,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_hears_of_reads_that_the_kernel_asked_for_after_it_and_that_ended_before_it_was_seen() {
+    fn a_write_detects_later_reads_that_ended_before_it_was_seen() {
         let (requests, ino, other) = (InflightIo::default(), InodeNo(3), InodeNo(4));
         let read = |ino, id, at| {
             requests.begin_read(ino, id, at * page_size()..(at + 1) * page_size());

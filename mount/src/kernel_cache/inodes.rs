@@ -49,19 +49,19 @@ struct InodeEntry {
     /// The size last reported to the kernel.
     size: u64,
     /// The threads that received the attributes since their last local change.
-    hearers: AttrRecipients,
+    recipients: AttrRecipients,
     /// When the last of them was, in milliseconds since the mount.
-    heard: u64,
-    /// Until when the kernel may not know yet who may use it, in seconds since the mount.
+    replied_at: u64,
+    /// Until when the kernel may have outdated permissions, in seconds since the mount.
     rights: u32,
     /// The name by which the kernel came to know it, as a hash with its directory. 0: none.
     called: u64,
 }
 
 impl InodeEntry {
-    fn heard_by(&mut self, thread: u32, now: Duration) {
-        self.hearers = self.hearers.and(thread);
-        self.heard = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    fn add_recipient(&mut self, thread: u32, now: Duration) {
+        self.recipients = self.recipients.and(thread);
+        self.replied_at = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     }
 }
 
@@ -76,7 +76,7 @@ enum AttrRecipients {
 }
 
 impl AttrRecipients {
-    /// With one more; 0 may be anybody outside of this process's namespace.
+    /// Adds a thread. 0 stands for any thread outside this process's pid namespace.
     fn and(self, thread: u32) -> Self {
         match self {
             Self::None if thread != 0 => Self::One(thread),
@@ -116,7 +116,7 @@ impl InodeTable {
         inodes
     }
 
-    /// The inode behind a number of the kernel's.
+    /// The inode of a kernel node id.
     #[must_use]
     pub fn inode(&self, node: fuser::INodeNo) -> InodeNo {
         if node.0 == FUSE_ROOT { self.root } else { InodeNo(node.0) }
@@ -150,7 +150,7 @@ impl InodeTable {
         let known = shard.entry(ino).or_default();
         known.lookups += 1;
         known.is_dir = is_dir;
-        known.heard_by(thread, now);
+        known.add_recipient(thread, now);
     }
 
     /// The kernel knows an inode by this name.
@@ -182,7 +182,7 @@ impl InodeTable {
     pub fn attr_asked(&self, ino: InodeNo, thread: u32) {
         let now = self.began.elapsed();
         if let Some(known) = self.shard(ino).get_mut(&ino) {
-            known.heard_by(thread, now);
+            known.add_recipient(thread, now);
         }
     }
 
@@ -204,13 +204,13 @@ impl InodeTable {
         let Some(known) = shard.get_mut(&ino).filter(|known| known.rights <= seconds(now)) else {
             return false;
         };
-        let hearers = std::mem::take(&mut known.hearers);
-        let may_come = now < Duration::from_millis(known.heard) + TAKEN_IN;
-        may_come && hearers != AttrRecipients::None && hearers != AttrRecipients::One(thread)
+        let recipients = std::mem::take(&mut known.recipients);
+        let may_come = now < Duration::from_millis(known.replied_at) + TAKEN_IN;
+        may_come && recipients != AttrRecipients::None && recipients != AttrRecipients::One(thread)
     }
 
     /// Records a name and attributes that the kernel may cache for these times.
-    pub fn told(&self, what: &Attr, name: Duration, attr: Duration) {
+    pub fn record_entry(&self, what: &Attr, name: Duration, attr: Duration) {
         let epoch = self.epoch.load(Ordering::SeqCst);
         let passed = self.began.elapsed();
         let (name, attr) = (seconds(passed + name), seconds(passed + attr));
@@ -224,7 +224,7 @@ impl InodeTable {
     }
 
     /// Records attributes that the kernel may cache for this time.
-    pub fn attr_told(&self, what: &Attr, attr: Duration) {
+    pub fn record_attr(&self, what: &Attr, attr: Duration) {
         let attr = self.until(attr);
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
             known.gives_rights |= gives_rights(what);
@@ -234,7 +234,7 @@ impl InodeTable {
 
     /// The size of an inode as last reported to the kernel.
     #[must_use]
-    pub fn size_told(&self, ino: InodeNo) -> Option<u64> {
+    pub fn reported_size(&self, ino: InodeNo) -> Option<u64> {
         self.shard(ino).get(&ino).map(|known| known.size)
     }
 
@@ -255,7 +255,7 @@ impl InodeTable {
     /// What stays cached of an inode for at least a second. Only an estimate: the kernel may evict anything at any
     /// time.
     #[must_use]
-    pub fn believed(&self, ino: InodeNo) -> Unexpired {
+    pub fn unexpired(&self, ino: InodeNo) -> Unexpired {
         let epoch = self.epoch.load(Ordering::SeqCst);
         let soon = self.now().saturating_add(1);
         self.shard(ino).get(&ino).map_or_else(Unexpired::default, |known| Unexpired {
@@ -400,33 +400,33 @@ mod tests {
     }
 
     #[test]
-    fn what_the_kernel_believes_ends_with_its_time_with_the_names_and_with_the_attributes() {
+    fn cached_names_and_attributes_end_by_expiry_or_invalidation() {
         let inodes = InodeTable::new(InodeNo::ROOT);
         let (long, all) = (Duration::from_secs(18), Unexpired { name: Some(18), attr: true });
-        inodes.told(&attr(), long, long);
-        assert_eq!(inodes.believed(INO), Unexpired::default(), "it does not know it");
+        inodes.record_entry(&attr(), long, long);
+        assert_eq!(inodes.unexpired(INO), Unexpired::default(), "it does not know it");
         inodes.looked_up(INO, false, 1);
-        assert_eq!(inodes.believed(INO), Unexpired::default());
-        inodes.told(&attr(), long, long);
-        assert_eq!(inodes.believed(INO), all);
+        assert_eq!(inodes.unexpired(INO), Unexpired::default());
+        inodes.record_entry(&attr(), long, long);
+        assert_eq!(inodes.unexpired(INO), all);
         inodes.attr_dropped(INO);
-        assert_eq!(inodes.believed(INO), Unexpired { attr: false, ..all });
-        inodes.attr_told(&attr(), long);
-        assert_eq!(inodes.believed(INO), all);
-        inodes.told(&attr(), long, long);
+        assert_eq!(inodes.unexpired(INO), Unexpired { attr: false, ..all });
+        inodes.record_attr(&attr(), long);
+        assert_eq!(inodes.unexpired(INO), all);
+        inodes.record_entry(&attr(), long, long);
         inodes.names_dropped();
-        assert_eq!(inodes.believed(INO), Unexpired { name: None, attr: true });
-        inodes.told(&attr(), long, Duration::ZERO);
-        assert_eq!(inodes.believed(INO), Unexpired { attr: false, ..all });
-        inodes.told(&attr(), Duration::ZERO, long);
-        assert_eq!(inodes.believed(INO), all, "under another name");
+        assert_eq!(inodes.unexpired(INO), Unexpired { name: None, attr: true });
+        inodes.record_entry(&attr(), long, Duration::ZERO);
+        assert_eq!(inodes.unexpired(INO), Unexpired { attr: false, ..all });
+        inodes.record_entry(&attr(), Duration::ZERO, long);
+        assert_eq!(inodes.unexpired(INO), all, "under another name");
         assert!(inodes.is_named(INO));
         inodes.names_dropped();
         assert!(!inodes.is_named(INO));
     }
 
     #[test]
-    fn what_another_thread_was_told_may_come_after_a_change() {
+    fn a_reply_to_another_thread_may_be_stored_after_a_change() {
         let mut inodes = InodeTable::new(InodeNo::ROOT);
         inodes.looked_up(INO, true, 1);
         inodes.attr_asked(INO, 1);
@@ -442,22 +442,22 @@ mod tests {
         inodes.changed(InodeNo::ROOT, 1);
         inodes.attr_asked(InodeNo::ROOT, 1);
         assert!(inodes.changed(InodeNo::ROOT, 2));
-        // He has got a processor by now.
+        // The thread has been scheduled by now.
         inodes.attr_asked(INO, 1);
         inodes.began = inodes.began.checked_sub(TAKEN_IN).expect("the machine has run for longer");
         assert!(!inodes.changed(INO, 2));
-        // Who checks permissions by an answer is to get it.
+        // A reply that decides a permission check must not be discarded.
         inodes.attr_asked(INO, 1);
         inodes.rights_changed(INO);
         assert!(!inodes.changed(INO, 2));
     }
 
     #[test]
-    fn who_runs_a_file_gets_the_answer_by_which_it_has_lost_privileges_however_late_he_asks() {
+    fn a_late_exec_gets_the_reply_that_shows_lost_privileges() {
         let (mut inodes, other) = (InodeTable::new(InodeNo::ROOT), InodeNo(8));
         for (ino, mode) in [(INO, 0o4755), (other, 0o755)] {
             inodes.looked_up(ino, false, 1);
-            inodes.told(&Attr { ino: ino.get(), mode, ..attr() }, Duration::ZERO, Duration::ZERO);
+            inodes.record_entry(&Attr { ino: ino.get(), mode, ..attr() }, Duration::ZERO, Duration::ZERO);
             inodes.rights_changed(ino);
         }
         let earlier = inodes.began.checked_sub(Duration::from_secs(3));

@@ -37,7 +37,7 @@ impl KernelNotifier {
         let device: OwnedFd = device.as_fd().try_clone_to_owned()?;
         let mut kernel = Self { device: device.into(), epochs };
         // Nothing is cached yet: the first epoch is as good as any.
-        if epochs && let Err(error) = kernel.forget_names() {
+        if epochs && let Err(error) = kernel.invalidate_names() {
             tracing::info!(%error, "this kernel lacks FUSE epochs: names are cached for at most a second");
             kernel.epochs = false;
         }
@@ -48,38 +48,43 @@ impl KernelNotifier {
     ///
     /// # Errors
     /// The kernel is too old for it, or the mount is gone.
-    pub fn forget_names(&self) -> io::Result<()> {
-        self.tell(INC_EPOCH, &[]).map(drop)
+    pub fn invalidate_names(&self) -> io::Result<()> {
+        self.send(INC_EPOCH, &[]).map(drop)
     }
 
     /// Invalidates the attributes and ACLs of an inode. Does not block.
     ///
     /// # Errors
     /// The mount is gone.
-    pub fn forget_attr(&self, node: fuser::INodeNo) -> io::Result<NotifyOutcome> {
-        self.forget_inode(node, -1, 0)
+    pub fn invalidate_attr(&self, node: fuser::INodeNo) -> io::Result<NotifyOutcome> {
+        self.invalidate_inode(node, -1, 0)
     }
 
-    /// As [`KernelNotifier::forget_attr`], and drops the pages of a range (length 0: to the end). Waits for reads of them that are
+    /// As [`KernelNotifier::invalidate_attr`], and drops the pages of a range (length 0: to the end). Waits for reads of them that are
     /// under way, and for writes of a part of a page.
     ///
     /// # Errors
     /// The mount is gone.
-    pub fn forget_pages(&self, node: fuser::INodeNo, offset: u64, length: u64) -> io::Result<NotifyOutcome> {
+    pub fn invalidate_pages(
+        &self,
+        node: fuser::INodeNo,
+        offset: u64,
+        length: u64,
+    ) -> io::Result<NotifyOutcome> {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        self.forget_inode(node, signed(offset), signed(length))
+        self.invalidate_inode(node, signed(offset), signed(length))
     }
 
-    fn forget_inode(&self, node: fuser::INodeNo, offset: i64, length: i64) -> io::Result<NotifyOutcome> {
+    fn invalidate_inode(&self, node: fuser::INodeNo, offset: i64, length: i64) -> io::Result<NotifyOutcome> {
         let payload = [node.0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()].concat();
-        match self.tell(INVAL_INODE, &payload) {
+        match self.send(INVAL_INODE, &payload) {
             Ok(()) => Ok(NotifyOutcome::Done),
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(NotifyOutcome::Unknown),
             Err(error) => Err(error),
         }
     }
 
-    fn tell(&self, code: i32, payload: &[u8]) -> io::Result<()> {
+    fn send(&self, code: i32, payload: &[u8]) -> io::Result<()> {
         // One write is one message.
         let written = (&self.device).write(&message(code, payload))?;
         if written == HEADER + payload.len() {

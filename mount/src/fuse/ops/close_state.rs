@@ -19,36 +19,36 @@ struct DeferredError {
 
 impl CloseError {
     // Every change is a single step: a poisoned one is whole.
-    fn untold(&self) -> MutexGuard<'_, DeferredError> {
+    fn deferred(&self) -> MutexGuard<'_, DeferredError> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn note(&self, error: &FsError) {
         let error = Some(error.clone());
-        *self.untold() = DeferredError { by_close: error.clone(), by_fsync: error };
+        *self.deferred() = DeferredError { by_close: error.clone(), by_fsync: error };
     }
 
-    /// Tells what became of a close; `tell` answers whether that was heard.
-    pub fn close(&self, closed: FsResult<()>, tell: impl FnOnce(FsResult<()>) -> bool) -> bool {
+    /// Reports the result of a close. `respond` returns whether a program received it.
+    pub fn close(&self, closed: FsResult<()>, respond: impl FnOnce(FsResult<()>) -> bool) -> bool {
         if closed.is_err() {
-            return tell(closed);
+            return respond(closed);
         }
-        let before = self.untold().by_close.take();
-        let heard = tell(before.clone().map_or(Ok(()), Err));
-        if !heard && before.is_some() {
-            self.untold().by_close = before;
+        let before = self.deferred().by_close.take();
+        let delivered = respond(before.clone().map_or(Ok(()), Err));
+        if !delivered && before.is_some() {
+            self.deferred().by_close = before;
         }
-        heard
+        delivered
     }
 
     /// The same of an fsync.
-    pub fn fsync(&self, synced: FsResult<()>, tell: impl FnOnce(FsResult<()>) -> bool) -> bool {
-        let before = std::mem::take(&mut *self.untold());
-        let heard = tell(synced.and(before.by_fsync.clone().map_or(Ok(()), Err)));
-        if !heard && before.by_fsync.is_some() {
-            *self.untold() = before;
+    pub fn fsync(&self, synced: FsResult<()>, respond: impl FnOnce(FsResult<()>) -> bool) -> bool {
+        let before = std::mem::take(&mut *self.deferred());
+        let delivered = respond(synced.and(before.by_fsync.clone().map_or(Ok(()), Err)));
+        if !delivered && before.by_fsync.is_some() {
+            *self.deferred() = before;
         }
-        heard
+        delivered
     }
 }
 
@@ -76,7 +76,7 @@ impl LockOwners {
         self.owners().retain(|other| *other != owner.0);
     }
 
-    /// Nobody has it open any more: those that are left are the open file itself.
+    /// Call on the last close. The remaining owners stand for the open file itself.
     pub fn take(&self) -> Vec<u64> {
         std::mem::take(&mut self.owners())
     }
@@ -100,28 +100,28 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_a_close_is_told_again_but_not_for_ever() {
+    fn a_close_error_is_reported_again_but_not_for_ever() {
         let (closed_with, full) = (CloseError::default(), FsError::from(ErrorCode::ErrorNoSpace));
-        let close = |heard: bool| {
-            let mut told = Ok(());
+        let close = |delivered: bool| {
+            let mut reported = Ok(());
             closed_with.close(Ok(()), |closed| {
-                told = closed;
-                heard
+                reported = closed;
+                delivered
             });
-            told
+            reported
         };
         let fsync = || {
-            let mut told = Ok(());
+            let mut reported = Ok(());
             closed_with.fsync(Ok(()), |synced| {
-                told = synced;
+                reported = synced;
                 true
             });
-            told
+            reported
         };
         closed_with.note(&full);
         assert_eq!(close(false), Err(full.clone()), "to a program that ends");
         assert_eq!(close(true), Err(full.clone()));
-        assert_eq!(close(true), Ok(()), "whoever comes later has lost nothing");
+        assert_eq!(close(true), Ok(()), "a later program has lost nothing");
         assert_eq!((fsync(), fsync()), (Err(full.clone()), Ok(())));
         closed_with.note(&full);
         assert_eq!((fsync(), close(true)), (Err(full), Ok(())));

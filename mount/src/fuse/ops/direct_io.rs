@@ -56,7 +56,8 @@ impl FailedDirectWrite {
         self.replace(None).filter(|(from, _)| *from == offset).map(|(_, errno)| errno)
     }
 
-    /// A size is to be set. Answers whether that may be the kernel's wish: an append begins at the end that the kernel knows.
+    /// Call before a truncation. Returns whether the kernel may have issued it: an append begins at the kernel's cached
+    /// size.
     fn may_be_kernels(&self, size: u64) -> bool {
         self.replace(None).is_some_and(|(from, _)| size >= from)
     }
@@ -111,7 +112,7 @@ impl ErrorReply for WriteReply {
 }
 
 impl MountState {
-    /// What to answer when a size is to be set through a file that may be the kernel's wish. None: it is the program's.
+    /// The reply to a truncation through a handle, if the kernel may have issued it. None: the program issued it.
     pub async fn spare(&self, caller: Caller, file: &File, size: u64) -> FsResult<Option<Attr>> {
         // Its last write may never have come here.
         if caller.is_killed() {

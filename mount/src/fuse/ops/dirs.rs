@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 
 /// More entries with attributes than fit in one answer.
 const REPLY_MAX: usize = 256;
-/// Entries of a page that are looked at to tell whether the kernel has them.
+/// How many entries of a page are sampled to decide whether the kernel has cached them.
 const SAMPLES: usize = 16;
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
@@ -152,7 +152,7 @@ impl MountState {
         self.listings.reads(dir.ino, &mut dir.reader());
         match self.turn_to::<L>(dir, &mut page, position).await {
             Ok(()) => {}
-            // Somebody else has removed it. The kernel says the same of what was removed here: it is the end.
+            // Another client has removed the directory. The kernel returns ENOENT after a local removal too.
             Err(error) if error.code == ErrorCode::ErrorStale => return answer.refuse(Errno::ENOENT),
             Err(error) => return answer.fail(&error),
         }
@@ -167,14 +167,14 @@ impl MountState {
         {
             return answer.fail(&error);
         }
-        // A page without attributes is here for those who do not want them.
+        // A page without attributes serves only plain READDIR.
         let rest = if L::PLUS && !page.plus { &[] } else { &page.entries[page.next..] };
         let looked_at = if L::PLUS { rest } else { &[] };
         let inos = looked_at.iter().take(REPLY_MAX).map(|entry| InodeNo(entry.ino));
         let open: Vec<InodeNo> = inos.filter(|ino| self.client.is_open(*ino)).collect();
         // Each may wait for what another mount has to store first.
         let _settled = join_all(open.into_iter().map(|ino| self.settle_end(ino))).await;
-        let mut told = 0;
+        let mut count = 0;
         // Called before the cache lifetime of the names is computed, and again when the reply is in flight.
         let listing = || {
             if L::PLUS || caches {
@@ -184,12 +184,12 @@ impl MountState {
         listing();
         self.listings.answers(dir.ino, &mut dir.reader(), page.edition);
         let sent = answer.send(|mut reply| {
-            told = self.fill(&mut reply, dir, rest, &dots, answer.thread);
+            count = self.fill(&mut reply, dir, rest, &dots, answer.thread);
             listing();
             if L::PLUS && position == 0 {
-                let shown = if rest.is_empty() { &page.entries[..] } else { &rest[..told] };
-                let until = self.seen_until(dir, shown).filter(|_| rest.is_empty() || told > 0);
-                self.listings.believes(dir.ino, until.unwrap_or(0));
+                let shown = if rest.is_empty() { &page.entries[..] } else { &rest[..count] };
+                let until = self.seen_until(dir, shown).filter(|_| rest.is_empty() || count > 0);
+                self.listings.set_names_expiry(dir.ino, until.unwrap_or(0));
             }
             reply.ok();
         });
@@ -198,8 +198,8 @@ impl MountState {
         } else if caches && page.edition.is_none() && self.client.lease_term(dir.ino).is_none() {
             self.drop_soon(dir.ino);
         }
-        if sent && told > 0 {
-            page.next += told;
+        if sent && count > 0 {
+            page.next += count;
             page.position = page.entries[page.next - 1].cookie;
         }
     }
@@ -220,7 +220,7 @@ impl MountState {
         // Rewinding shows what is there now, not what was.
         page.looks |= L::PLUS && position != 0;
         let caches = dir.reader().caches();
-        // What the kernel keeps for others is not from before a change by anybody else.
+        // Entries that the kernel caches for other readers must not predate another client's change.
         let good =
             !caches || page.edition.is_some_and(|old| self.client.lease_term(dir.ino) == Some(old.term));
         if position != 0 && good && (page.plus || !L::PLUS) && page.seek(cookie) {
@@ -231,7 +231,7 @@ impl MountState {
         } else {
             None
         };
-        // Of an empty one there is nothing to save, and the client is to hear that it was listed.
+        // An empty directory has nothing to save, and the client must see that it was listed.
         let known = known
             .filter(|(known, _)| !known.entries.is_empty() && self.seen_until(dir, &known.entries).is_some());
         let plus = known.is_none() && (L::PLUS || page.looks);
@@ -305,10 +305,10 @@ impl MountState {
     fn seen_until(&self, dir: &Dir, entries: &[DirEntry]) -> Option<u32> {
         let (mut seen, mut samples, mut all_until) = (0, 0, u32::MAX);
         for entry in entries.iter().step_by((entries.len() / SAMPLES).max(1)) {
-            let believed = self.inodes.believed(InodeNo(entry.ino));
-            let has_news = !believed.attr && self.client.cached_lookup(dir.ino, &entry.name).is_some();
+            let unexpired = self.inodes.unexpired(InodeNo(entry.ino));
+            let has_news = !unexpired.attr && self.client.cached_lookup(dir.ino, &entry.name).is_some();
             samples += 1;
-            if let Some(until) = believed.name.filter(|_| !has_news) {
+            if let Some(until) = unexpired.name.filter(|_| !has_news) {
                 seen += 1;
                 all_until = all_until.min(until);
             }
@@ -325,7 +325,7 @@ impl MountState {
         dots: &[(u64, &'static str, Attr)],
         thread: u32,
     ) -> usize {
-        let mut told = 0;
+        let mut count = 0;
         for (cookie, name, attr) in dots {
             let Ok(node) = self.inodes.node(InodeNo(attr.ino)) else { continue };
             let Ok(shown) = file_attr(attr, node) else { continue };
@@ -338,7 +338,7 @@ impl MountState {
                 attr: Some((shown, attr.generation, Duration::ZERO)),
             };
             if reply.add(&line) {
-                return told;
+                return count;
             }
         }
         for entry in entries {
@@ -358,7 +358,7 @@ impl MountState {
             });
             match added {
                 Ok(false) => {}
-                Ok(true) => return told,
+                Ok(true) => return count,
                 Err(error) => {
                     if L::PLUS {
                         self.inodes.forget(ino, 1);
@@ -366,9 +366,9 @@ impl MountState {
                     tracing::warn!(%ino, %error, "a directory entry was left out");
                 }
             }
-            told += 1;
+            count += 1;
         }
-        told
+        count
     }
 
     fn line<'a>(
@@ -390,13 +390,13 @@ impl MountState {
     fn entry_attr(&self, dir: &Dir, entry: &DirEntry, thread: u32) -> Option<(Attr, Duration)> {
         match self.client.cached_lookup(dir.ino, &entry.name) {
             Some(Ok((attr, left))) if attr.ino == entry.ino => {
-                let left = if self.is_guess(&attr) { Duration::ZERO } else { self.as_kernel_can(left) };
-                self.tells_entry(thread, &attr, left, left);
+                let left = if self.is_guess(&attr) { Duration::ZERO } else { self.cap_name_ttl(left) };
+                self.record_entry_reply(thread, &attr, left, left);
                 Some((attr, left))
             }
             _ => entry.attr.map(|attr| {
                 let attr = self.client.listed(attr);
-                self.shows_attr(thread, &attr);
+                self.record_uncached_attr_reply(thread, &attr);
                 (attr, Duration::ZERO)
             }),
         }
@@ -408,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_left_when_the_position_is_elsewhere_or_behind_it() {
+    fn a_page_is_left_when_the_position_is_elsewhere_or_past_it() {
         let entry = |cookie| DirEntry { cookie, ..DirEntry::default() };
         let mut page =
             Page { entries: vec![entry(10), entry(20), entry(30)], after: 5, position: 5, ..Page::default() };

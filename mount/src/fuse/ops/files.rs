@@ -71,7 +71,7 @@ impl File {
 }
 
 impl MountState {
-    /// The open file behind a handle.
+    /// The open file of a handle.
     pub fn file(&self, handle: FileHandle) -> FsResult<Arc<File>> {
         self.files.get(handle).ok_or_else(bad_handle)
     }
@@ -94,16 +94,16 @@ impl MountState {
         match self.client.open(&cred, ino, wanted).await {
             Ok(open) => {
                 if ends_privileges {
-                    self.forget_privileges(ino);
+                    self.invalidate_privileges(ino);
                 }
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
                 let (handle, how) = self.opened(Arc::clone(&open), flags);
                 if self.client.wants_a_read(&open) {
-                    // Of what the kernel reads from its pages nobody hears. Nearly every reader begins with the first one.
+                    // The mount does not see reads from the page cache. Nearly every reader begins with the first page.
                     self.drop_pages_of(ino, 0..1).await;
                 }
                 if !answer.send(|reply| reply.opened(handle, how)) {
-                    self.give_back(handle).await;
+                    self.close_unused(handle).await;
                 }
             }
             Err(error) => answer.fail(&error),
@@ -128,16 +128,16 @@ impl MountState {
                 let ttl = self.ttl(&made.attr).min(self.name_ttl(parent, &name));
                 // As with a link: what was there before, the kernel may know better by now.
                 let ttl = if made.created { ttl } else { Duration::ZERO };
-                self.tells_entry(caller.thread, &made.attr, ttl, ttl);
+                self.record_entry_reply(caller.thread, &made.attr, ttl, ttl);
                 let generation = Generation(made.attr.generation);
                 if !answer.send(|reply| reply.created(&ttl, &shown, generation, handle, how)) {
                     self.inodes.forget(ino, 1);
-                    self.give_back(handle).await;
+                    self.close_unused(handle).await;
                 }
             }
             Err(error) => {
                 answer.fail(&error);
-                self.give_back(handle).await;
+                self.close_unused(handle).await;
             }
         }
     }
@@ -167,8 +167,8 @@ impl MountState {
         (self.files.insert(File { open, append, writes_directly, lockers, refusal, closed_with }), how)
     }
 
-    /// Closes a file that nobody will use: its open was answered EINTR.
-    async fn give_back(&self, handle: FileHandle) {
+    /// Closes a file whose handle never reached the kernel.
+    async fn close_unused(&self, handle: FileHandle) {
         let Some(file) = self.files.remove(handle) else { return };
         if let Err(error) = self.client.release(Arc::clone(&file.open)).await {
             tracing::warn!(ino = %file.open.ino, %error, "a file could not be closed");
@@ -230,15 +230,15 @@ impl MountState {
                 Err(_) => return reply.refuse(Errno::EIO),
             }
         }
-        let patience = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
+        let policy = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
         let data = Bytes::copy_from_slice(data);
         let privileges = ended_by(Caller::cred);
         let caller = Caller::of(request);
-        // Before anybody can wait for the pages that it holds. What is written back under a lease waits for
-        // memory only, and is to be kept before the lease ends: it would come over what others write then.
+        // Register the write before an invalidation can wait for its pages. Write-back under a lease waits only for
+        // memory, and must be buffered before the lease ends: later it would overwrite other clients' data.
         let has_lease = write_back && self.client.is_leased(ino);
         let waiting = (!direct && !has_lease).then(|| self.write_waits(ino, id, &range));
-        self.serve(request, reply, patience, move |fs, answer| async move {
+        self.serve(request, reply, policy, move |fs, answer| async move {
             let before = fs.client.lease_term(ino);
             let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
             let write = async {
@@ -265,10 +265,10 @@ impl MountState {
             }
             drop(waiting);
             if ends_privileges {
-                fs.forget_privileges(ino);
+                fs.invalidate_privileges(ino);
             }
             answer.give(done, |reply, ()| reply.written(written));
-            // Perhaps it was written, and waited for the disks: as at the end of `write_directly`, but nobody knows where.
+            // The data may have been written, at an unknown offset. Invalidate as `write_directly` does, but all pages.
             if direct
                 && given_up
                 && let Ok(node) = fs.inodes.node(ino)
@@ -281,8 +281,8 @@ impl MountState {
         });
     }
 
-    /// After a write was answered: if the lease that it began under has ended, its pages were left out when that was given back. They may hold,
-    /// around what it wrote, what somebody else has changed since.
+    /// Call after the reply to a write. If its lease has ended, the invalidation skipped its pages. Around the written
+    /// range they may hold data that another client has changed since.
     async fn drop_pages_unless_leased(self: &Arc<Self>, ino: InodeNo, term: Option<Term>, range: Range<u64>) {
         if term.is_none() || self.client.lease_term(ino) != term {
             self.drop_pages_of(ino, range).await;
@@ -378,21 +378,21 @@ impl MountState {
             self.client.write(&file.open, to.offset, data, privileges).await?;
             (to.offset, None)
         } else {
-            // What nobody here reads is looked at without waiting for the disks.
+            // A file that this mount does not read can report its size without waiting for the disks.
             let mark = || self.inodes.is_read(ino).then(|| GrowthGuard::new(self, ino));
             self.client.append_marked(&file.open, data, privileges, mark).await?
         };
         if self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.inodes.changed(ino, 0) {
             // Answers with the old end that the kernel has not begun to take in count no more.
-            self.forget_attr(ino);
+            self.invalidate_attr(ino);
         }
-        if self.hearers.has(ino) {
+        if self.size_recipients.has(ino) {
             until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
-            self.outwait_hearers(ino).await;
+            self.wait_for_size_recipients(ino).await;
         }
         if self.inodes.has_read_pages(ino) {
-            // The kernel has dropped its pages where it thought that the bytes go, and before they went. Others may have read the old end
-            // of the file since: in their page there are zeroes behind it.
+            // The kernel invalidated the range that it expected, and did so before the write. Other threads may have
+            // read the old last page since, which has zeroes after the old end.
             let end = offset.max(to.offset).saturating_add(data.len() as u64);
             until_it_is_gone.get_or_insert_with(|| GrowthGuard::new(self, ino));
             self.drop_pages_of(ino, offset.min(to.offset)..end).await;
@@ -414,13 +414,13 @@ impl MountState {
         let ino = file.open.ino;
         let unlocked = self.client.release_locks(ino, owner).await;
         if file.open.flags.write {
-            let tell = |flushed: FsResult<()>| {
+            let respond = |flushed: FsResult<()>| {
                 if let Err(error) = &flushed {
                     self.has_closed_with(ino, error);
                 }
-                file.closed_with.close(flushed, |closed| answer.is_heard(closed.and(unlocked)))
+                file.closed_with.close(flushed, |closed| answer.deliver(closed.and(unlocked)))
             };
-            self.client.close_for(&file.open, tell).await;
+            self.client.close_for(&file.open, respond).await;
         } else {
             answer.empty(unlocked);
         }
@@ -437,11 +437,11 @@ impl MountState {
 
     pub async fn fsync(&self, ino: InodeNo, handle: FileHandle, answer: Responder<ReplyEmpty>) {
         let file = self.files.get(handle);
-        let tell = |synced: FsResult<()>| match &file {
-            Some(file) => file.closed_with.fsync(synced, |synced| answer.is_heard(synced)),
-            None => answer.is_heard(synced),
+        let respond = |synced: FsResult<()>| match &file {
+            Some(file) => file.closed_with.fsync(synced, |synced| answer.deliver(synced)),
+            None => answer.deliver(synced),
         };
-        self.client.fsync_for(ino, tell).await;
+        self.client.fsync_for(ino, respond).await;
     }
 
     /// The last close of an open file; `locks`: those to be given up with it.
@@ -476,7 +476,7 @@ impl MountState {
         let ends_privileges = self.may_end_privileges(caller, file.open.ino);
         let done = self.client.fallocate(&caller.cred(), &file.open, offset, length, keep, punch, zero).await;
         if ends_privileges {
-            self.forget_privileges(file.open.ino);
+            self.invalidate_privileges(file.open.ino);
         }
         done
     }
@@ -490,7 +490,7 @@ impl MountState {
             && let Ok(node) = self.inodes.node(ino)
         {
             self.requests.pages_dropped(ino);
-            self.forget_pages(ino, node).await;
+            self.invalidate_pages(ino, node).await;
         }
     }
 
@@ -544,7 +544,7 @@ impl MountState {
                 .copy_range(&caller.cred(), &source.open, from.1, &target.open, to.1, length)
                 .await;
             if ends_privileges {
-                self.forget_privileges(target.open.ino);
+                self.invalidate_privileges(target.open.ino);
             }
             Ok(u32::try_from(copied?).expect("not more than was asked for"))
         };

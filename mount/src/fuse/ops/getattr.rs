@@ -10,13 +10,13 @@ impl Dfs {
     pub fn serve_getattr(&self, request: &Request, node: fuser::INodeNo, reply: impl AttrReply) {
         let (ino, fs) = (self.inode(node), &self.0);
         fs.inodes.attr_asked(ino, request.pid());
-        fs.hearers.asks(request.pid());
+        fs.size_recipients.saw_request(request.pid());
         // The kernel asks for the directory's before almost every change in it.
         if let Some((attr, left)) = fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.ends_too_early(attr))
             && let Ok(shown) = fs.shown(&attr)
         {
             let ttl = if fs.is_guess(&attr) { Duration::ZERO } else { left };
-            fs.tells_attr(request.pid(), &attr, ttl);
+            fs.record_attr_reply(request.pid(), &attr, ttl);
             return reply.send_attr(ttl, &attr, shown);
         }
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {

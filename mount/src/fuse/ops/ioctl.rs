@@ -68,7 +68,7 @@ impl MountState {
         ino: InodeNo,
         number: u32,
         input: Vec<u8>,
-        room: u32,
+        buffer_size: u32,
         answer: Responder<ReplyIoctl>,
     ) {
         let result = match Command::parse(number, &input) {
@@ -78,7 +78,7 @@ impl MountState {
         };
         answer.give(result, |reply, mut bytes| {
             // The kernel's own calls pass an int buffer although the ioctl number says long (fs/fuse/ioctl.c).
-            bytes.truncate(room as usize);
+            bytes.truncate(buffer_size as usize);
             reply.ioctl(0, &bytes);
         });
     }
@@ -106,7 +106,7 @@ impl MountState {
                 // The kernel does not know that this changes ctime.
                 if let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) {
                     self.inodes.attr_dropped(ino);
-                    if let Err(error) = kernel.forget_attr(node) {
+                    if let Err(error) = kernel.invalidate_attr(node) {
                         tracing::debug!(%error, "kernel cache invalidation failed");
                     }
                 }

@@ -50,7 +50,7 @@ impl Dfs {
 }
 
 impl MountState {
-    /// Tells which lock is in the way.
+    /// Replies with the conflicting lock, if any.
     pub async fn getlk(&self, ino: InodeNo, lock: v1::Lock, answer: Responder<ReplyLock>) {
         match self.client.getlk(ino, lock).await {
             Ok(state) if state.held => {

@@ -25,7 +25,7 @@ const RENAMES: &[libc::c_long] = &[
     #[cfg(target_arch = "x86_64")]
     libc::SYS_renameat,
 ];
-/// How many threads are remembered: one that is forgotten between its two looks hears of the second ESTALE.
+/// The most threads that are tracked. A thread that is evicted between its two lookups gets a second ESTALE.
 const MOST: usize = 1024;
 
 /// Threads whose rename(2) is repeating its lookups. The kernel retries only once: a second ESTALE would reach the

@@ -84,9 +84,9 @@ impl MountState {
         }
     }
 
-    /// Whether an owner is set by overlayfs, which gives what it copies up its capability, its mode, and then its owner. That is no chown(2),
-    /// which would end the first two, but looks like one here: only the system call tells them apart. Answers the attributes of a file that
-    /// would lose something.
+    /// Detects a copy-up by overlayfs, which sets a file's capability, its mode and then its owner. The request looks
+    /// like chown(2), which would clear the first two; only the system call distinguishes them. Returns the attributes
+    /// of a file that would lose privileges.
     async fn is_copied_up(&self, caller: Caller, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let owner = change.uid.is_some() && change.gid.is_some();
         if cred.uid != 0 || !owner || change.mode.is_some() || change.size.is_some() {
@@ -126,8 +126,9 @@ impl MountState {
         let uid = self.client.taken_for(&caller.without_groups()).uid;
         let ino = InodeNo(change.ino);
         if uid == 0 {
-            // So a write of root's begins when it has ended capabilities, and it ends nothing else. His chown does, and so does somebody
-            // else's write that overlayfs carries out in root's name: this is all that is heard of whose it is.
+            // The kernel sends this before a write by root, which must clear only capabilities. A chown by root also
+            // clears set-user-id, as does another user's write that overlayfs performs as root. Only this request
+            // reveals that user.
             let others = procfs::user(caller.thread) != Some(0) || in_call(caller.thread, CHOWNS).await;
             return Ok(!others && self.is_open_for_writing(ino));
         }

@@ -1,0 +1,605 @@
+//! The FUSE library's callbacks. Each decodes its arguments and calls the client, or a handler in [`super::ops`].
+
+use super::convert::{file_lock, kind_of_mode, name, time_change};
+use super::interrupt::InterruptPolicy;
+use super::ops::dirs::Dir;
+use super::ops::files::WriteTo;
+use super::ops::locks::LockKind;
+use super::reply::Caller;
+use super::state::{Dfs, negotiate};
+use crate::kernel_cache::dir_cache::DirCacheMode;
+use dfs_proto::v1::{self, Kind};
+use fuser::{
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, IoctlFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
+};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::SystemTime;
+
+impl Filesystem for Dfs {
+    fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        negotiate(config);
+        Ok(())
+    }
+
+    fn interrupt(&self, _request: &Request, interrupted: RequestId) -> Result<(), Errno> {
+        self.0.registry.signal(interrupted.0);
+        Ok(())
+    }
+
+    fn lookup(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEntry) {
+        self.serve_lookup(request, parent, child, reply);
+    }
+
+    fn forget(&self, _request: &Request, node: fuser::INodeNo, lookups: u64) {
+        self.0.inodes.forget(self.inode(node), lookups);
+    }
+
+    fn getattr(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        _handle: Option<FileHandle>,
+        reply: ReplyAttr,
+    ) {
+        self.serve_getattr(request, node, reply);
+    }
+
+    fn statx(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        _handle: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        self.serve_getattr(request, node, reply);
+    }
+
+    fn setattr(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        handle: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        let (atime, atime_now) = time_change(atime);
+        let (mtime, mtime_now) = time_change(mtime);
+        let file = handle.filter(|_| size.is_some()).and_then(|handle| self.0.files.get(handle));
+        let by_handle = file.as_ref().is_some_and(|file| file.open.flags.write);
+        let times = atime.is_some() || atime_now || mtime.is_some() || mtime_now;
+        let change = v1::SetAttr {
+            ino: self.inode(node).get(),
+            // chown(2) with -1 for both; nothing else changes nothing.
+            kill_priv: mode.is_none() && uid.is_none() && gid.is_none() && size.is_none() && !times,
+            mode: mode.map(|mode| mode & 0o7777),
+            uid,
+            gid,
+            size,
+            atime,
+            atime_now,
+            mtime,
+            mtime_now,
+            by_handle,
+            ..v1::SetAttr::default()
+        };
+        let caller = Caller::of(request);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            match fs.setattr(caller, change, file.as_deref()).await {
+                Ok(attr) => answer.attr_set(&fs, &attr),
+                Err(error) => answer.fail(&error),
+            }
+        });
+    }
+
+    fn readlink(&self, request: &Request, node: fuser::INodeNo, reply: ReplyData) {
+        let ino = self.inode(node);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            answer.give(fs.client.readlink(ino).await, |reply, target| reply.data(&target));
+        });
+    }
+
+    fn mknod(
+        &self,
+        request: &Request,
+        parent: fuser::INodeNo,
+        child: &OsStr,
+        mode: u32,
+        umask: u32,
+        rdev: u32,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let what = kind_of_mode(mode).map(|kind| v1::Create {
+            parent: self.inode(parent).get(),
+            name: name(child),
+            kind: kind.into(),
+            mode: mode & 0o7777,
+            umask,
+            rdev,
+            exclusive: true,
+            ..v1::Create::default()
+        });
+        self.make(request, what, reply);
+    }
+
+    fn mkdir(
+        &self,
+        request: &Request,
+        parent: fuser::INodeNo,
+        child: &OsStr,
+        mode: u32,
+        umask: u32,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let what = v1::Create {
+            parent: self.inode(parent).get(),
+            name: name(child),
+            kind: Kind::Dir.into(),
+            mode: mode & 0o7777,
+            umask,
+            exclusive: true,
+            ..v1::Create::default()
+        };
+        self.make(request, Ok(what), reply);
+    }
+
+    fn unlink(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEmpty) {
+        self.remove(request, self.inode(parent), child.as_bytes(), false, reply);
+    }
+
+    fn rmdir(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEmpty) {
+        self.remove(request, self.inode(parent), child.as_bytes(), true, reply);
+    }
+
+    fn symlink(
+        &self,
+        request: &Request,
+        parent: fuser::INodeNo,
+        child: &OsStr,
+        target: &Path,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let what = v1::Create {
+            parent: self.inode(parent).get(),
+            name: name(child),
+            kind: Kind::Symlink.into(),
+            mode: 0o777,
+            target: name(target.as_os_str()),
+            exclusive: true,
+            ..v1::Create::default()
+        };
+        self.make(request, Ok(what), reply);
+    }
+
+    fn rename(
+        &self,
+        request: &Request,
+        parent: fuser::INodeNo,
+        child: &OsStr,
+        new_parent: fuser::INodeNo,
+        new_child: &OsStr,
+        flags: RenameFlags,
+        _owner: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        self.serve_rename(request, (parent, child), (new_parent, new_child), flags, reply);
+    }
+
+    fn link(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        new_parent: fuser::INodeNo,
+        new_child: &OsStr,
+        reply: ReplyEntry,
+    ) {
+        self.serve_link(request, node, new_parent, new_child, reply);
+    }
+
+    fn open(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
+        let (ino, caller) = (self.inode(node), Caller::of(request));
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.open(caller, ino, flags.0, answer).await;
+        });
+    }
+
+    fn create(
+        &self,
+        request: &Request,
+        parent: fuser::INodeNo,
+        child: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let what = v1::Create {
+            parent: self.inode(parent).get(),
+            name: name(child),
+            kind: Kind::File.into(),
+            mode: mode & 0o7777,
+            umask,
+            exclusive: flags & libc::O_EXCL != 0,
+            open: true,
+            ..v1::Create::default()
+        };
+        let caller = Caller::of(request);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.create(caller, what, flags, answer).await;
+        });
+    }
+
+    fn read(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        size: u32,
+        flags: OpenFlags,
+        owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        // The next stat must see the new access time.
+        self.0.inodes.attr_dropped(self.inode(node));
+        let Some(file) = self.0.files.get(handle) else {
+            return reply.error(Errno::EBADF);
+        };
+        // The kernel caches mapped pages whatever the open flags are. Its reads into the page cache have no lock owner.
+        let direct = owner.is_some() && (file.is_direct() || flags.0 & libc::O_DIRECT != 0);
+        if !direct {
+            self.0.inodes.reads_pages(file.open.ino);
+            self.0.size_recipients.saw_request(request.pid());
+        }
+        let id = request.request_id().0;
+        let policy = if direct { InterruptPolicy::Killed } else { InterruptPolicy::KilledInBackground };
+        self.0.serve(request, reply, policy, move |fs, answer| async move {
+            if direct {
+                fs.read_directly(&file, offset, size, answer).await;
+            } else {
+                fs.read(id, &file, offset, size, answer).await;
+            }
+        });
+    }
+
+    fn write(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        _owner: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        self.0.size_recipients.saw_request(request.pid());
+        // It grows, perhaps.
+        self.0.inodes.attr_dropped(self.inode(node));
+        let to = WriteTo { handle, offset, write_flags, open_flags: flags.0 };
+        self.0.write(request, to, data, reply);
+    }
+
+    fn flush(
+        &self,
+        request: &Request,
+        _node: fuser::INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        reply: ReplyEmpty,
+    ) {
+        if let Some(file) = self.0.files.get(handle) {
+            file.lockers.closed_by(owner);
+        }
+        self.0.serve(request, reply, InterruptPolicy::KilledOrDying, move |fs, answer| async move {
+            fs.flush(handle, owner.0, answer).await;
+        });
+    }
+
+    fn release(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: FileHandle,
+        _flags: OpenFlags,
+        _owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        // Before the next request is read, which may be for the same lock.
+        let owners = self.0.files.get(handle).map(|file| file.lockers.take()).unwrap_or_default();
+        let locks: Vec<_> =
+            owners.into_iter().map(|owner| self.0.client.closing(self.inode(node), owner)).collect();
+        // No thread waits for this reply.
+        self.0.serve(request, reply, InterruptPolicy::Endless, move |fs, answer| async move {
+            fs.release(handle, locks, answer).await;
+        });
+    }
+
+    fn fsync(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: FileHandle,
+        _datasync: bool,
+        reply: ReplyEmpty,
+    ) {
+        let ino = self.inode(node);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.fsync(ino, handle, answer).await;
+        });
+    }
+
+    fn opendir(&self, request: &Request, node: fuser::INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        // The kernel has checked the right to read it, and the master will with every page.
+        let (ino, fs) = (self.inode(node), &self.0);
+        let (reader, mode) = fs.listings.open(ino, fs.client.edition(ino), fs.inodes.now());
+        let handle = fs.dirs.insert(Dir::new(ino, Caller::of(request).reader(&fs.client), reader));
+        reply.opened(
+            handle,
+            match mode {
+                DirCacheMode::Off => FopenFlags::empty(),
+                DirCacheMode::Fill => FopenFlags::FOPEN_CACHE_DIR,
+                DirCacheMode::Keep => FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE,
+            },
+        );
+    }
+
+    fn readdir(
+        &self,
+        request: &Request,
+        _node: fuser::INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        reply: ReplyDirectory,
+    ) {
+        let Some(dir) = self.0.dirs.get(handle) else {
+            return reply.error(Errno::EBADF);
+        };
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.list(&dir, offset, &answer).await;
+        });
+    }
+
+    fn readdirplus(
+        &self,
+        request: &Request,
+        _node: fuser::INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        reply: ReplyDirectoryPlus,
+    ) {
+        let Some(dir) = self.0.dirs.get(handle) else {
+            return reply.error(Errno::EBADF);
+        };
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.list(&dir, offset, &answer).await;
+        });
+    }
+
+    fn releasedir(
+        &self,
+        _request: &Request,
+        _node: fuser::INodeNo,
+        handle: FileHandle,
+        _flags: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        if let Some(dir) = self.0.dirs.remove(handle) {
+            dir.closes(&self.0.listings);
+        }
+        reply.ok();
+    }
+
+    fn fsyncdir(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        _handle: FileHandle,
+        _datasync: bool,
+        reply: ReplyEmpty,
+    ) {
+        // The kernel does not pass sync(2) and syncfs(2) to a FUSE file system, so fsync of the root replaces them
+        // (`dfs sync`, umount.fuse.dfs).
+        let (ino, root) = (self.inode(node), self.0.inodes.root());
+        self.change(request, reply, move |fs, _| async move {
+            if ino == root { fs.client.sync().await } else { fs.client.fsync(ino).await }
+        });
+    }
+
+    fn statfs(&self, request: &Request, _node: fuser::INodeNo, reply: ReplyStatfs) {
+        self.serve_statfs(request, reply);
+    }
+
+    fn setxattr(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        key: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        self.serve_setxattr(request, node, key, value, flags, reply);
+    }
+
+    fn getxattr(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        key: &OsStr,
+        buffer_size: u32,
+        reply: ReplyXattr,
+    ) {
+        self.serve_getxattr(request, node, key, buffer_size, reply);
+    }
+
+    fn listxattr(&self, request: &Request, node: fuser::INodeNo, buffer_size: u32, reply: ReplyXattr) {
+        self.serve_listxattr(request, node, buffer_size, reply);
+    }
+
+    fn removexattr(&self, request: &Request, node: fuser::INodeNo, key: &OsStr, reply: ReplyEmpty) {
+        let (ino, key) = (self.inode(node), name(key));
+        self.change(request, reply, move |fs, caller| async move { fs.removexattr(caller, ino, &key).await });
+    }
+
+    fn access(&self, request: &Request, node: fuser::INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let (ino, mask) = (self.inode(node), mask.bits().unsigned_abs());
+        self.change(request, reply, move |fs, caller| async move {
+            fs.client.access(&caller.cred(), ino, mask).await
+        });
+    }
+
+    fn getlk(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        _handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let ino = self.inode(node);
+        let Some(lock) = file_lock(owner, (start, end), typ, pid) else {
+            return reply.error(Errno::EINVAL);
+        };
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.getlk(ino, lock, answer).await;
+        });
+    }
+
+    fn setlk(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let Some(lock) = file_lock(owner, (start, end), typ, pid) else {
+            return reply.error(Errno::EINVAL);
+        };
+        self.serve_lock(request, node, handle, v1::Lock { wait: sleep, ..lock }, LockKind::Range, reply);
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let Some(lock) = file_lock(owner, (0, u64::MAX), typ, pid) else {
+            return reply.error(Errno::EINVAL);
+        };
+        self.serve_lock(request, node, handle, v1::Lock { wait: sleep, ..lock }, LockKind::Flock, reply);
+    }
+
+    fn ioctl(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        _handle: FileHandle,
+        _flags: IoctlFlags,
+        command: u32,
+        input: &[u8],
+        buffer_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        let (ino, caller, input) = (self.inode(node), Caller::of(request), input.to_vec());
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.ioctl(caller, ino, command, input, buffer_size, answer).await;
+        });
+    }
+
+    fn fallocate(
+        &self,
+        request: &Request,
+        _node: fuser::INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        self.change(request, reply, move |fs, caller| async move {
+            fs.fallocate(caller, handle, offset, length, mode).await
+        });
+    }
+
+    fn lseek(
+        &self,
+        request: &Request,
+        _node: fuser::INodeNo,
+        handle: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.lseek(handle, offset, whence, answer).await;
+        });
+    }
+
+    fn copy_file_range(
+        &self,
+        request: &Request,
+        _node: fuser::INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        _to_node: fuser::INodeNo,
+        to_handle: FileHandle,
+        to_offset: u64,
+        length: u64,
+        _flags: CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        let caller = Caller::of(request);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.copy_file_range(caller, (handle, offset), (to_handle, to_offset), length, answer).await;
+        });
+    }
+}

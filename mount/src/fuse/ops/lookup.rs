@@ -1,0 +1,82 @@
+//! LOOKUP: resolves a name, from the client's cache if possible.
+
+use crate::fuse::interrupt::InterruptPolicy;
+use crate::fuse::reply::{Caller, Responder, at_once};
+use crate::fuse::state::Dfs;
+use dfs_proto::InodeNo;
+use dfs_proto::v1::Attr;
+use fuser::{Errno, ReplyEntry, Request};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+impl Dfs {
+    pub fn serve_lookup(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEntry) {
+        let (parent, child, fs) = (self.inode(parent), child.as_bytes(), &self.0);
+        let is_dots = matches!(child, b"." | b"..");
+        let known = || {
+            let (found, ttl) = if is_dots { None } else { fs.client.looked_up(parent, child) }?;
+            let waits =
+                found.is_some_and(|attr| fs.is_moved(&attr, parent, child) || fs.ends_too_early(&attr));
+            if found.is_none() {
+                fs.renames.end(request.pid());
+            }
+            (!waits).then_some((found, ttl))
+        };
+        let respond = |reply, known: (Option<Attr>, Duration)| {
+            Responder::at_once(request, reply).known(fs, known);
+            if let Some(attr) = known.0 {
+                fs.inodes.called(InodeNo(attr.ino), parent, child);
+            }
+        };
+        let Some(reply) = at_once(reply, known, respond) else { return };
+        let (child, caller) = (bytes::Bytes::copy_from_slice(child), Caller::of(request));
+        fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            let client = &fs.client;
+            // With file handles (NFS, open_by_handle_at) the kernel asks for these two as well.
+            if &child[..] == b"." || (&child[..] == b".." && parent == fs.inodes.root()) {
+                return answer.entry(&fs, client.getattr_by_handle(parent).await, Duration::ZERO);
+            }
+            // The kernel asks for attributes if it wants them, but it decides who may remove and change a file by what it
+            // has: that has to be true for all but root.
+            if caller.uid == 0
+                && let Some(attr) = client.known_name(parent, &child)
+                && !client.is_open(InodeNo(attr.ino))
+                && !fs.is_moved(&attr, parent, &child)
+            {
+                answer.uncached_entry(&fs, &attr);
+                return fs.inodes.called(InodeNo(attr.ino), parent, &child);
+            }
+            let mut found = client.lookup(&caller.reader(client), parent, &child).await;
+            let settled = match &found {
+                Ok(attr) => fs.settle_end(InodeNo(attr.ino)).await,
+                Err(_) => None,
+            };
+            if let Some((attr, _)) = &settled {
+                found = attr.clone();
+            }
+            match &found {
+                Ok(attr)
+                    if fs.is_moved(attr, parent, &child) && fs.renames.begin_again(caller.thread).await =>
+                {
+                    return answer.refuse(Errno::ESTALE);
+                }
+                Ok(_) => {}
+                Err(_) => fs.renames.end(caller.thread),
+            }
+            let ino = found.as_ref().ok().map(|attr| InodeNo(attr.ino));
+            let may_be_reported = |attr: &Attr| !fs.ends_too_early(attr);
+            match client
+                .looked_up(parent, &child)
+                .filter(|(attr, _)| attr.as_ref().is_none_or(may_be_reported))
+            {
+                Some(known) => answer.known(&fs, known),
+                // A local change overtook the lookup: the result is valid for this request but must not be cached.
+                None => answer.entry(&fs, found, Duration::ZERO),
+            }
+            if let Some(ino) = ino {
+                fs.inodes.called(ino, parent, &child);
+            }
+        });
+    }
+}

@@ -1,0 +1,143 @@
+//! Directory changes: create without open, remove, rename and link.
+
+use crate::fuse::convert::name;
+use crate::fuse::interrupt::InterruptPolicy;
+use crate::fuse::reply::{Caller, Responder, at_once};
+use crate::fuse::state::Dfs;
+use bytes::Bytes;
+use dfs_client::Client;
+use dfs_proto::v1::{self, Cred, ErrorCode};
+use dfs_proto::{FsResult, InodeNo};
+use fuser::{Errno, RenameFlags, ReplyEmpty, ReplyEntry, Request};
+use std::ffi::OsStr;
+use std::panic::AssertUnwindSafe;
+
+impl Dfs {
+    /// Changes names in a directory if that needs no wait, not even for the caller's groups (root's are irrelevant).
+    /// None: nothing was done.
+    fn change_at_once<T>(
+        &self,
+        request: &Request,
+        dir: InodeNo,
+        change: impl FnOnce(&Client, &Cred) -> Option<T>,
+    ) -> Option<FsResult<T>> {
+        let cred = (request.uid() == Some(0)).then(|| Caller::of(request).without_groups())?;
+        let _runtime = self.0.runtime.enter();
+        let done = match std::panic::catch_unwind(AssertUnwindSafe(|| change(&self.0.client, &cred))) {
+            Ok(done) => Ok(done?),
+            // The panic hook has logged it. The FUSE session's thread must survive.
+            Err(_) => Err(ErrorCode::ErrorIo.into()),
+        };
+        self.0.changed_by(request.pid(), [dir]);
+        Some(done)
+    }
+
+    /// Removes a name, a `directory`'s or another one's.
+    pub fn remove(
+        &self,
+        request: &Request,
+        parent: InodeNo,
+        name: &[u8],
+        directory: bool,
+        reply: ReplyEmpty,
+    ) {
+        let remove = |client: &Client, cred: &Cred| client.remove_at_once(cred, parent, name, directory);
+        let respond = |reply, removed| Responder::at_once(request, reply).empty(removed);
+        let Some(reply) = at_once(reply, || self.change_at_once(request, parent, remove), respond) else {
+            return;
+        };
+        let name = Bytes::copy_from_slice(name);
+        self.change(request, reply, move |fs, caller| async move {
+            let removed = if directory {
+                fs.client.rmdir(&caller.cred(), parent, &name).await
+            } else {
+                fs.client.unlink(&caller.cred(), parent, &name).await
+            };
+            fs.changed_by(caller.thread, [parent]);
+            removed
+        });
+    }
+
+    /// Makes an inode that is not opened.
+    pub fn make(&self, request: &Request, what: FsResult<v1::Create>, reply: ReplyEntry) {
+        let made = || {
+            let what = what.as_ref().ok()?;
+            let make = |client: &Client, cred: &Cred| client.create_at_once(cred, what);
+            self.change_at_once(request, InodeNo(what.parent), make)
+        };
+        let respond = |reply, made| {
+            let ttl = what.as_ref().map(|what| self.0.name_ttl(InodeNo(what.parent), &what.name));
+            Responder::at_once(request, reply).entry(&self.0, made, ttl.unwrap_or_default());
+        };
+        let Some(reply) = at_once(reply, made, respond) else { return };
+        let caller = Caller::of(request);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            let what = match what {
+                Ok(what) => what,
+                Err(error) => return answer.fail(&error),
+            };
+            let (parent, name) = (InodeNo(what.parent), what.name.clone());
+            let made = fs.client.create(&caller.cred(), what).await.map(|made| made.attr);
+            fs.changed_by(caller.thread, [parent]);
+            let ttl = fs.name_ttl(parent, &name);
+            answer.entry(&fs, made, ttl);
+        });
+    }
+
+    pub fn serve_rename(
+        &self,
+        request: &Request,
+        (parent, child): (fuser::INodeNo, &OsStr),
+        (new_parent, new_child): (fuser::INodeNo, &OsStr),
+        flags: RenameFlags,
+        reply: ReplyEmpty,
+    ) {
+        let (parent, new_parent) = (self.inode(parent), self.inode(new_parent));
+        let (child, new_child) = (name(child), name(new_child));
+        let no_replace = flags.contains(RenameFlags::RENAME_NOREPLACE);
+        let exchange = flags.contains(RenameFlags::RENAME_EXCHANGE);
+        let whiteout = flags.contains(RenameFlags::RENAME_WHITEOUT);
+        let understood =
+            RenameFlags::RENAME_NOREPLACE | RenameFlags::RENAME_EXCHANGE | RenameFlags::RENAME_WHITEOUT;
+        if !understood.contains(flags) || (exchange && (no_replace || whiteout)) {
+            return reply.error(Errno::EINVAL);
+        }
+        self.change(request, reply, move |fs, caller| async move {
+            let (cred, client) = (caller.cred(), &fs.client);
+            // The times of what is renamed change, too. (Of what is replaced the kernel knows.)
+            let known = |dir, name: &[u8]| client.looked_up(dir, name)?.0.map(|attr| InodeNo(attr.ino));
+            let moved = [known(parent, &child), exchange.then(|| known(new_parent, &new_child)).flatten()];
+            let renamed = if whiteout {
+                client.rename_with_whiteout(&cred, parent, &child, new_parent, &new_child, no_replace).await
+            } else {
+                client.rename(&cred, parent, &child, new_parent, &new_child, no_replace, exchange).await
+            };
+            fs.changed_by(caller.thread, [parent, new_parent].into_iter().chain(moved.into_iter().flatten()));
+            fs.renames.end(caller.thread);
+            if renamed.is_ok() {
+                let names = [(new_parent, &new_child), (parent, &child)];
+                for (ino, (dir, name)) in moved.into_iter().zip(names) {
+                    ino.inspect(|ino| fs.inodes.called(*ino, dir, name));
+                }
+            }
+            renamed
+        });
+    }
+
+    pub fn serve_link(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        new_parent: fuser::INodeNo,
+        new_child: &OsStr,
+        reply: ReplyEntry,
+    ) {
+        let (ino, parent, child) = (self.inode(node), self.inode(new_parent), name(new_child));
+        let caller = Caller::of(request);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            let linked = fs.client.link(&caller.cred(), ino, parent, &child).await;
+            fs.changed_by(caller.thread, [parent]);
+            answer.linked(&fs, linked);
+        });
+    }
+}

@@ -1,0 +1,82 @@
+//! Extended attributes: set, get and list.
+
+use crate::fuse::convert::name;
+use crate::fuse::errno::errno;
+use crate::fuse::interrupt::InterruptPolicy;
+use crate::fuse::reply::{Caller, Responder, at_once};
+use crate::fuse::state::Dfs;
+use dfs_proto::v1::ErrorCode;
+use fuser::{Errno, ReplyEmpty, ReplyXattr, Request};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+/// Where SELinux keeps a file's label.
+const SELINUX_XATTR: &[u8] = b"security.selinux";
+
+impl Dfs {
+    pub fn serve_setxattr(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        key: &OsStr,
+        value: &[u8],
+        flags: i32,
+        reply: ReplyEmpty,
+    ) {
+        let (ino, key, value) = (self.inode(node), name(key), bytes::Bytes::copy_from_slice(value));
+        let (create, replace) = (flags & libc::XATTR_CREATE != 0, flags & libc::XATTR_REPLACE != 0);
+        self.change(request, reply, move |fs, caller| async move {
+            let set = fs.client.setxattr(&caller.cred(), ino, &key, &value, create, replace).await;
+            fs.xattr_changed(caller.thread, ino, &key);
+            set
+        });
+    }
+
+    pub fn serve_getxattr(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        key: &OsStr,
+        buffer_size: u32,
+        reply: ReplyXattr,
+    ) {
+        let (ino, fs) = (self.inode(node), &self.0);
+        // As on file systems without SELinux labels: ls(1) requests the label of every file until it gets EOPNOTSUPP.
+        let unsupported = !fs.has_selinux && key.as_bytes() == SELINUX_XATTR;
+        let none = if unsupported { Errno::EOPNOTSUPP } else { errno(ErrorCode::ErrorNoData) };
+        // Of every file that is listed the kernel wants to know the ACL.
+        let lacks = || fs.client.lacks_xattr(ino, key.as_bytes()).then_some(());
+        let Some(reply) = at_once(reply, lacks, |reply, ()| reply.error(none)) else { return };
+        let (key, caller) = (name(key), Caller::of(request));
+        fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            match fs.client.getxattr(&caller.reader(&fs.client), ino, &key).await {
+                Ok(value) => answer.value(&value, buffer_size),
+                Err(error) if error.code == ErrorCode::ErrorNoData => answer.refuse(none),
+                Err(error) => answer.fail(&error),
+            }
+        });
+    }
+
+    pub fn serve_listxattr(
+        &self,
+        request: &Request,
+        node: fuser::INodeNo,
+        buffer_size: u32,
+        reply: ReplyXattr,
+    ) {
+        let (ino, caller) = (self.inode(node), Caller::of(request));
+        let lacks = || self.0.client.lacks_xattrs(ino).then_some(());
+        let respond = |reply, ()| Responder::at_once(request, reply).value(&[], buffer_size);
+        let Some(reply) = at_once(reply, lacks, respond) else { return };
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            match fs.client.listxattr(&caller.cred(), ino).await {
+                Ok(names) => {
+                    let list: Vec<u8> =
+                        names.iter().flat_map(|name| [name, &b"\0"[..]]).flatten().copied().collect();
+                    answer.value(&list, buffer_size);
+                }
+                Err(error) => answer.fail(&error),
+            }
+        });
+    }
+}
