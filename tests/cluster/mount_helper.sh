@@ -88,6 +88,7 @@ prints_nothing sed -n '/^<[0-9]*>/!p' "$WORK/syslog" || fail "a log line was for
 step "-N mounts, remounts and unmounts in another namespace"
 refused 2 "not a mount namespace" dfs-mount -N "/proc/$container/ns/net" -o "$settings" "$target"
 refused 2 "no such process or file" dfs-mount -N "$WORK/missing" -o "$settings" "$target"
+refused 2 "must be an absolute path" dfs-mount --unmount -N "$container" target
 inside=/proc/$container/root$target
 mount -N "$container" -t fuse.dfs -o "$settings" dfs "$target"
 [[ $(cat "$inside/link") == data && ! -e $target/file ]] || fail "it is not mounted in the target namespace only"

@@ -754,7 +754,7 @@ class Locks(Base):
         top = TOP
         while not os.path.ismount(top):
             top = os.path.dirname(top)
-        second = tempfile.mkdtemp()
+        second = tempfile.mkdtemp(prefix="dfs-test.")
         self.addCleanup(os.rmdir, second)
         mount = subprocess.Popen(["unshare", "--pid", "--kill-child", "dfs-mount", "--foreground", "--log", "error", second])
         try:
@@ -765,7 +765,14 @@ class Locks(Base):
             with subprocess.Popen([sys.executable, "-c", script, path], stdout=subprocess.PIPE) as waiter:
                 try:
                     waiter.stdout.readline()
-                    time.sleep(0.5)
+
+                    def waits_for_the_lock():
+                        with open(f"/proc/{waiter.pid}/syscall") as call:
+                            return call.read().split()[2:3] == [hex(fcntl.F_SETLKW)]
+
+                    self.assertTrue(within(30, waits_for_the_lock))
+                    # The kernel itself drops a request that the mount has not read yet.
+                    time.sleep(0.3)
                     waiter.kill()
                     self.assertEqual(waiter.wait(5), -signal.SIGKILL)
                 finally:

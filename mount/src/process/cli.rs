@@ -163,6 +163,10 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     let mut places = cli.places;
     let place = PathBuf::from(places.pop().expect("clap wants at least one"));
     let source = places.pop();
+    // setns(2) resets the working directory.
+    if cli.namespace.is_some() && place.is_relative() {
+        return Err(Failure::usage("with -N, the mount point must be an absolute path"));
+    }
     if let Some(task) = cli.assist {
         return Ok(Action::Assist { task, place, namespace: cli.namespace });
     }

@@ -1,5 +1,7 @@
-//! Mounting with mount(2), for two requests that the FUSE library cannot express: `nosymfollow`, and a mount point in
-//! another mount namespace than `/dev/fuse`. Only root can do this.
+//! Mounting with mount(2), which only root can do.
+//!
+//! The FUSE library cannot express `nosymfollow`, an SELinux label with a comma, or a mount point in another mount
+//! namespace than `/dev/fuse`. After an error it also unmounts by path, which can hit a newer mount.
 
 use super::mountpoint::FS_TYPE;
 use super::namespace::MountNamespace;

@@ -208,15 +208,20 @@ impl Served {
         Ok(ActiveMount { session, registry, mount, _pid_file: pid_file })
     }
 
-    /// Mounts through the FUSE library, or directly where that cannot express the request.
+    /// Root mounts directly. Other users, and a root without the capability, need the FUSE library's call of fusermount3.
     fn mount(&self, fs: Dfs, options: &Options, mut config: Config) -> io::Result<Session<Dfs>> {
         // A kernel without SELinux rejects these options, so mount(8) drops them too.
         let has_selinux = Path::new("/sys/fs/selinux/enforce").exists();
         let labels = if has_selinux { options.context_options() } else { Vec::new() };
-        if self.namespace.is_foreign() || (options.nosymfollow && is_root()) {
+        if is_root() {
             let source = source(options, &self.client.cluster_id(), true);
-            let device = direct_mount::mount(&self.namespace, &source, &self.place, options, &labels)?;
-            return Session::from_fd(fs, device, config.acl, config);
+            match direct_mount::mount(&self.namespace, &source, &self.place, options, &labels) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::PermissionDenied && !self.namespace.is_foreign() => {}
+                mounted => return Session::from_fd(fs, mounted?, config.acl, config),
+            }
+        } else if self.namespace.is_foreign() {
+            return Err(io::Error::other("only root may mount in another namespace"));
         }
         config.mount_options.extend(labels.into_iter().map(MountOption::CUSTOM));
         if options.nosymfollow {
@@ -261,12 +266,10 @@ impl Served {
             // The receiver is gone when the process is about to exit.
             let _ = ended.send(session.run());
         });
-        // A thread that cannot be started has dropped the session, which unmounts.
         if let Err(error) = thread {
-            return (
-                fail(startup, &Failure::operation(format!("cannot start a thread: {error}"))),
-                Duration::MAX,
-            );
+            self.remove_dead_mount(mount.as_ref(), true);
+            let failure = Failure::operation(format!("cannot start a thread: {error}"));
+            return (fail(startup, &failure), Duration::MAX);
         }
         let mut unmounted = false;
         let ended = self.runtime.block_on(async {
