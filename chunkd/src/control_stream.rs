@@ -6,7 +6,7 @@
 //!      └──┘ the next master, or the leader that one names; 50 ms to 1 s between attempts
 //! ```
 
-use crate::data_dir::history::History;
+use crate::data_dir::cluster_history::History;
 use crate::data_dir::term_fence::TermFence;
 use crate::replication::copy::Copier;
 use crate::store::Store;

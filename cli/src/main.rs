@@ -2,9 +2,9 @@
 
 mod commands;
 mod error;
+mod file_access;
 mod format;
 mod output;
-mod remote;
 mod settings;
 mod transfer;
 

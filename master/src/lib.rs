@@ -19,12 +19,12 @@ pub mod backup;
 pub mod chunks;
 mod commands;
 pub mod config;
-mod error;
 mod fsck;
 mod leader;
 pub mod namespace;
 pub mod raft;
 mod rpc;
+mod start_error;
 pub mod state;
 pub mod storage;
 mod subsystems;
@@ -41,7 +41,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 pub use config::{Config, ConfigError};
-pub use error::StartError;
+pub use start_error::StartError;
 
 /// How long a stop waits for streams to end, and for everything together.
 const STREAMS_END: Duration = Duration::from_secs(2);

@@ -3,17 +3,17 @@
 //! A new leader waits until all committed entries are applied, initialises a new cluster, and loads sessions, daemons and
 //! unsealed chunks from the applied state.
 
-use crate::backup::retention::HoldExpiry;
+use crate::backup::chunk_holds::HoldExpiry;
 use crate::backup::state::Backups;
 use crate::chunks::compact::{self, Compactor};
 use crate::chunks::defragment::Defragmenter;
 use crate::chunks::gc::GarbageCollector;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::health_log::HealthLog;
-use crate::chunks::queue::QueueKind;
 use crate::chunks::repair::Repairer;
 use crate::chunks::replication_factor::ReplicationUpdater;
 use crate::chunks::scanner::ChunkScanner;
+use crate::chunks::seal_and_check_queue::QueueKind;
 use crate::chunks::worker::QueueWorker;
 use crate::leader::context::MasterContext;
 use crate::leader::membership::MembershipKeeper;

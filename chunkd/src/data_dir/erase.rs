@@ -3,7 +3,7 @@
 //! The chunks cannot be kept: another history gives their numbers to other data.
 
 use super::identity::{self, StartError};
-use super::{directory_list, history};
+use super::{cluster_history, directory_list};
 use dfs_env::disk::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,7 +41,7 @@ pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, Start
     for (path, _) in &owned {
         deleted += delete_chunks(disk, path).map_err(|error| failed(path, error))?;
     }
-    for name in ["TERM", directory_list::FILE, history::FILE, "IDENTITY"] {
+    for name in ["TERM", directory_list::FILE, cluster_history::FILE, "IDENTITY"] {
         for (path, _) in &owned {
             let removed = missing_is_fine(disk.remove(&path.join(name)));
             removed.and_then(|()| disk.sync_dir(path)).map_err(|error| failed(path, error))?;

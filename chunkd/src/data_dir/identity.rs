@@ -1,8 +1,8 @@
 //! Data directory identity: the file `IDENTITY`, which binds a directory to one daemon and cluster, and the lock
 //! against a second daemon.
 
+use super::cluster_history::History;
 use super::directory_list::DirectoryList;
-use super::history::History;
 use super::term_fence::TermFence;
 use crate::store::dirs::DataDir;
 use crate::store::durable;

@@ -3,8 +3,8 @@
 use super::Context;
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::Remote;
 use crate::format;
-use crate::remote::Remote;
 use crate::transfer::upload::fill;
 use crate::transfer::{Progress, STEP};
 use dfs_client::v1::{Create, Kind};

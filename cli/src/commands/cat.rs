@@ -3,8 +3,8 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::About;
+use crate::file_access::Last;
 use crate::output::Output;
-use crate::remote::Last;
 use crate::transfer::download::Download;
 use crate::transfer::{Options, Progress};
 use std::ffi::OsString;

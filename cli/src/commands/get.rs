@@ -3,8 +3,8 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::{Last, Remote, base_name};
 use crate::format;
-use crate::remote::{Last, Remote, base_name};
 use crate::transfer::download::Download;
 use crate::transfer::{Options, Progress};
 use dfs_client::v1::Kind;

@@ -2,9 +2,9 @@
 
 use super::{Context, Each};
 use crate::Result;
+use crate::file_access::{Last, Remote, join};
 use crate::format;
 use crate::output::table;
-use crate::remote::{Last, Remote, join};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind};
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::{About, CliError, reason};
+use crate::file_access::{Last, Remote};
 use crate::format;
-use crate::remote::{Last, Remote};
 use dfs_client::v1::{Create, Kind};
 use dfs_proto::error::ErrorCode;
 use serde_json::json;

@@ -25,8 +25,8 @@ mod tree;
 
 use crate::Result;
 use crate::error::{CliError, print_error};
+use crate::file_access::Remote;
 use crate::output::Output;
-use crate::remote::Remote;
 use crate::settings;
 use clap::{Parser, Subcommand};
 use dfs_client::ClientConfig;

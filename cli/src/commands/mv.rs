@@ -3,8 +3,8 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::{Last, Remote, base_name, join};
 use crate::format;
-use crate::remote::{Last, Remote, base_name, join};
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

@@ -3,8 +3,8 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::{Remote, base_name};
 use crate::format;
-use crate::remote::{Remote, base_name};
 use crate::transfer::upload::Upload;
 use crate::transfer::{Options, Progress};
 use serde_json::json;
@@ -65,7 +65,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn put_all(remote: &Remote, upload: &Upload, sources: &[PathBuf], target: &[u8]) -> Result {
-    if sources.len() > 1 && !remote.walk(target, crate::remote::Last::Follow).await?.is_dir() {
+    if sources.len() > 1 && !remote.walk(target, crate::file_access::Last::Follow).await?.is_dir() {
         return Err(CliError::failed(format::name(target), "several sources need an existing directory"));
     }
     if sources[0].as_os_str() == "-" {

@@ -3,8 +3,8 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::{Last, Remote, base_name, join, missing};
 use crate::format;
-use crate::remote::{Last, Remote, base_name, join, missing};
 use dfs_client::v1::Kind;
 use dfs_client::{FsResult, InodeNo};
 use dfs_proto::error::ErrorCode;

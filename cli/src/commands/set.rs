@@ -3,8 +3,8 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::{Last, Remote, join};
 use crate::format;
-use crate::remote::{Last, Remote, join};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Kind, SetAttr};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};

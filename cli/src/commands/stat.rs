@@ -3,8 +3,8 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::{Last, Remote};
 use crate::format;
-use crate::remote::{Last, Remote};
 use dfs_client::v1::{Attr, ChunkAccess, GetSlices, Kind, Layout, Slice, answer, query};
 use dfs_client::{InodeNo, OpenFlags};
 use dfs_proto::limits::LAYOUT_SLICES_MAX;

@@ -3,8 +3,8 @@
 use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::{Remote, join};
 use crate::format;
-use crate::remote::{Remote, join};
 use bytes::Bytes;
 use dfs_client::v1::Attr;
 use dfs_client::v1::Kind;

@@ -4,8 +4,8 @@
 use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
 use crate::Result;
 use crate::error::{About, CliError};
+use crate::file_access::{Place, Remote, join};
 use crate::format;
-use crate::remote::{Place, Remote, join};
 use dfs_client::v1::{Attr, Create, Kind, SetAttr, Timestamp};
 use dfs_client::{InodeNo, OpenFile, OpenFlags, Privileges};
 use dfs_env::Env;

@@ -9,7 +9,6 @@
 
 mod async_meta;
 mod atime;
-mod background;
 mod commit_observer;
 mod lease_recall;
 mod open_files;
@@ -17,6 +16,7 @@ mod ops;
 mod removed_inodes;
 mod statahead;
 mod sync_mutation;
+mod task_tracker;
 
 pub use lease_recall::Kernel;
 pub use open_files::{OpenFile, OpenFlags, Privileges};
@@ -32,7 +32,6 @@ use crate::session::Session;
 use crate::{ClientConfig, Master, settings};
 use async_meta::AsyncMeta;
 use atime::Atimes;
-use background::Background;
 use commit_observer::CommitObserver;
 use dfs_env::Env;
 use dfs_proto::limits;
@@ -45,6 +44,7 @@ use removed_inodes::RemovedInodes;
 use statahead::Statahead;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use task_tracker::Background;
 
 /// How often access times go to the master, in one batch.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(3);

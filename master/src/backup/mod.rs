@@ -3,12 +3,12 @@
 //! The leader streams a backup (`stream.rs`, `file.rs`) and retains its chunks (`retention.rs`). The subcommands of `dfs-master`
 //! (`commands.rs`) fetch a backup, restore one (`restore.rs`), or recover from the loss of a quorum (`quorum_recovery.rs`).
 
+pub(crate) mod chunk_holds;
 pub mod commands;
 mod file;
 mod inventory;
 mod quorum_recovery;
 mod restore;
 mod restore_check;
-pub(crate) mod retention;
 pub(crate) mod state;
 pub(crate) mod stream;

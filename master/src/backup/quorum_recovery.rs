@@ -12,10 +12,10 @@
 
 use super::file::{self, Backup};
 use super::restore::{Restore, Restored};
-use crate::error::StartError;
 use crate::raft::replay::replay;
 use crate::raft::replica::ReplicaState;
 use crate::raft::startup;
+use crate::start_error::StartError;
 use crate::storage::files::sync_dir;
 use crate::storage::identity::{self, BEFORE, RECOVERY, RESTORING};
 use dfs_env::Env;

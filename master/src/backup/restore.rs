@@ -11,8 +11,8 @@
 //! itself.
 
 use super::file;
-use crate::error::StartError;
 use crate::raft::log::disk::DiskLog;
+use crate::start_error::StartError;
 use crate::state::restored::{Base, Restoring};
 use crate::state::{feature_level, keys};
 use crate::storage::checkpoint::{CheckpointData, CheckpointWriter, Checkpoints, RowIter, snapshot_id};

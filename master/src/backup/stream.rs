@@ -1,7 +1,7 @@
 //! Backup streaming: the leader sends a consistent copy of the state, in signed parts, to a caller that has the cluster key.
 
+use super::chunk_holds;
 use super::file::Backup;
-use super::retention;
 use super::state::Backups;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::token::ClusterKey;
@@ -37,7 +37,7 @@ pub fn start(
     let (parts, outgoing) = mpsc::channel(1);
     // In a separate task, so that a caller that disconnects does not leak a hold.
     tokio::spawn(async move {
-        match retention::begin(&backups, keep_s).await {
+        match chunk_holds::begin(&backups, keep_s).await {
             Ok(hold) => run(&backups, call_ms, hold, &parts).await,
             Err(status) => drop(parts.try_send(Err(status))),
         }
@@ -64,7 +64,7 @@ async fn run(
             tracing::warn!(error = status.message(), "a backup was not completed");
             if let Some(hold) = hold {
                 // After a change of leader this fails, and the hold stays until it expires or is released.
-                drop(retention::release(backups, hold.id, "the backup was not completed").await);
+                drop(chunk_holds::release(backups, hold.id, "the backup was not completed").await);
             }
             // The caller may have gone, or may have stopped reading.
             drop(parts.try_send(Err(status)));

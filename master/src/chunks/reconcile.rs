@@ -3,10 +3,10 @@
 
 use super::manager::ChunkManager;
 use super::nodes::{self, OrderError};
-use super::queue::{After, Job};
 use super::repair;
 use super::repair::plan::Replicas;
 use super::replicas::{self, ORDER_WAIT, cut_one, is_there, read, record_fault};
+use super::seal_and_check_queue::{After, Job};
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::v1::chunk_state::Phase;

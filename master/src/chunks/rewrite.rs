@@ -10,7 +10,7 @@
 use super::manager::ChunkManager;
 use super::nodes::{OrderError, hex};
 use super::placement::{Health, Holder};
-use super::queue::Job;
+use super::seal_and_check_queue::Job;
 use super::{compact, repair, write_quorum};
 use crate::leader::NotLeading;
 use dfs_env::defect::{self, Defect};

@@ -1,9 +1,9 @@
 //! The queue worker: runs the seals, replica checks and deletions of the chunk queue, a bounded number at a time.
 
 use super::manager::ChunkManager;
-use super::queue::{After, Job, QueueKind};
 use super::reconcile::{delete, reconcile_replica};
 use super::seal::{seal, show};
+use super::seal_and_check_queue::{After, Job, QueueKind};
 use crate::leader::NotLeading;
 use crate::leader::supervisor::BackgroundJob;
 use futures::StreamExt;

@@ -1,6 +1,6 @@
 //! The session tables: sessions, leases, open files and locks, and the operations that span several of them.
 
-use super::leases::callbacks::GetattrCallbacks;
+use super::leases::getattr_callbacks::GetattrCallbacks;
 use super::leases::hint_queue::HintQueue;
 use super::leases::table::{Actions, ClaimId, Kind, LeaseHints, LeaseTable, Recall, What};
 use super::locks::Locks;

@@ -3,8 +3,8 @@
 use super::checkpointer::{purge, snapshot_what_the_log_lacks, take_snapshots};
 use super::leadership::{LeadershipWatcher, PublishedLeadership};
 use super::log::LogStore;
+use super::membership::admission_after_disk_loss::Admission;
 use super::membership::bootstrap::form_cluster;
-use super::membership::quorum_admission::Admission;
 use super::membership::rollback::{self, Detector};
 use super::proposer::{Proposal, Proposer};
 use super::read_barrier::{self, Reader};
@@ -20,7 +20,7 @@ use super::voter::candidacy::Bar;
 use super::voter::high_water_marks::MarksFile;
 use super::{Leadership, Member, NotLeader, RaftConfig, RaftStatus};
 use crate::commands::{Command, Outcome};
-use crate::error::StartError;
+use crate::start_error::StartError;
 use crate::state::Kv;
 use crate::storage::disk_reserve::{self, SpaceLevel};
 use crate::storage::identity::KnownLevel;

@@ -12,7 +12,7 @@ use super::log::disk::DiskLog;
 #[cfg(any(test, feature = "sim"))]
 use super::log::sim::SimLog;
 use super::voter::joining::Joining;
-use crate::error::StartError;
+use crate::start_error::StartError;
 use crate::storage::checkpoint::Checkpoints;
 use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::files::{invalid, sync_dir};

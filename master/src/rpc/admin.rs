@@ -1,7 +1,7 @@
 //! The Admin service: status, and signed operator requests such as drain, backup, fsck, upgrade and membership changes.
 
 use super::status::{add_levels_and_clocks, overview, sessions};
-use crate::backup::{retention, stream};
+use crate::backup::{chunk_holds, stream};
 use crate::chunks::gc;
 use crate::leader::context::MasterContext;
 use crate::leader::signatures::Bad;
@@ -157,7 +157,7 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::ReleaseBackupReply>, Status> {
         let v1::ReleaseBackupRequest { id, now_ms, proof } = request.into_inner();
         let term = self.authorize_admin("release backup", id, now_ms, proof).await?;
-        let existed = retention::release(&term.backups, id, "an operator's command").await?;
+        let existed = chunk_holds::release(&term.backups, id, "an operator's command").await?;
         Ok(Response::new(v1::ReleaseBackupReply { existed }))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Leases themselves are only in the leader's memory. Before a session gets its first lease in a bucket of inodes, a command
 //! records the bucket. A new leader thus knows which inodes a session may hold before the session reclaims, and serves all other
-//! inodes at once. A hint that covers no lease is removed (`namespace/leases/table/unused_hints.rs`).
+//! inodes at once. A hint that covers no lease is removed (`namespace/leases/table/hint_expiry.rs`).
 
 use dfs_proto::InodeNo;
 use std::ops::Range;

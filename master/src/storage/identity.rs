@@ -6,7 +6,7 @@
 
 use super::files::replace_file;
 use super::join_marker;
-use crate::error::StartError;
+use crate::start_error::StartError;
 use dfs_proto::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};

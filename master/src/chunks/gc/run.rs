@@ -2,8 +2,8 @@
 
 use super::plan::{Grace, add};
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::queue::Job;
 use crate::chunks::replicas::{self, is_held, is_kept};
+use crate::chunks::seal_and_check_queue::Job;
 use crate::leader::supervisor::BackgroundJob;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;

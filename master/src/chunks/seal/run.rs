@@ -3,10 +3,10 @@
 use super::plan::{Action, Event, Sealing};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::{self, OrderError};
-use crate::chunks::queue::Job;
 use crate::chunks::repair;
 use crate::chunks::repair::plan::{ReplicaFault, Replicas, Step};
 use crate::chunks::replicas::{cut_one, read};
+use crate::chunks::seal_and_check_queue::Job;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use dfs_proto::limits::{NODE_DEAD_MS, SEAL_WAIT_MS};

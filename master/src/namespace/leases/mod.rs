@@ -3,7 +3,7 @@
 //! `table/` decides grants and recalls. `hint_queue.rs` and `hint_writer.rs` keep the lease hints in the log up to date.
 //! `callbacks.rs` tracks getattr callbacks to holders of write leases.
 
-pub(crate) mod callbacks;
+pub(crate) mod getattr_callbacks;
 pub(crate) mod hint_queue;
 pub(crate) mod hint_writer;
 pub mod table;

@@ -1,7 +1,7 @@
 //! Group membership: bootstrap, reconfiguration, leadership transfer, and the readmission of a master that has lost data.
 
+pub(crate) mod admission_after_disk_loss;
 pub(crate) mod bootstrap;
 pub(crate) mod leadership_transfer;
-pub(crate) mod quorum_admission;
 pub(crate) mod reconfigure;
 pub(crate) mod rollback;

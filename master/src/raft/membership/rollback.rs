@@ -1,6 +1,6 @@
 //! Rollback detection: finds out from the other masters that this one was started on an older copy of its data directory.
 //!
-//! Such a master has forgotten votes and entries, like one with an empty disk, and is treated the same way (`quorum_admission.rs`).
+//! Such a master has forgotten votes and entries, like one with an empty disk, and is treated the same way (`admission_after_disk_loss.rs`).
 //! The evidence is one of:
 //!
 //! * another master's high-water mark of this one (`voter/high_water_marks.rs`) is beyond what the directory held at the start;

@@ -2,7 +2,7 @@
 
 use super::backpressure::{self, Run};
 use crate::raft::codec::{self, AppendRow, Body, VoteRequestRow};
-use crate::raft::membership::quorum_admission::{self, Accepted};
+use crate::raft::membership::admission_after_disk_loss::{self, Accepted};
 use crate::raft::membership::{bootstrap, leadership_transfer, reconfigure, rollback};
 use crate::raft::replica::ReplicaState;
 use crate::raft::transport::auth::Auth;
@@ -146,7 +146,9 @@ async fn append(
     let admitted = was_admitted && shared.joining.is_admitted();
     if !admitted {
         let accepted = Accepted { leader, commit, had_entries, matched };
-        if let Some(refusal) = quorum_admission::refusal(raft, shared, accepted).await.map_err(stopped)? {
+        if let Some(refusal) =
+            admission_after_disk_loss::refusal(raft, shared, accepted).await.map_err(stopped)?
+        {
             return Err(io::Error::other(refusal));
         }
     }

@@ -2,10 +2,10 @@
 //! data that differs from what was written.
 
 use super::{CACHE, init, key, leads, register, single_master};
-use crate::error::StartError;
 use crate::raft::log::disk::DiskLog;
 use crate::raft::startup::{Opened, open_disk};
 use crate::raft::{Node, codec, log, tests};
+use crate::start_error::StartError;
 use crate::state::{self, Kv, MemKv, keys, write_set};
 use crate::storage::checkpoint::CheckpointData;
 use crate::storage::disk_reserve::DiskReserve;

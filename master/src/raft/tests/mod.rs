@@ -10,7 +10,7 @@ use super::state_machine::StateMachine;
 use super::transport::auth::{Auth, Group};
 use super::types::{StorageError, StorageIOError, TypeConfig};
 use super::*;
-use crate::error::StartError;
+use crate::start_error::StartError;
 use crate::state::{Applied, Kv, keys, nodes};
 use crate::storage::SimStorage;
 use crate::storage::checkpoint::Checkpoints;

@@ -2,7 +2,7 @@
 //!
 //! It may have voted in this term, and it may have acknowledged entries that it no longer has. So it is *joining*, recorded durably
 //! before its directory is used. A joining master neither votes nor leads. Its acknowledgements count once it is admitted
-//! (`membership/quorum_admission.rs`). It is a member when it has also applied a commit that the leader made in its own term.
+//! (`membership/admission_after_disk_loss.rs`). It is a member when it has also applied a commit that the leader made in its own term.
 //!
 //! ```text
 //! empty directory ──> unconfirmed ──(admission, or a vote for the founder)──> admitted ──(applied a commit)──> member

@@ -1,7 +1,7 @@
 //! Data invariants: slices lie in extents, extents lie in committed bytes of chunks, references match both ways, and live bytes
 //! add up.
 
-use super::faults::Subject;
+use super::repairable_faults::Subject;
 use super::{Found, Violations, replica_row, unsealed_row};
 use crate::state::keys;
 use crate::state::ops::data::{prepared, replication_factor};

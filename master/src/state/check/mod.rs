@@ -2,8 +2,8 @@
 //! machine's part of `dfs fsck`, and the oracle of its tests.
 
 mod chunks;
-mod faults;
 mod namespace;
+mod repairable_faults;
 
 use super::dedup::ended_sessions::second_of;
 use super::keys::{self, tag};
@@ -14,7 +14,7 @@ use super::retention;
 use super::rows::{Inode, corrupt, decode, number};
 use dfs_proto::v1::{self, ChunkState, DentryRow, ExtentRow, NodeRow, SessionRow, SliceRow};
 use dfs_proto::{ChunkId, InodeNo, NodeId, SessionId};
-use faults::Subject;
+use repairable_faults::Subject;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::ControlFlow;
@@ -72,7 +72,7 @@ impl Check {
         let mapped = chunks::check(&found, &mut violations);
         chunks::check_replication_factors(&found, cluster, &mut violations);
         check_sessions(&found, &mut violations);
-        let faults = faults::of(&found, cluster, &counts, &mapped, violations.subjects);
+        let faults = repairable_faults::of(&found, cluster, &counts, &mapped, violations.subjects);
         Findings { problems: violations.texts, faults, mended: cluster.mended }
     }
 }

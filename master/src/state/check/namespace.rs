@@ -1,7 +1,7 @@
 //! Namespace invariants: link counts match the directory entries, every directory is reachable from the root, and attributes add
 //! up.
 
-use super::faults::Subject;
+use super::repairable_faults::Subject;
 use super::{Found, Violations, orphan_row};
 use crate::state::keys;
 use crate::state::permissions::acl;

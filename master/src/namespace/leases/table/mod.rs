@@ -31,17 +31,17 @@
 //! After an election only the holders know their leases. A session that has not reclaimed yet blocks every claim on the inodes
 //! that its lease hints cover ([`crate::state::lease_hints`]), and no other.
 
+mod hint_expiry;
 mod hints;
 #[cfg(test)]
 mod tests;
-mod unused_hints;
 
 use crate::state::lease_hints::bucket_of;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::{InodeNo, SessionId};
+use hint_expiry::HintScan;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
-use unused_hints::HintScan;
 
 pub use hints::LeaseHints;
 
