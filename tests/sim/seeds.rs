@@ -20,6 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(180);
 const LONGEST: Duration = Duration::from_secs(1800);
 /// What a sum of reports says besides: how many there were.
 const SEEDS: &str = "seeds";
+/// A test with this many seeds uses all cores.
+const MANY_SEEDS: u64 = 100;
 const TICK: Duration = Duration::from_millis(5);
 /// In front of a line of the report in what a child says.
 const MARK: &str = "did\t";
@@ -84,8 +86,9 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
             }
         }
     };
-    // Tests of this binary run side by side as well.
-    let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+    // The tests of this binary run side by side, but a long one outlasts the others and would leave half the cores idle.
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let workers = if seeds.end - seeds.start >= MANY_SEEDS { cores } else { cores.div_ceil(2) };
     std::thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(worker))));
     if let Some((seed, why)) = failed.into_inner().unwrap_or_else(PoisonError::into_inner) {
         panic!("{why}\nrepeat: DFS_SIM_SEED={seed} cargo test -p dfs-tests --test sim {}", scenario.test());
