@@ -31,10 +31,12 @@ class TestBinary:
     package: Path
 
 
-def _cargo(*arguments: str, cwd: Path = ROOT) -> str:
+def _cargo(*arguments: str, cwd: Path = ROOT, env: dict[str, str] | None = None) -> str:
     """Returns cargo's standard output. Its diagnostics go to the terminal."""
     try:
-        done = subprocess.run(["cargo", *arguments], cwd=cwd, stdout=subprocess.PIPE, text=True, timeout=BUILD_SECONDS, check=False)
+        done = subprocess.run(
+            ["cargo", *arguments], cwd=cwd, env=os.environ | (env or {}), stdout=subprocess.PIPE, text=True, timeout=BUILD_SECONDS, check=False
+        )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise SetupError(f"cargo {arguments[0]}: {error}") from error
     if done.returncode != 0:
@@ -77,7 +79,8 @@ def adopt(clone: Path = ROOT) -> None:
 
 def build_tests() -> list[TestBinary]:
     """Builds every test binary, and the programs in the same profile."""
-    output = _cargo("build", "-q", *WORKSPACE, "--bins", "--tests", "--message-format=json-render-diagnostics")
+    env = {"RUSTC_WORKSPACE_WRAPPER": str(Path(__file__).with_name("rustc-wrapper.sh"))}
+    output = _cargo("build", "-q", *WORKSPACE, "--bins", "--tests", "--message-format=json-render-diagnostics", env=env)
     messages: list[dict[str, Any]] = [json.loads(line) for line in output.splitlines()]
     binaries = []
     for message in messages:
