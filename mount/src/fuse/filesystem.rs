@@ -1,11 +1,11 @@
 //! The FUSE library's callbacks. Each decodes its arguments and calls the client, or a handler in [`super::ops`].
 
+use super::caller::Caller;
 use super::convert::{file_lock, kind_of_mode, name, time_change};
 use super::interrupt::InterruptPolicy;
 use super::ops::dirs::Dir;
 use super::ops::files::WriteTo;
 use super::ops::locks::LockKind;
-use super::reply::Caller;
 use super::state::{Dfs, negotiate};
 use crate::kernel_cache::dir_cache::DirCacheMode;
 use dfs_proto::v1::{self, Kind};

@@ -3,6 +3,7 @@
 //! File system semantics belong to the client. The submodules handle only what is specific to FUSE: kernel cache
 //! coherence, handle numbers and interrupts.
 
+mod caller;
 mod convert;
 pub mod errno;
 mod file_growth;

@@ -7,9 +7,9 @@ use super::convert::file_attr;
 use super::errno::{errno, is_fault};
 use super::interrupt::{ErrorReply, Interrupt, InterruptPolicy, ReplySlot};
 use super::state::MountState;
-use crate::procfs::{self, Rights};
-use dfs_client::{Client, FsError};
-use dfs_proto::v1::{Attr, Cred, ErrorCode, Kind};
+use crate::procfs;
+use dfs_client::FsError;
+use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{
     Errno, FileAttr, Generation, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyStatx, ReplyXattr, Request,
@@ -19,51 +19,6 @@ use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-
-/// The process that made a request.
-#[derive(Clone, Copy, Debug)]
-pub struct Caller {
-    pub uid: u32,
-    gid: u32,
-    pub thread: u32,
-}
-
-impl Caller {
-    pub fn of(request: &Request) -> Self {
-        // Only an idmapped mount omits the ids, and the mount does not offer FUSE_ALLOW_IDMAP. No user has the id -1.
-        let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
-        Self { uid, gid, thread: request.pid() }
-    }
-
-    /// Where groups do not count.
-    pub fn without_groups(self) -> Cred {
-        Cred { uid: self.uid, gid: self.gid, groups: Vec::new() }
-    }
-
-    /// With the supplementary groups as they are at this moment. Root's change nothing.
-    pub fn cred(self) -> Cred {
-        Cred { uid: self.uid, gid: self.gid, groups: self.rights().groups }
-    }
-
-    /// The credentials for a read-only request. The kernel has already admitted a caller that may read everything, such
-    /// as a backup program, so the request goes to the masters as root. Under root squashing that would not help.
-    pub fn reader(self, client: &Client) -> Cred {
-        let rights = self.rights();
-        if rights.reads_all && client.taken_for(&Cred::default()).is_root() {
-            return Cred::default();
-        }
-        Cred { uid: self.uid, gid: self.gid, groups: rights.groups }
-    }
-
-    fn rights(self) -> Rights {
-        if self.uid == 0 { Rights::default() } else { procfs::rights(self.thread) }
-    }
-
-    /// Whether it was sent SIGKILL: it will not see what becomes of its request.
-    pub fn is_killed(self) -> bool {
-        procfs::is_killed(self.thread)
-    }
-}
 
 /// Answers a request on the thread that read it, if the result is cached; otherwise returns the reply. A panic fails
 /// only that request, because the mount ends with this thread.

@@ -1,5 +1,6 @@
 //! Mount state: what all request handlers share, and the helpers that they have in common.
 
+use super::caller::Caller;
 use super::file_growth::SizeRecipients;
 use super::handles::Handles;
 use super::interrupt::{InterruptPolicy, PendingRequests};
@@ -7,7 +8,6 @@ use super::invalidation::{Invalidator, NAME_TTL};
 use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::ops::rename_race::RenameRetries;
-use super::reply::Caller;
 use crate::kernel_cache::dir_cache::DirCache;
 use crate::kernel_cache::inflight_io::InflightIo;
 use crate::kernel_cache::inodes::InodeTable;

@@ -23,8 +23,8 @@
 
 use super::files::{File, WriteTo};
 use super::locks::in_call;
+use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::ErrorReply;
-use crate::fuse::reply::Caller;
 use crate::fuse::state::MountState;
 use dfs_proto::FsResult;
 use dfs_proto::v1::{Attr, ErrorCode};

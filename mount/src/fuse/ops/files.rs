@@ -2,10 +2,11 @@
 
 use super::close_state::{CloseError, LockOwners};
 use super::direct_io::{FailedDirectWrite, WriteReply};
+use crate::fuse::caller::Caller;
 use crate::fuse::convert::open_flags;
 use crate::fuse::file_growth::GrowthGuard;
 use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
-use crate::fuse::reply::{Caller, Responder, bad_handle};
+use crate::fuse::reply::{Responder, bad_handle};
 use crate::fuse::state::MountState;
 use bytes::Bytes;
 use dfs_client::leases::Term;
@@ -32,13 +33,13 @@ const READS: usize = 4;
 pub struct File {
     pub open: Arc<OpenFile>,
     /// Opened with O_APPEND: what programs write goes to the end of the file as it is then.
-    append: bool,
+    pub append: bool,
     /// Opened with O_APPEND or O_DIRECT.
     pub writes_directly: bool,
     pub lockers: LockOwners,
     /// Of the last direct write through it.
     pub refusal: FailedDirectWrite,
-    closed_with: CloseError,
+    pub closed_with: CloseError,
 }
 
 /// Keeps a request registered as in flight until this is dropped, however the request ends.

@@ -1,6 +1,7 @@
 //! Ioctls: the inode flags of chattr(1), and the pid of the process that serves a mount.
 
-use crate::fuse::reply::{Caller, Responder};
+use crate::fuse::caller::Caller;
+use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{self, ErrorCode};

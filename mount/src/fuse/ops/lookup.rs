@@ -1,7 +1,8 @@
 //! LOOKUP: resolves a name, from the client's cache if possible.
 
+use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::InterruptPolicy;
-use crate::fuse::reply::{Caller, Responder, at_once};
+use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::Dfs;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;

@@ -1,8 +1,9 @@
 //! Directory changes: create without open, remove, rename and link.
 
+use crate::fuse::caller::Caller;
 use crate::fuse::convert::name;
 use crate::fuse::interrupt::InterruptPolicy;
-use crate::fuse::reply::{Caller, Responder, at_once};
+use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::Dfs;
 use bytes::Bytes;
 use dfs_client::Client;

@@ -3,7 +3,7 @@
 
 use super::files::File;
 use super::locks::in_call;
-use crate::fuse::reply::Caller;
+use crate::fuse::caller::Caller;
 use crate::fuse::state::MountState;
 use crate::procfs;
 use dfs_client::OpenFlags;

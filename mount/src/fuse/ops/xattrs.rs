@@ -1,9 +1,10 @@
 //! Extended attributes: set, get and list.
 
+use crate::fuse::caller::Caller;
 use crate::fuse::convert::name;
 use crate::fuse::errno::errno;
 use crate::fuse::interrupt::InterruptPolicy;
-use crate::fuse::reply::{Caller, Responder, at_once};
+use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::Dfs;
 use dfs_proto::v1::ErrorCode;
 use fuser::{Errno, ReplyEmpty, ReplyXattr, Request};
