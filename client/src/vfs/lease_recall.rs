@@ -35,15 +35,15 @@ const COMMIT_RESPONSE_WAIT: Duration = Duration::from_millis(500);
 /// How long a getattr waits for buffered data that has outlived its session.
 const LOOK_WAIT: Duration = Duration::from_secs(5);
 
-/// How many files and directories are invalidated concurrently when the master is silent. A directory takes no thread,
-/// but an older kernel caches its names for a second.
+/// How many files and directories are invalidated concurrently when the master is silent. A directory that is being
+/// listed waits for a moment, but takes no thread.
 const FILES_AT_ONCE: usize = 64;
 const DIRS_AT_ONCE: usize = 16_384;
 
 /// A cache above this client, such as the kernel's, that must be invalidated when a lease ends.
 pub trait Kernel: Send + Sync + 'static {
-    /// Invalidates an inode's cached attributes, file data and directory entries. Returns when none of them can be used
-    /// any more.
+    /// Invalidates an inode's cached attributes, file data, directory listing and names. Returns when none of them can
+    /// be used any more.
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()>;
 }
 
@@ -145,8 +145,7 @@ impl ClientState {
                 // This client may have started a truncate since. The kernel writes none of the file back until the
                 // truncate is answered, and the answer may wait for this lease. Under a write lease the truncate waits
                 // for no other client, and the mutations in flight are commits of the pages being written back: other
-                // clients must wait for the last one. A directory has no write-back, but the kernel may cache its names
-                // for a while.
+                // clients must wait for the last one. A directory has no write-back.
                 if held == Kind::Read && !is_dir && self.cache.is_changing(ino) {
                     tokio::spawn(forgotten);
                     break;

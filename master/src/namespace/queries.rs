@@ -343,11 +343,14 @@ fn lease_returned_inodes(
             }
         }
     }
+    let now = link.namespace.now();
+    granted.retain(|ino| !tables.shared.is_shared(*ino, now));
     // The client is about to change this directory's entries one after another.
     let taken = match &query.op {
         Some(Op::ReadDir(read)) if read.take => Some(InodeNo(read.ino)),
         _ => None,
     };
+    let taken = taken.filter(|dir| !tables.shared.is_shared(*dir, now));
     let wanted = if taken.is_some() { Kind::Write } else { Kind::Read };
     // A replaced stream cannot deliver a lease.
     let serving = tables.serves(session, link.generation);

@@ -2,6 +2,7 @@
 
 use super::leases::getattr_callbacks::GetattrCallbacks;
 use super::leases::hint_queue::HintQueue;
+use super::leases::shared_directories::SharedDirectories;
 use super::leases::table::{Actions, ClaimId, Kind, LeaseHints, LeaseTable, Recall, What};
 use super::locks::Locks;
 use super::locks::table::Lock;
@@ -27,6 +28,7 @@ const LEASES_MAX: usize = 2_000_000;
 pub(crate) struct SessionTables {
     pub sessions: BTreeMap<SessionId, Session>,
     pub leases: LeaseTable,
+    pub shared: SharedDirectories,
     /// Wakes the tasks whose claims have not passed yet.
     claimants: BTreeMap<ClaimId, oneshot::Sender<()>>,
     pub hints: HintQueue,
@@ -54,6 +56,7 @@ impl SessionTables {
         Self {
             sessions,
             leases: LeaseTable::new(LEASES_MAX, leased),
+            shared: SharedDirectories::default(),
             claimants: BTreeMap::new(),
             hints: HintQueue::default(),
             callbacks: GetattrCallbacks::default(),

@@ -22,7 +22,7 @@ use std::time::SystemTime;
 
 impl Filesystem for Dfs {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        negotiate(config);
+        negotiate(&self.0, config);
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use super::convert::file_attr;
 use super::errno::{errno, is_fault};
 use super::interrupt::{ErrorReply, Interrupt, InterruptPolicy, ReplySlot};
 use super::state::MountState;
+use crate::kernel_cache::names::NameReply;
 use crate::procfs;
 use dfs_client::FsError;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
@@ -18,7 +19,7 @@ use fuser::{
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 /// Answers a request on the thread that read it, if the result is cached; otherwise returns the reply. A panic fails
 /// only that request, because the mount ends with this thread.
@@ -118,34 +119,22 @@ impl Responder<ReplyXattr> {
 }
 
 impl Responder<ReplyEntry> {
-    /// Replies to a link. The kernel stores this reply without checking for newer ones, so it must not be cacheable.
-    pub fn linked(&self, fs: &MountState, found: FsResult<Attr>) {
-        self.send_entry(fs, found, Duration::ZERO, |_| Duration::ZERO);
+    /// Replies with an inode that was looked up or created. The kernel may cache it under `name`, a directory and a
+    /// name in it.
+    pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, name: Option<(InodeNo, &[u8])>) {
+        self.send_entry(fs, found, name, |attr| fs.ttl(attr));
     }
 
-    /// Replies with an inode that was looked up or created. `ttl` is the cache lifetime of its name.
-    pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, ttl: Duration) {
-        self.send_entry(fs, found, ttl, |attr| fs.ttl(attr));
-    }
-
-    /// Replies with a cached lookup result and its cache lifetime.
-    pub fn known(&self, fs: &MountState, (found, ttl): (Option<Attr>, Duration)) {
-        match found {
-            Some(attr) => self.entry(fs, Ok(attr), ttl),
-            None => self.absent(&fs.cap_name_ttl(ttl)),
-        }
-    }
-
-    /// Replies with an inode whose attributes must not be cached.
-    pub fn uncached_entry(&self, fs: &MountState, attr: &Attr) {
-        self.send_entry(fs, Ok(*attr), Duration::ZERO, |_| Duration::ZERO);
+    /// Replies with an inode whose name and attributes must not be cached.
+    pub fn uncached_entry(&self, fs: &MountState, found: FsResult<Attr>) {
+        self.send_entry(fs, found, None, |_| Duration::ZERO);
     }
 
     fn send_entry(
         &self,
         fs: &MountState,
         found: FsResult<Attr>,
-        ttl: Duration,
+        name: Option<(InodeNo, &[u8])>,
         attr_ttl: impl Fn(&Attr) -> Duration,
     ) {
         let attr = match found {
@@ -154,9 +143,10 @@ impl Responder<ReplyEntry> {
         };
         match fs.shown(&attr) {
             Ok(shown) => {
-                let ino = InodeNo(attr.ino);
+                let (ino, delivery) = (InodeNo(attr.ino), NameReply::to(self.thread));
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
-                let (ttl, attr_ttl) = (fs.cap_name_ttl(ttl), attr_ttl(&attr));
+                let ttl = name.map_or(Duration::ZERO, |(dir, name)| fs.name_ttl(&delivery, dir, name, &attr));
+                let attr_ttl = attr_ttl(&attr);
                 fs.record_entry_reply(self.thread, &attr, ttl, attr_ttl);
                 let generation = Generation(attr.generation);
                 if !self.send(|reply| reply.entry_with_ttls(&attr_ttl, &ttl, &shown, generation)) {
@@ -165,28 +155,6 @@ impl Responder<ReplyEntry> {
             }
             Err(error) => self.fail(&error),
         }
-    }
-
-    /// Replies with a negative entry and its cache lifetime.
-    pub fn absent(&self, ttl: &Duration) {
-        let nothing = FileAttr {
-            ino: fuser::INodeNo(0),
-            size: 0,
-            blocks: 0,
-            atime: UNIX_EPOCH,
-            mtime: UNIX_EPOCH,
-            ctime: UNIX_EPOCH,
-            crtime: UNIX_EPOCH,
-            kind: fuser::FileType::RegularFile,
-            perm: 0,
-            nlink: 0,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
-            blksize: 0,
-            flags: 0,
-        };
-        self.send(|reply| reply.entry(ttl, &nothing, Generation(0)));
     }
 }
 
@@ -216,7 +184,7 @@ impl<R: AttrReply> Responder<R> {
         self.attr_for(fs, attr, fs.ttl(attr));
     }
 
-    /// Replies to a setattr. As with a link, the attributes must not be cacheable.
+    /// Replies to a setattr. The kernel stores this reply without checking for newer ones, so it must not be cacheable.
     pub fn attr_set(&self, fs: &MountState, attr: &Attr) {
         self.attr_for(fs, attr, Duration::ZERO);
     }
@@ -252,11 +220,16 @@ impl MountState {
 
     /// How long the kernel may cache attributes: for as long as the client's cached copy remains valid.
     pub fn ttl(&self, attr: &Attr) -> Duration {
-        if self.is_guess(attr) {
+        if !self.is_cacheable(attr) {
             return Duration::ZERO;
         }
         let known = self.client.cached_attr(InodeNo(attr.ino));
         known.filter(|(now, _)| now.version == attr.version).map_or(Duration::ZERO, |(_, left)| left)
+    }
+
+    /// Whether the kernel may cache attributes that the client has cached.
+    pub fn is_cacheable(&self, attr: &Attr) -> bool {
+        !self.is_guess(attr) && !self.has_barrier(InodeNo(attr.ino))
     }
 
     /// Attributes for the kernel.
@@ -269,7 +242,7 @@ impl MountState {
     }
 
     /// Whether the blocks that a file shows may be others soon, although no program does anything to it: the kernel is to ask again.
-    pub fn is_guess(&self, attr: &Attr) -> bool {
+    fn is_guess(&self, attr: &Attr) -> bool {
         let is_file = attr.kind() == Kind::File;
         is_file && (self.may_be_filled(attr) || self.client.guesses_blocks(InodeNo(attr.ino)))
     }

@@ -4,7 +4,8 @@ use super::caller::Caller;
 use super::file_growth::SizeRecipients;
 use super::handles::Handles;
 use super::interrupt::{InterruptPolicy, PendingRequests};
-use super::invalidation::{Invalidator, NAME_TTL};
+use super::invalidation::Invalidator;
+use super::invalidation::shared_dirs::SharedDirs;
 use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::ops::rename_race::RenameRetries;
@@ -16,8 +17,8 @@ use crate::procfs;
 use dfs_client::Client;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{InitFlags, KernelConfig, ReplyEmpty, Request};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// The longest write and read of one request, in bytes.
@@ -62,6 +63,9 @@ pub struct MountState {
     pub requests: InflightIo,
     pub size_recipients: SizeRecipients,
     pub renames: RenameRetries,
+    pub shared_dirs: SharedDirs,
+    /// Whether the kernel offers `FUSE_EXPIRE_ONLY`.
+    pub has_expire_only: AtomicBool,
     /// Set once the mount is there.
     pub kernel: OnceLock<KernelNotifier>,
 }
@@ -85,6 +89,8 @@ impl Dfs {
             requests: InflightIo::default(),
             size_recipients: SizeRecipients::default(),
             renames: RenameRetries::default(),
+            shared_dirs: SharedDirs::default(),
+            has_expire_only: AtomicBool::new(false),
             kernel: OnceLock::new(),
         }))
     }
@@ -120,20 +126,12 @@ impl MountState {
         let _ = self.kernel.set(kernel);
         self.client.serve_kernel(Arc::new(Invalidator(Arc::downgrade(self))));
     }
-
-    /// How long the kernel may cache a name.
-    pub fn name_ttl(&self, parent: InodeNo, name: &[u8]) -> Duration {
-        self.cap_name_ttl(self.client.name_left(parent, name))
-    }
-
-    /// Caps the lifetime of names on a kernel that cannot invalidate them by epoch.
-    pub fn cap_name_ttl(&self, ttl: Duration) -> Duration {
-        if self.kernel.get().is_some_and(|kernel| kernel.epochs) { ttl } else { ttl.min(NAME_TTL) }
-    }
 }
 
 /// Negotiates capabilities and limits with the kernel.
-pub fn negotiate(config: &mut KernelConfig) {
+pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
+    fs.has_expire_only
+        .store(config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY), Ordering::Relaxed);
     for flag in WANTED {
         if config.add_capabilities(flag).is_err() {
             tracing::info!(?flag, "this kernel lacks a FUSE capability");

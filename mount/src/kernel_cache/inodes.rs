@@ -3,13 +3,14 @@
 //!
 //! Cached pages survive an open only if all of them were read under the lease that the client still holds.
 
+use super::names::{NameReply, NameTable};
+use bytes::Bytes;
 use dfs_client::leases::Term;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -24,8 +25,7 @@ const TAKEN_IN: Duration = Duration::from_millis(250);
 pub struct InodeTable {
     root: InodeNo,
     began: Instant,
-    /// Counts the invalidations of all names.
-    epoch: AtomicU32,
+    pub names: NameTable,
     shards: Vec<Mutex<HashMap<InodeNo, InodeEntry>>>,
 }
 
@@ -41,9 +41,8 @@ struct InodeEntry {
     reads_pages: bool,
     /// In which lease they were read, all of them; none: some were read without.
     pages: Option<Term>,
-    /// When the kernel's cached name of it expires, in seconds since the mount, if the epoch is unchanged.
+    /// When the kernel's cached name of it expires, in seconds since the mount.
     name: u32,
-    epoch: u32,
     /// The earliest expiry of its cached attributes.
     attr: u32,
     /// The size last reported to the kernel.
@@ -101,6 +100,26 @@ pub struct Cached {
     pub has_pages: bool,
 }
 
+/// What another process needs to know of an inode to take over the mount.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SavedInode {
+    pub ino: u64,
+    pub lookups: u64,
+    pub is_dir: bool,
+    pub has_pages: bool,
+    pub gives_rights: bool,
+    pub size: u64,
+    pub names: Vec<SavedName>,
+}
+
+/// A cached name, and how long the kernel may still use it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SavedName {
+    pub parent: u64,
+    pub name: Bytes,
+    pub left: Duration,
+}
+
 impl InodeTable {
     /// With `root` as what the kernel sees as the root of the mount.
     #[must_use]
@@ -108,7 +127,7 @@ impl InodeTable {
         let inodes = Self {
             root,
             began: Instant::now(),
-            epoch: AtomicU32::new(0),
+            names: NameTable::default(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
         };
         // The kernel knows it without having looked it up.
@@ -161,7 +180,14 @@ impl InodeTable {
         }
     }
 
-    /// The same of a name in a listing, which may be one of several.
+    /// An inode has gained a name, so the kernel may know it by either.
+    pub fn linked(&self, ino: InodeNo) {
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.called = 0;
+        }
+    }
+
+    /// As [`InodeTable::called`], for a name in a listing, which may be one of several.
     pub fn listed(&self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
         if let Some(known) = self.shard(ino).get_mut(&ino)
             && known.called == 0
@@ -211,14 +237,12 @@ impl InodeTable {
 
     /// Records a name and attributes that the kernel may cache for these times.
     pub fn record_entry(&self, what: &Attr, name: Duration, attr: Duration) {
-        let epoch = self.epoch.load(Ordering::SeqCst);
         let passed = self.began.elapsed();
         let (name, attr) = (seconds(passed + name), seconds(passed + attr));
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
             known.gives_rights |= gives_rights(what);
             // Another name of the inode may be cached for longer.
-            let before = if known.epoch == epoch { known.name } else { 0 };
-            (known.name, known.epoch, known.attr) = (name.max(before), epoch, attr);
+            (known.name, known.attr) = (name.max(known.name), attr);
             known.size = what.size;
         }
     }
@@ -256,20 +280,11 @@ impl InodeTable {
     /// time.
     #[must_use]
     pub fn unexpired(&self, ino: InodeNo) -> Unexpired {
-        let epoch = self.epoch.load(Ordering::SeqCst);
         let soon = self.now().saturating_add(1);
         self.shard(ino).get(&ino).map_or_else(Unexpired::default, |known| Unexpired {
-            name: Some(known.name).filter(|until| *until > soon && known.epoch == epoch),
+            name: Some(known.name).filter(|until| *until > soon),
             attr: known.attr > soon,
         })
-    }
-
-    /// Whether the kernel may have a valid cached name of an inode.
-    #[must_use]
-    pub fn is_named(&self, ino: InodeNo) -> bool {
-        let epoch = self.epoch.load(Ordering::SeqCst);
-        let now = self.now();
-        self.shard(ino).get(&ino).is_some_and(|known| known.name >= now && known.epoch == epoch)
     }
 
     /// Seconds since the mount.
@@ -285,9 +300,11 @@ impl InodeTable {
         }
     }
 
-    /// The kernel is about to forget all names.
-    pub fn names_dropped(&self) {
-        self.epoch.fetch_add(1, Ordering::SeqCst);
+    /// The names of an inode are about to be invalidated.
+    pub fn name_dropped(&self, ino: InodeNo) {
+        if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.name = 0;
+        }
     }
 
     /// Subtracts `lookups` from the inode's lookup count (FORGET).
@@ -297,6 +314,8 @@ impl InodeTable {
         known.lookups = known.lookups.saturating_sub(lookups);
         if known.lookups == 0 && ino != self.root {
             shard.remove(&ino);
+            // Under the lock, so that this cannot remove the name of a later lookup.
+            self.names.forget(ino);
         }
     }
 
@@ -338,6 +357,49 @@ impl InodeTable {
     pub fn pages_dropped(&self, ino: InodeNo) {
         if let Some(known) = self.shard(ino).get_mut(&ino) {
             known.pages = None;
+        }
+    }
+
+    /// All inodes that the kernel references. No request may be in progress.
+    #[must_use]
+    pub fn save(&self) -> Vec<SavedInode> {
+        let mut saved = Vec::new();
+        for shard in &self.shards {
+            let shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            saved.extend(shard.iter().map(|(ino, known)| {
+                let InodeEntry { lookups, is_dir, has_pages, gives_rights, size, .. } = *known;
+                let names = self.names.names_of(*ino).into_iter();
+                let names = names
+                    .map(|(parent, name, left)| SavedName { parent: parent.get(), name, left })
+                    .collect();
+                SavedInode { ino: ino.get(), lookups, is_dir, has_pages, gives_rights, size, names }
+            }));
+        }
+        saved
+    }
+
+    /// Adds the inodes that the previous process saved.
+    pub fn restore(&self, saved: Vec<SavedInode>) {
+        let reply = NameReply::to(0);
+        for SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, names } in saved {
+            // A directory's pages hold its listing.
+            let (ino, has_pages) = (InodeNo(ino), has_pages || is_dir);
+            let rights = if gives_rights { u32::MAX } else { 0 };
+            let known = InodeEntry {
+                lookups,
+                is_dir,
+                has_pages,
+                reads_pages: has_pages,
+                gives_rights,
+                size,
+                rights,
+                ..InodeEntry::default()
+            };
+            self.shard(ino).insert(ino, known);
+            for SavedName { parent, name, left } in names {
+                // The owner is unknown.
+                self.names.record((InodeNo(parent), &name), (ino, u32::MAX), left, &reply);
+            }
         }
     }
 
@@ -414,15 +476,12 @@ mod tests {
         inodes.record_attr(&attr(), long);
         assert_eq!(inodes.unexpired(INO), all);
         inodes.record_entry(&attr(), long, long);
-        inodes.names_dropped();
+        inodes.name_dropped(INO);
         assert_eq!(inodes.unexpired(INO), Unexpired { name: None, attr: true });
         inodes.record_entry(&attr(), long, Duration::ZERO);
         assert_eq!(inodes.unexpired(INO), Unexpired { attr: false, ..all });
         inodes.record_entry(&attr(), Duration::ZERO, long);
         assert_eq!(inodes.unexpired(INO), all, "under another name");
-        assert!(inodes.is_named(INO));
-        inodes.names_dropped();
-        assert!(!inodes.is_named(INO));
     }
 
     #[test]

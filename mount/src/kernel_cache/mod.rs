@@ -1,8 +1,9 @@
 //! Kernel cache tracking: which inodes, pages and directory entries the kernel may hold, and the notifications that invalidate them.
 //!
-//! These modules keep records and send notifications. `fuse/invalidation.rs` decides when to invalidate.
+//! These modules keep records and send notifications. `fuse/invalidation/` decides when to invalidate.
 
 pub mod dir_cache;
 pub mod inflight_io;
 pub mod inodes;
+pub mod names;
 pub mod notify;

@@ -7,49 +7,60 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 
-/// `FUSE_NOTIFY_INVAL_INODE` and `FUSE_NOTIFY_INC_EPOCH` of linux/fuse.h.
+/// `FUSE_NOTIFY_INVAL_INODE`, `FUSE_NOTIFY_INVAL_ENTRY` and the flag `FUSE_EXPIRE_ONLY` of linux/fuse.h.
 const INVAL_INODE: i32 = 2;
-const INC_EPOCH: i32 = 8;
+const INVAL_ENTRY: i32 = 3;
+const EXPIRE_ONLY: u32 = 1;
 /// `struct fuse_out_header`: length, code, and 0 for the request that it answers none of.
 const HEADER: usize = 16;
 
 /// Sends notifications through the FUSE device of one mount.
 pub struct KernelNotifier {
     device: File,
-    /// Names are forgotten by epochs: the kernel knows them (Linux 6.16 and later), and may use them.
-    pub epochs: bool,
+    pub options: CacheOptions,
+}
+
+/// The mount options that concern the kernel's caches.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheOptions {
+    pub overlay: bool,
+    pub noexpire: bool,
 }
 
 /// The kernel's response to a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotifyOutcome {
     Done,
-    /// It does not know the inode, or not yet.
+    /// It does not know the inode or name, or not yet.
     Unknown,
 }
 
 impl KernelNotifier {
-    /// On a duplicate of the session's device. `epochs`: whether the kernel may use them, if it knows them.
+    /// On a duplicate of the session's device.
     ///
     /// # Errors
     /// No descriptor is left.
-    pub fn new(device: impl AsFd, epochs: bool) -> io::Result<Self> {
+    pub fn new(device: impl AsFd, options: CacheOptions) -> io::Result<Self> {
         let device: OwnedFd = device.as_fd().try_clone_to_owned()?;
-        let mut kernel = Self { device: device.into(), epochs };
-        // Nothing is cached yet: the first epoch is as good as any.
-        if epochs && let Err(error) = kernel.invalidate_names() {
-            tracing::info!(%error, "this kernel lacks FUSE epochs: names are cached for at most a second");
-            kernel.epochs = false;
-        }
-        Ok(kernel)
+        Ok(Self { device: device.into(), options })
     }
 
-    /// Invalidates all cached names. Takes no lock and does not block.
+    /// Invalidates a name. Waits for the directory's lock. Unless `expire_only`, the kernel also detaches what is
+    /// mounted on or below the name.
     ///
     /// # Errors
-    /// The kernel is too old for it, or the mount is gone.
-    pub fn invalidate_names(&self) -> io::Result<()> {
-        self.send(INC_EPOCH, &[]).map(drop)
+    /// The mount is gone.
+    pub fn invalidate_name(
+        &self,
+        dir: fuser::INodeNo,
+        name: &[u8],
+        expire_only: bool,
+    ) -> io::Result<NotifyOutcome> {
+        let length = u32::try_from(name.len()).map_err(io::Error::other)?;
+        let flags = if expire_only { EXPIRE_ONLY } else { 0 };
+        let payload =
+            [&dir.0.to_ne_bytes()[..], &length.to_ne_bytes(), &flags.to_ne_bytes(), name, &[0]].concat();
+        self.notify(INVAL_ENTRY, &payload)
     }
 
     /// Invalidates the attributes and ACLs of an inode. Does not block.
@@ -77,7 +88,11 @@ impl KernelNotifier {
 
     fn invalidate_inode(&self, node: fuser::INodeNo, offset: i64, length: i64) -> io::Result<NotifyOutcome> {
         let payload = [node.0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()].concat();
-        match self.send(INVAL_INODE, &payload) {
+        self.notify(INVAL_INODE, &payload)
+    }
+
+    fn notify(&self, code: i32, payload: &[u8]) -> io::Result<NotifyOutcome> {
+        match self.send(code, payload) {
             Ok(()) => Ok(NotifyOutcome::Done),
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(NotifyOutcome::Unknown),
             Err(error) => Err(error),
@@ -106,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_notification_is_a_header_without_a_request_and_its_payload() {
-        assert_eq!(message(INC_EPOCH, &[]), [16, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(message(INVAL_ENTRY, &[]), [16, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(message(INVAL_INODE, &[7; 24])[..8], [40, 0, 0, 0, 2, 0, 0, 0]);
     }
 }

@@ -32,8 +32,10 @@ Options of -o (separated by commas):
   hard                   Wait indefinitely; a waiting program can be killed (same as timeout=0)
   dirsync                Make changes of names and attributes durable before they return, not only
                          on fsync
-  overlay                Needed if overlayfs uses directories of the mount as layers. The kernel
-                         then caches names for at most a second
+  overlay                Recommended if overlayfs uses directories of the mount as layers. A rename
+                         that races with one on another mount is then not retried
+  noexpire               Invalidate names as on a kernel without FUSE_EXPIRE_ONLY (before 6.5). The
+                         kernel then caches names for at most a second
   nosymfollow            Do not follow symbolic links when resolving paths (symfollow turns it off)
   context=LABEL          The SELinux label of all files; also fscontext, defcontext and rootcontext.
                          Put a value that contains commas in double quotes

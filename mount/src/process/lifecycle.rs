@@ -10,7 +10,7 @@ use super::options::Options;
 use super::syscall_helper::{HelperTask, assist};
 use crate::fuse::Dfs;
 use crate::fuse::interrupt::PendingRequests;
-use crate::kernel_cache::notify::KernelNotifier;
+use crate::kernel_cache::notify::{CacheOptions, KernelNotifier};
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Env;
 use dfs_proto::v1::{ErrorCode, Kind};
@@ -191,8 +191,8 @@ impl Served {
             };
             Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
         })?;
-        // A new epoch makes every name invalid, good ones, too, and overlayfs never looks up again what was invalid once.
-        let kernel = KernelNotifier::new(&session, !request.options.overlay).map_err(|error| {
+        let Options { overlay, noexpire, .. } = request.options;
+        let kernel = KernelNotifier::new(&session, CacheOptions { overlay, noexpire }).map_err(|error| {
             Failure::operation(format!("cannot duplicate the FUSE device descriptor: {error}"))
         })?;
         shared.mounted(kernel);

@@ -30,6 +30,8 @@ pub struct Options {
     pub dirsync: bool,
     /// Directories of the mount are layers of overlayfs.
     pub overlay: bool,
+    /// Invalidate names as on a kernel without `FUSE_EXPIRE_ONLY`.
+    pub noexpire: bool,
     /// Addresses, separated by commas.
     pub masters: Option<String>,
     pub config: Option<PathBuf>,
@@ -156,6 +158,7 @@ impl Options {
             "async" => self.sync = false,
             "dirsync" => self.dirsync = true,
             "overlay" => self.overlay = true,
+            "noexpire" => self.noexpire = true,
             "hard" => (self.operation_timeout, self.soft) = (Some(None), false),
             "soft" => {
                 // Use the timeout of the settings unless an option gave one.
@@ -263,7 +266,7 @@ mod tests {
     fn every_option_is_read() {
         let options = parsed(
             "ro,subdir=/a/b/,allow_other,noatime,nodiratime,flush_on_close,noexec,nosuid,nodev,sync,dirsync,masters=h:1+[::1]:2,config=/c,\
-             overlay,write_memory=64MiB,read_cache=1GiB,timeout=5s",
+             overlay,noexpire,write_memory=64MiB,read_cache=1GiB,timeout=5s",
         )
         .expect("good options");
         let wanted = Options {
@@ -280,6 +283,7 @@ mod tests {
             sync: true,
             dirsync: true,
             overlay: true,
+            noexpire: true,
             masters: Some("h:1,[::1]:2".to_owned()),
             config: Some(PathBuf::from("/c")),
             write_memory: Some(64 << 20),

@@ -6,4 +6,5 @@
 pub(crate) mod getattr_callbacks;
 pub(crate) mod hint_queue;
 pub(crate) mod hint_writer;
+pub(crate) mod shared_directories;
 pub mod table;

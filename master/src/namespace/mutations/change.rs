@@ -156,6 +156,7 @@ impl Change {
         let mut grant = |tables: &mut SessionTables, ino: InodeNo, kind: Kind| {
             // A replaced stream cannot deliver a lease.
             let given = tables.serves(self.link.session, self.link.generation)
+                && !tables.shared.is_shared(ino, now)
                 && tables.leases.grant(self.link.session, ino, kind, self.seen);
             if given {
                 granted.push(ino);
@@ -181,6 +182,7 @@ impl Change {
             }
         }
         for parent in self.parents.iter().filter(|_| !failed) {
+            tables.shared.changed(*parent, self.link.session, now);
             let writes = self.on_parents == Some(Kind::Write);
             let _ = (writes && grant(&mut tables, *parent, Kind::Write))
                 || grant(&mut tables, *parent, Kind::Read);

@@ -13,6 +13,7 @@ use crate::fuse::invalidation::LISTING;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::dir_cache::{DirCache, DirReader};
+use crate::kernel_cache::names::NameReply;
 use dfs_client::Edition;
 use dfs_proto::v1::{Attr, Cred, DirEntry, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
@@ -33,11 +34,11 @@ const DOT_DOT: u64 = 2;
 
 /// An open directory.
 pub struct Dir {
-    ino: InodeNo,
-    /// When it was last answered with what the kernel keeps: names, if attributes came with it, or entries.
+    pub ino: InodeNo,
+    /// When it was last answered with entries that the kernel caches.
     listed: std::sync::Mutex<Option<Instant>>,
     /// The opener's credentials. They decide access for every reader of the handle.
-    cred: Cred,
+    pub cred: Cred,
     page: Mutex<Page>,
     reader: std::sync::Mutex<DirReader>,
 }
@@ -147,6 +148,7 @@ impl Listing for ReplyDirectoryPlus {
 impl MountState {
     /// Answers with the entries that follow `position`.
     pub async fn list<L: Listing>(self: &Arc<Self>, dir: &Dir, position: u64, answer: &Responder<L>) {
+        let _locked = self.inodes.names.request_in(dir.ino);
         let mut page = dir.page.lock().await;
         let caches = dir.reader().caches();
         self.listings.reads(dir.ino, &mut dir.reader());
@@ -175,16 +177,17 @@ impl MountState {
         // Each may wait for what another mount has to store first.
         let _settled = join_all(open.into_iter().map(|ino| self.settle_end(ino))).await;
         let mut count = 0;
-        // Called before the cache lifetime of the names is computed, and again when the reply is in flight.
+        // Called before the reply is built, and again when it is in flight.
         let listing = || {
-            if L::PLUS || caches {
+            if caches {
                 *dir.listed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             }
         };
         listing();
         self.listings.answers(dir.ino, &mut dir.reader(), page.edition);
         let sent = answer.send(|mut reply| {
-            count = self.fill(&mut reply, dir, rest, &dots, answer.thread);
+            let delivery = NameReply::to(answer.thread);
+            count = self.fill(&mut reply, dir, rest, &dots, &delivery);
             listing();
             if L::PLUS && position == 0 {
                 let shown = if rest.is_empty() { &page.entries[..] } else { &rest[..count] };
@@ -323,9 +326,9 @@ impl MountState {
         dir: &Dir,
         entries: &[DirEntry],
         dots: &[(u64, &'static str, Attr)],
-        thread: u32,
+        delivery: &NameReply,
     ) -> usize {
-        let mut count = 0;
+        let (mut count, thread) = (0, delivery.thread());
         for (cookie, name, attr) in dots {
             let Ok(node) = self.inodes.node(InodeNo(attr.ino)) else { continue };
             let Ok(shown) = file_attr(attr, node) else { continue };
@@ -348,7 +351,7 @@ impl MountState {
                 self.inodes.looked_up(ino, entry.kind() == Kind::Dir, thread);
                 self.inodes.listed(ino, dir.ino, &entry.name);
             }
-            let attr = if L::PLUS { self.entry_attr(dir, entry, thread) } else { None };
+            let attr = if L::PLUS { self.entry_attr(dir, entry, delivery) } else { None };
             let added = self.line(entry, attr.as_ref()).map(|line| {
                 let full = reply.add(&line);
                 if full && L::PLUS {
@@ -387,10 +390,15 @@ impl MountState {
 
     /// The attributes for an entry, and the cache lifetimes of its name and attributes, which equal the client's. An
     /// entry that the client no longer caches is listed, and looked up again on use.
-    fn entry_attr(&self, dir: &Dir, entry: &DirEntry, thread: u32) -> Option<(Attr, Duration)> {
+    fn entry_attr(&self, dir: &Dir, entry: &DirEntry, delivery: &NameReply) -> Option<(Attr, Duration)> {
+        let thread = delivery.thread();
         match self.client.cached_lookup(dir.ino, &entry.name) {
-            Some(Ok((attr, left))) if attr.ino == entry.ino => {
-                let left = if self.is_guess(&attr) { Duration::ZERO } else { self.cap_name_ttl(left) };
+            Some(Ok((attr, _))) if attr.ino == entry.ino => {
+                let left = if self.is_cacheable(&attr) {
+                    self.name_ttl(delivery, dir.ino, &entry.name, &attr)
+                } else {
+                    Duration::ZERO
+                };
                 self.record_entry_reply(thread, &attr, left, left);
                 Some((attr, left))
             }

@@ -8,6 +8,7 @@ use crate::fuse::file_growth::GrowthGuard;
 use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
 use crate::fuse::reply::{Responder, bad_handle};
 use crate::fuse::state::MountState;
+use crate::kernel_cache::names::NameReply;
 use bytes::Bytes;
 use dfs_client::leases::Term;
 use dfs_client::{Closing, OpenFile, Privileges, SeekKind};
@@ -113,6 +114,7 @@ impl MountState {
 
     pub async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
         let (parent, name) = (InodeNo(what.parent), what.name.clone());
+        let _locked = self.inodes.names.request_in(parent);
         let made = self.client.create_open(&caller.cred(), what, open_flags(flags)).await;
         self.changed_by(caller.thread, [parent]);
         let (made, open) = match made {
@@ -126,7 +128,8 @@ impl MountState {
                 self.inodes.looked_up(ino, false, caller.thread);
                 self.inodes.called(ino, parent, &name);
                 // One time-out for both.
-                let ttl = self.ttl(&made.attr).min(self.name_ttl(parent, &name));
+                let delivery = NameReply::to(caller.thread);
+                let ttl = self.ttl(&made.attr).min(self.name_ttl(&delivery, parent, &name, &made.attr));
                 // As with a link: what was there before, the kernel may know better by now.
                 let ttl = if made.created { ttl } else { Duration::ZERO };
                 self.record_entry_reply(caller.thread, &made.attr, ttl, ttl);

@@ -1,5 +1,6 @@
 //! GETATTR and STATX. The kernel caches both replies in the same way, so they share one handler.
 
+use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::AttrReply;
 use crate::fuse::state::Dfs;
@@ -12,19 +13,31 @@ impl Dfs {
         fs.inodes.attr_asked(ino, request.pid());
         fs.size_recipients.saw_request(request.pid());
         // The kernel asks for the directory's before almost every change in it.
-        if let Some((attr, left)) = fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.ends_too_early(attr))
+        if !fs.has_barrier(ino)
+            && let Some((attr, left)) =
+                fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.ends_too_early(attr))
             && let Ok(shown) = fs.shown(&attr)
         {
-            let ttl = if fs.is_guess(&attr) { Duration::ZERO } else { left };
+            let ttl = if fs.is_cacheable(&attr) { left } else { Duration::ZERO };
             fs.record_attr_reply(request.pid(), &attr, ttl);
             return reply.send_attr(ttl, &attr, shown);
         }
+        let caller = Caller::of(request);
+        if let Some(attr) = fs.shared_attr(ino, caller)
+            && let Ok(shown) = fs.shown(&attr)
+        {
+            fs.record_attr_reply(request.pid(), &attr, Duration::ZERO);
+            return reply.send_attr(Duration::ZERO, &attr, shown);
+        }
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            if fs.has_barrier(ino) {
+                fs.pass_barrier(ino, caller).await;
+            }
             let (attr, _settled) = match fs.settle_end(ino).await {
                 Some((attr, settled)) => (attr, Some(settled)),
                 None => (fs.client.getattr(ino).await, None),
             };
-            match attr {
+            match attr.inspect(|attr| fs.record_if_shared(attr)) {
                 Ok(attr) => answer.attr(&fs, &attr),
                 Err(error) => answer.fail(&error),
             }

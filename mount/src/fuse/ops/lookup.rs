@@ -4,29 +4,28 @@ use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::Dfs;
-use dfs_proto::InodeNo;
-use dfs_proto::v1::Attr;
+use dfs_proto::v1::{Attr, ErrorCode};
+use dfs_proto::{FsResult, InodeNo};
 use fuser::{Errno, ReplyEntry, Request};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
 impl Dfs {
     pub fn serve_lookup(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEntry) {
         let (parent, child, fs) = (self.inode(parent), child.as_bytes(), &self.0);
         let is_dots = matches!(child, b"." | b"..");
         let known = || {
-            let (found, ttl) = if is_dots { None } else { fs.client.looked_up(parent, child) }?;
+            let (found, _) = if is_dots { None } else { fs.client.looked_up(parent, child) }?;
             let waits =
                 found.is_some_and(|attr| fs.is_moved(&attr, parent, child) || fs.ends_too_early(&attr));
             if found.is_none() {
                 fs.renames.end(request.pid());
             }
-            (!waits).then_some((found, ttl))
+            (!waits).then_some(found)
         };
-        let respond = |reply, known: (Option<Attr>, Duration)| {
-            Responder::at_once(request, reply).known(fs, known);
-            if let Some(attr) = known.0 {
+        let respond = |reply, known: Option<Attr>| {
+            Responder::at_once(request, reply).entry(fs, existing(known), Some((parent, child)));
+            if let Some(attr) = known {
                 fs.inodes.called(InodeNo(attr.ino), parent, child);
             }
         };
@@ -36,7 +35,7 @@ impl Dfs {
             let client = &fs.client;
             // With file handles (NFS, open_by_handle_at) the kernel asks for these two as well.
             if &child[..] == b"." || (&child[..] == b".." && parent == fs.inodes.root()) {
-                return answer.entry(&fs, client.getattr_by_handle(parent).await, Duration::ZERO);
+                return answer.entry(&fs, client.getattr_by_handle(parent).await, None);
             }
             // The kernel asks for attributes if it wants them, but it decides who may remove and change a file by what it
             // has: that has to be true for all but root.
@@ -45,9 +44,13 @@ impl Dfs {
                 && !client.is_open(InodeNo(attr.ino))
                 && !fs.is_moved(&attr, parent, &child)
             {
-                answer.uncached_entry(&fs, &attr);
+                answer.uncached_entry(&fs, Ok(attr));
                 return fs.inodes.called(InodeNo(attr.ino), parent, &child);
             }
+            if let Some(attr) = fs.shared_entry(parent, &child, caller) {
+                return answer.uncached_entry(&fs, Ok(attr));
+            }
+            let _locked = fs.inodes.names.request_in(parent);
             let mut found = client.lookup(&caller.reader(client), parent, &child).await;
             let settled = match &found {
                 Ok(attr) => fs.settle_end(InodeNo(attr.ino)).await,
@@ -71,13 +74,17 @@ impl Dfs {
                 .looked_up(parent, &child)
                 .filter(|(attr, _)| attr.as_ref().is_none_or(may_be_reported))
             {
-                Some(known) => answer.known(&fs, known),
+                Some((known, _)) => answer.entry(&fs, existing(known), Some((parent, &child))),
                 // A local change overtook the lookup: the result is valid for this request but must not be cached.
-                None => answer.entry(&fs, found, Duration::ZERO),
+                None => answer.entry(&fs, found, None),
             }
             if let Some(ino) = ino {
                 fs.inodes.called(ino, parent, &child);
             }
         });
     }
+}
+
+fn existing(known: Option<Attr>) -> FsResult<Attr> {
+    known.ok_or_else(|| ErrorCode::ErrorNotFound.into())
 }

@@ -42,18 +42,29 @@ impl Dfs {
         directory: bool,
         reply: ReplyEmpty,
     ) {
-        let remove = |client: &Client, cred: &Cred| client.remove_at_once(cred, parent, name, directory);
+        let remove = |client: &Client, cred: &Cred| {
+            client.remove_at_once(cred, parent, name, directory)?;
+            self.0.inodes.names.removed(parent, name);
+            Some(())
+        };
         let respond = |reply, removed| Responder::at_once(request, reply).empty(removed);
         let Some(reply) = at_once(reply, || self.change_at_once(request, parent, remove), respond) else {
             return;
         };
         let name = Bytes::copy_from_slice(name);
         self.change(request, reply, move |fs, caller| async move {
-            let removed = if directory {
-                fs.client.rmdir(&caller.cred(), parent, &name).await
-            } else {
-                fs.client.unlink(&caller.cred(), parent, &name).await
+            let (cred, _locked) = (caller.cred(), fs.inodes.names.request_in(parent));
+            let remove = async {
+                if directory {
+                    fs.client.rmdir(&cred, parent, &name).await
+                } else {
+                    fs.client.unlink(&cred, parent, &name).await
+                }
             };
+            let removed = fs.replace_names(&[(parent, &name)], remove).await;
+            if removed.is_ok() {
+                fs.inodes.names.removed(parent, &name);
+            }
             fs.changed_by(caller.thread, [parent]);
             removed
         });
@@ -67,8 +78,8 @@ impl Dfs {
             self.change_at_once(request, InodeNo(what.parent), make)
         };
         let respond = |reply, made| {
-            let ttl = what.as_ref().map(|what| self.0.name_ttl(InodeNo(what.parent), &what.name));
-            Responder::at_once(request, reply).entry(&self.0, made, ttl.unwrap_or_default());
+            let name = what.as_ref().ok().map(|what| (InodeNo(what.parent), &what.name[..]));
+            Responder::at_once(request, reply).entry(&self.0, made, name);
         };
         let Some(reply) = at_once(reply, made, respond) else { return };
         let caller = Caller::of(request);
@@ -78,10 +89,10 @@ impl Dfs {
                 Err(error) => return answer.fail(&error),
             };
             let (parent, name) = (InodeNo(what.parent), what.name.clone());
+            let _locked = fs.inodes.names.request_in(parent);
             let made = fs.client.create(&caller.cred(), what).await.map(|made| made.attr);
             fs.changed_by(caller.thread, [parent]);
-            let ttl = fs.name_ttl(parent, &name);
-            answer.entry(&fs, made, ttl);
+            answer.entry(&fs, made, Some((parent, &name)));
         });
     }
 
@@ -108,14 +119,21 @@ impl Dfs {
             // The times of what is renamed change, too. (Of what is replaced the kernel knows.)
             let known = |dir, name: &[u8]| client.looked_up(dir, name)?.0.map(|attr| InodeNo(attr.ino));
             let moved = [known(parent, &child), exchange.then(|| known(new_parent, &new_child)).flatten()];
-            let renamed = if whiteout {
-                client.rename_with_whiteout(&cred, parent, &child, new_parent, &new_child, no_replace).await
-            } else {
-                client.rename(&cred, parent, &child, new_parent, &new_child, no_replace, exchange).await
+            let _locked = [parent, new_parent].map(|dir| fs.inodes.names.request_in(dir));
+            let rename = async {
+                if whiteout {
+                    client
+                        .rename_with_whiteout(&cred, parent, &child, new_parent, &new_child, no_replace)
+                        .await
+                } else {
+                    client.rename(&cred, parent, &child, new_parent, &new_child, no_replace, exchange).await
+                }
             };
+            let renamed = fs.replace_names(&[(parent, &child), (new_parent, &new_child)], rename).await;
             fs.changed_by(caller.thread, [parent, new_parent].into_iter().chain(moved.into_iter().flatten()));
             fs.renames.end(caller.thread);
             if renamed.is_ok() {
+                fs.name_moved((parent, &child), (new_parent, &new_child), exchange);
                 let names = [(new_parent, &new_child), (parent, &child)];
                 for (ino, (dir, name)) in moved.into_iter().zip(names) {
                     ino.inspect(|ino| fs.inodes.called(*ino, dir, name));
@@ -136,9 +154,12 @@ impl Dfs {
         let (ino, parent, child) = (self.inode(node), self.inode(new_parent), name(new_child));
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            let _locked = fs.inodes.names.request_in(parent);
             let linked = fs.client.link(&caller.cred(), ino, parent, &child).await;
             fs.changed_by(caller.thread, [parent]);
-            answer.linked(&fs, linked);
+            fs.inodes.linked(ino);
+            // The kernel stores this reply without checking for newer ones.
+            answer.uncached_entry(&fs, linked);
         });
     }
 }

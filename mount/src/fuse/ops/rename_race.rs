@@ -59,7 +59,7 @@ impl MountState {
     /// Whether a file that was found has no other name than this, and the kernel knows it by another one.
     pub fn is_moved(&self, found: &Attr, dir: InodeNo, name: &[u8]) -> bool {
         // overlayfs does not look again, and keeps the error.
-        let looks_again = self.kernel.get().is_some_and(|kernel| kernel.epochs);
+        let looks_again = self.kernel.get().is_some_and(|kernel| !kernel.options.overlay);
         let one_name = found.kind() != Kind::Dir && found.nlink == 1;
         looks_again && one_name && self.inodes.is_called_otherwise(InodeNo(found.ino), dir, name)
     }

@@ -1,20 +1,22 @@
 //! Kernel cache invalidation: the kernel's caches are valid only under the client's leases, so this runs before a lease
 //! is returned.
 //!
-//! * Names: one epoch increment invalidates all of them and takes no lock. Invalidating a single name takes its
-//!   directory's lock, which the kernel holds during this mount's own creates, so two clients could deadlock.
+//! * Names: those of the inode itself are invalidated ([`names`]). The names in a directory belong to their own inodes.
 //! * Attributes: invalidated at once. If the inode's first reply is still in flight, the kernel does not know the inode
-//!   yet; the notification is repeated until the kernel knows or has forgotten it. A file's names are invalidated with
-//!   its attributes, because a lookup refreshes the owner, which the kernel uses to decide who may change or remove the
-//!   file.
+//!   yet; the notification is repeated until the kernel knows or has forgotten it.
 //! * Pages: the kernel waits for reads in flight, and for partial writes to pages that it had not cached. Both may be
 //!   waiting for the client that is waiting for this lease. Such pages, which no program can read before the reply, are
 //!   skipped. A write invalidates its page after its reply. A skipped read restarts under a new lease, so it returns no
 //!   stale data.
 
+mod barrier;
+mod names;
+pub mod shared_dirs;
+mod syscall;
+
 use super::state::MountState;
 use crate::kernel_cache::inflight_io::{all_pages, page_size, without};
-use crate::kernel_cache::notify::{KernelNotifier, NotifyOutcome};
+use crate::kernel_cache::notify::NotifyOutcome;
 use crate::procfs;
 use dfs_proto::{InodeNo, acl};
 use futures::FutureExt;
@@ -28,12 +30,10 @@ use std::time::{Duration, Instant};
 /// How long an inode may be on its way to the kernel.
 const ON_ITS_WAY: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_micros(200);
-/// The kernel takes in a listing after it was answered, and gives its names the epoch of then.
+/// How long the kernel may take to store a listing after the reply.
 pub const LISTING: Duration = Duration::from_millis(20);
 /// How long a thread that is to drop a page may take to begin.
 const NO_PROCESSOR: Duration = Duration::from_secs(5);
-/// How long a kernel without epochs may cache a name.
-pub const NAME_TTL: Duration = Duration::from_secs(1);
 
 /// Invalidates the kernel's caches at the client's request.
 pub struct Invalidator(pub Weak<MountState>);
@@ -63,31 +63,18 @@ impl MountState {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        if known.is_dir {
-            self.invalidate_names(kernel, ino).await;
-        } else if kernel.epochs && self.inodes.is_named(ino) {
-            // While the name is cached, the kernel uses the cached owner to decide who may change or remove the file.
-            self.inodes.names_dropped();
-            self.log_failure(kernel.invalidate_names().map(|()| NotifyOutcome::Done));
+        self.invalidate_names(ino, known.is_dir).await;
+        if known.is_dir
+            && let Some(listed) = self.dirs.latest(|handle| handle.listed(ino))
+            && let Some(left) = LISTING.checked_sub(listed.elapsed())
+        {
+            tokio::time::sleep(left).await;
         }
         let listed = known.is_dir && self.listings.dropped(ino);
         if known.has_pages || listed {
             self.inodes.pages_dropped(ino);
             self.requests.pages_dropped(ino);
             self.invalidate_pages(ino, node).await;
-        }
-    }
-
-    async fn invalidate_names(&self, kernel: &KernelNotifier, dir: InodeNo) {
-        let listed = self.dirs.latest(|handle| handle.listed(dir));
-        if let Some(left) = listed.and_then(|at| LISTING.checked_sub(at.elapsed())) {
-            tokio::time::sleep(left).await;
-        }
-        self.inodes.names_dropped();
-        if kernel.epochs {
-            self.log_failure(kernel.invalidate_names().map(|()| NotifyOutcome::Done));
-        } else {
-            tokio::time::sleep(NAME_TTL + NAME_TTL / 10).await;
         }
     }
 

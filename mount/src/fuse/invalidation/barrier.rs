@@ -1,0 +1,85 @@
+//! The barrier: keeps path resolution out of a directory whose stale names could not be invalidated yet.
+//!
+//! The kernel checks the search permission before it uses a cached name, and requests the directory's attributes for
+//! that if it has none (`fuse_permission` in fs/fuse/dir.c). Attributes can be invalidated without a lock. So the
+//! barrier invalidates them, lets no reply make them cacheable, and delays each GETATTR until the stale names have
+//! been invalidated or found unchanged.
+
+use super::syscall::Syscall;
+use crate::fuse::caller::Caller;
+use crate::fuse::state::MountState;
+use crate::kernel_cache::names::{Progress, StaleName};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::ErrorCode;
+use futures::future::join_all;
+use std::time::{Duration, Instant};
+
+/// The most stale names that a GETATTR looks up. With more, it waits for their invalidation.
+const LOOKUPS_MAX: usize = 256;
+/// How often a waiting GETATTR checks whether its own thread blocks the notification.
+const PAUSE: Duration = Duration::from_millis(5);
+/// How long it waits then, if its system call does not take the lock. A stacked file system may take it even so.
+const BLOCKED_MAX: Duration = Duration::from_secs(1);
+
+impl MountState {
+    /// Makes the kernel request a directory's attributes before it resolves another name in it.
+    pub(super) fn raise_barrier(&self, dir: InodeNo) {
+        self.invalidate_attr(dir);
+    }
+
+    /// Whether a GETATTR must call [`MountState::pass_barrier`], and no reply may make the attributes cacheable.
+    pub fn has_barrier(&self, dir: InodeNo) -> bool {
+        self.inodes.names.has_stale(dir)
+    }
+
+    /// Waits until the caller can use none of the directory's names that are stale now and have changed. The names'
+    /// time-outs bound the wait.
+    pub async fn pass_barrier(&self, dir: InodeNo, caller: Caller) {
+        let names = &self.inodes.names;
+        let Some((mut awaited, task)) = names.stale_in(dir) else { return };
+        let mut progress = task.progress.subscribe();
+        let (mut is_checked, mut blocked_since) = (awaited.len() > LOOKUPS_MAX, None);
+        loop {
+            let state = *progress.borrow_and_update();
+            awaited.retain(|stale| names.is_pending(dir, stale));
+            let Some(last_timeout) = awaited.iter().map(|stale| stale.cached.until).max() else { return };
+            if state != Progress::Running && !is_checked {
+                is_checked = true;
+                let checks = join_all(awaited.iter().map(|stale| self.is_unchanged(dir, stale, caller)));
+                let Ok(unchanged) = tokio::time::timeout_at(last_timeout.into(), checks).await else {
+                    return;
+                };
+                let mut unchanged = unchanged.into_iter();
+                awaited.retain(|_| unchanged.next() != Some(true));
+                continue;
+            }
+            // The kernel also checks permissions while it holds the lock. If no request holds it, this caller may.
+            if state == Progress::Blocked && names.requests_in(dir).is_none() {
+                let may_hold_lock =
+                    matches!(Syscall::of(caller.thread), Some(Syscall::ChangesNames | Syscall::Other));
+                if may_hold_lock || blocked_since.get_or_insert_with(Instant::now).elapsed() > BLOCKED_MAX {
+                    return;
+                }
+            } else {
+                blocked_since = None;
+            }
+            let _in_time = tokio::time::timeout(PAUSE, progress.changed()).await;
+        }
+    }
+
+    /// Whether a stale name still refers to its inode. The owner must be the same too: the kernel decides by the owner
+    /// from the last lookup who may change the inode.
+    async fn is_unchanged(&self, dir: InodeNo, stale: &StaleName, caller: Caller) -> bool {
+        if stale.is_changed {
+            return false;
+        }
+        match self.client.lookup(&caller.reader(&self.client), dir, &stale.name).await {
+            Ok(attr) if attr.ino == stale.cached.ino.get() => return attr.uid == stale.cached.owner,
+            Ok(_) => {}
+            Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}
+            Err(_) => return false,
+        }
+        self.inodes.names.mark_changed(dir, stale);
+        false
+    }
+}

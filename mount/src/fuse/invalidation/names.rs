@@ -1,0 +1,234 @@
+//! Name invalidation: decides how long the kernel may cache a name, and invalidates the names of a recalled inode.
+//!
+//! The notification takes the directory's lock. The kernel may hold that lock for a request that waits, through the
+//! master, for this very recall. So a task sends the notification, and the recall does not wait for it once it stalls:
+//! [the barrier](super::barrier) then keeps programs from the stale names.
+//!
+//! With `FUSE_EXPIRE_ONLY` the kernel only repeats the lookup. Without it, the notification also detaches whatever is
+//! mounted on the name, so it is sent only for a name that the barrier has found changed.
+//!
+//! Absent names are never cached: Linux 6.19 ignores the notification for them.
+
+use super::PAUSE;
+use crate::fuse::state::MountState;
+use crate::kernel_cache::names::{DELIVERY_MAX, Delivery, NameReply, Progress, Recalled, StaleName, Task};
+use crate::kernel_cache::notify::{KernelNotifier, NotifyOutcome};
+use crate::procfs::{self, ThreadActivity};
+use bytes::Bytes;
+use dfs_proto::v1::{Attr, Kind};
+use dfs_proto::{FsResult, InodeNo};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+/// How long a kernel without `FUSE_EXPIRE_ONLY` may cache a name. It bounds the time for which the barrier stays up.
+const TTL_WITHOUT_EXPIRE: Duration = Duration::from_secs(1);
+/// How long a thread of another pid namespace, which cannot be observed, gets to store a reply.
+const UNOBSERVED: Duration = Duration::from_millis(20);
+/// A thread that has used this much CPU time has stored its reply.
+const RAN: Duration = Duration::from_millis(1);
+/// How long other programs may see a name while its removal is in progress.
+const UNANSWERED: Duration = Duration::from_millis(100);
+/// How often the task checks a notification that is known to be blocked.
+const BLOCKED_PAUSE: Duration = Duration::from_millis(20);
+
+impl MountState {
+    /// How long the kernel may cache `name` as the name of `attr`'s inode. Records the name for a recall.
+    pub fn name_ttl(&self, reply: &NameReply, dir: InodeNo, name: &[u8], attr: &Attr) -> Duration {
+        let (ino, names, can_expire) = (InodeNo(attr.ino), &self.inodes.names, self.can_expire());
+        // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy directory.
+        let users = [ino, dir];
+        if names.is_contended(if attr.kind() == Kind::Dir && can_expire { &users[..1] } else { &users }) {
+            return Duration::ZERO;
+        }
+        let Some(term) = self.client.lease_term(ino) else { return Duration::ZERO };
+        let left = || match self.client.looked_up(dir, name) {
+            Some((Some(now), left)) if now.ino == attr.ino && now.uid == attr.uid => Some(left),
+            _ => None,
+        };
+        let Some(left_before) = left() else { return Duration::ZERO };
+        let ttl = if can_expire { left_before } else { left_before.min(TTL_WITHOUT_EXPIRE) };
+        // Checked again after the record: a recall or a rename that begins later finds it.
+        let is_valid = names.record((dir, name), (ino, attr.uid), ttl, reply)
+            && left().is_some()
+            && self.client.lease_term(ino) == Some(term);
+        if is_valid { ttl } else { Duration::ZERO }
+    }
+
+    /// Whether stale names are left, whose leases may have been returned.
+    pub fn is_invalidating(&self) -> bool {
+        self.inodes.names.any_stale()
+    }
+
+    fn can_expire(&self) -> bool {
+        self.has_expire_only.load(Ordering::Relaxed)
+            && self.kernel.get().is_some_and(|kernel| !kernel.options.noexpire)
+    }
+
+    /// Returns when no path resolution that begins later can use a cached name of the inode.
+    pub(super) async fn invalidate_names(self: &Arc<Self>, ino: InodeNo, is_dir: bool) {
+        if is_dir {
+            self.inodes.names.mark_contended(ino);
+        }
+        for Recalled { dir, stale, task, .. } in self.recall_names(ino) {
+            if !is_dir {
+                self.inodes.names.mark_contended(dir);
+            }
+            let mut progress = task.progress.subscribe();
+            while self.inodes.names.is_pending(dir, &stale) {
+                if *progress.borrow_and_update() != Progress::Running {
+                    self.raise_barrier(dir);
+                    break;
+                }
+                let _in_time = tokio::time::timeout_at(stale.cached.until.into(), progress.changed()).await;
+            }
+        }
+    }
+
+    fn recall_names(self: &Arc<Self>, ino: InodeNo) -> Vec<Recalled> {
+        self.inodes.name_dropped(ino);
+        let recalled = self.inodes.names.recall(ino);
+        self.start_tasks(&recalled);
+        recalled
+    }
+
+    fn start_tasks(self: &Arc<Self>, recalled: &[Recalled]) {
+        for name in recalled.iter().filter(|name| name.is_first) {
+            self.runtime.spawn(Arc::clone(self).invalidate_stale(name.dir, Arc::clone(&name.task)));
+        }
+    }
+
+    /// Runs a change that removes or replaces these names. If it is slow or fails, it may take effect on other mounts
+    /// before the kernel learns of it, so the names become stale.
+    pub async fn replace_names(
+        self: &Arc<Self>,
+        names: &[(InodeNo, &[u8])],
+        change: impl Future<Output = FsResult<()>>,
+    ) -> FsResult<()> {
+        let recall = || {
+            for (dir, name) in names {
+                let ino = self.inodes.names.inode_of(*dir, name);
+                for recalled in ino.into_iter().flat_map(|ino| self.recall_names(ino)) {
+                    self.raise_barrier(recalled.dir);
+                }
+            }
+        };
+        let mut change = pin!(change);
+        let result = match tokio::time::timeout(UNANSWERED, &mut change).await {
+            Ok(result) => result,
+            Err(_) => {
+                recall();
+                change.await
+            }
+        };
+        result.inspect_err(|error| {
+            if crate::fuse::errno::is_fault(error.code) {
+                recall();
+            }
+        })
+    }
+
+    /// Records a rename before its reply.
+    pub fn name_moved(self: &Arc<Self>, old: (InodeNo, &Bytes), new: (InodeNo, &Bytes), exchange: bool) {
+        let recalled = self.inodes.names.renamed(old, new, exchange);
+        self.start_tasks(&recalled);
+        for name in recalled {
+            self.raise_barrier(name.dir);
+        }
+    }
+
+    /// The task of one directory. It ends when the directory has no stale names.
+    async fn invalidate_stale(self: Arc<Self>, dir: InodeNo, task: Arc<Task>) {
+        let names = &self.inodes.names;
+        let (mut invalidated, mut awaited) = (Vec::new(), None);
+        loop {
+            let mut stale = names.remaining(dir, &std::mem::take(&mut invalidated));
+            let Some(first_timeout) = stale.iter().map(|stale| stale.cached.until).min() else {
+                task.progress.send_replace(Progress::Running);
+                return;
+            };
+            stale.retain(|stale| stale.is_changed || self.can_expire());
+            // A thread that waits for the lock cannot be killed, and would keep a killed dfs-mount alive. So the task
+            // first waits for the requests that may hold the lock now, but not for later ones.
+            let is_locked = !stale.is_empty()
+                && names
+                    .requests_in(dir)
+                    .is_some_and(|(oldest, newest)| oldest <= *awaited.get_or_insert(newest));
+            if stale.is_empty() || is_locked {
+                task.progress.send_replace(Progress::Deferred);
+                let _woken = tokio::time::timeout_at(first_timeout.into(), task.wake.notified()).await;
+                continue;
+            }
+            awaited = None;
+            task.progress.send_replace(Progress::Running);
+            for delivery in stale.iter().flat_map(|stale| &stale.cached.deliveries) {
+                stored(delivery).await;
+            }
+            self.notify(dir, &stale, &task).await;
+            invalidated = stale;
+        }
+    }
+
+    /// Sends the notifications from another thread, and reports whether that thread waits for the lock.
+    async fn notify(self: &Arc<Self>, dir: InodeNo, stale: &[StaleName], task: &Task) {
+        let Ok(node) = self.inodes.node(dir) else { return };
+        let names: Vec<Bytes> = stale.iter().map(|stale| stale.name.clone()).collect();
+        let (fs, thread) = (Arc::clone(self), Arc::new(AtomicU32::new(0)));
+        let own = Arc::clone(&thread);
+        let mut sending = tokio::task::spawn_blocking(move || {
+            own.store(procfs::own_thread(), Ordering::Relaxed);
+            let Some(kernel) = fs.kernel.get() else { return };
+            for name in &names {
+                invalidate_name(kernel, node, name, fs.can_expire());
+            }
+            own.store(0, Ordering::Relaxed);
+        });
+        let (began, mut pause) = (Instant::now(), PAUSE);
+        while tokio::time::timeout(pause, &mut sending).await.is_err() {
+            let thread = thread.load(Ordering::Relaxed);
+            // The time limit keeps recalls going if /proc does not show the thread.
+            let is_blocked = began.elapsed() > DELIVERY_MAX
+                || (thread != 0 && procfs::in_call(thread, &[libc::SYS_write]) == Some(true));
+            pause = if is_blocked { BLOCKED_PAUSE } else { PAUSE };
+            task.progress.send_replace(if is_blocked { Progress::Blocked } else { Progress::Running });
+        }
+    }
+}
+
+fn invalidate_name(kernel: &KernelNotifier, dir: fuser::INodeNo, name: &[u8], expire_only: bool) {
+    // Linux 6.19 finds the entry before it takes the lock, and so misses one that a rename has put there meanwhile.
+    for _ in 0..2 {
+        match kernel.invalidate_name(dir, name, expire_only) {
+            Ok(NotifyOutcome::Done) => return,
+            Ok(NotifyOutcome::Unknown) => {}
+            Err(error) => tracing::debug!(%dir, %error, "a name could not be invalidated"),
+        }
+    }
+}
+
+/// Returns when a reply's thread has stored it. A revalidation holds no lock, so a thread that stored its reply after
+/// the notification would renew the time-out (`fuse_dentry_revalidate` in fs/fuse/dir.c).
+async fn stored(delivery: &Delivery) {
+    let (began, mut ran_before) = (Instant::now(), None);
+    while began.elapsed() < DELIVERY_MAX {
+        if let Some(age) = delivery.sent.get().map(Instant::elapsed)
+            && (age >= DELIVERY_MAX || has_run(delivery.thread, age, &mut ran_before))
+        {
+            return;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Whether a thread that a reply woke up `age` ago has run since.
+fn has_run(thread: u32, age: Duration, ran_before: &mut Option<Duration>) -> bool {
+    if thread == 0 {
+        return age >= UNOBSERVED;
+    }
+    match procfs::doing(thread) {
+        ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) >= RAN,
+        ThreadActivity::Runs { ran: None } | ThreadActivity::WaitsForPage => age >= UNOBSERVED,
+        ThreadActivity::Other => true,
+    }
+}

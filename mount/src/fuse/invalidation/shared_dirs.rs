@@ -1,0 +1,71 @@
+//! Shared mode: permission checks in a directory on which the master grants no lease.
+//!
+//! The kernel requests such a directory's attributes several times for each call. If the call changes names, they only
+//! decide a permission check that the master repeats. Recent attributes that allow the change then save the round trips.
+
+use super::syscall::Syscall;
+use crate::fuse::caller::Caller;
+use crate::fuse::state::MountState;
+use dfs_proto::InodeNo;
+use dfs_proto::v1::{Attr, Kind};
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long the attributes are used. The next request then gets a lease if shared mode has ended.
+const RECENT: Duration = Duration::from_millis(100);
+/// The most directories that are tracked.
+const TRACKED_MAX: usize = 1024;
+
+/// The attributes of directories that came without a lease, and when.
+#[derive(Default)]
+pub struct SharedDirs(Mutex<HashMap<InodeNo, (Attr, Instant)>>);
+
+impl SharedDirs {
+    fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, (Attr, Instant)>> {
+        // Every change is a single step.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MountState {
+    /// Records attributes that the master has just returned.
+    pub fn record_if_shared(&self, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
+        if attr.kind() != Kind::Dir {
+            return;
+        }
+        let is_leased = self.client.is_leased(ino);
+        let mut dirs = self.shared_dirs.lock();
+        if is_leased {
+            dirs.remove(&ino);
+            return;
+        }
+        if dirs.len() >= TRACKED_MAX {
+            dirs.clear();
+        }
+        dirs.insert(ino, (*attr, Instant::now()));
+    }
+
+    /// Recent attributes of a shared directory, if they suffice for the caller's system call. They must not be cached.
+    pub fn shared_attr(&self, dir: InodeNo, caller: Caller) -> Option<Attr> {
+        let (attr, _) = *self.shared_dirs.lock().get(&dir).filter(|(_, at)| at.elapsed() < RECENT)?;
+        // Under a lease, or through a name in the kernel's cache, a lookup would not reach the master.
+        if self.client.is_leased(dir) || self.inodes.names.has_names_in(dir) {
+            return None;
+        }
+        let suffices = match Syscall::of(caller.thread)? {
+            Syscall::ChangesNames | Syscall::Opens if caller.uid == 0 => true,
+            Syscall::ChangesNames => attr.surely_lets_change_names(&caller.cred()),
+            Syscall::Opens | Syscall::Reads | Syscall::Other => false,
+        };
+        suffices.then_some(attr)
+    }
+
+    /// The same for a directory that a cached name refers to. In a sticky parent, its current owner would matter.
+    pub fn shared_entry(&self, parent: InodeNo, name: &[u8], caller: Caller) -> Option<Attr> {
+        let known = self.client.known_name(parent, name).filter(|attr| attr.kind() == Kind::Dir)?;
+        self.client.cached_attr(parent).filter(|(parent, _)| parent.mode & libc::S_ISVTX == 0)?;
+        self.shared_attr(InodeNo(known.ino), caller)
+    }
+}

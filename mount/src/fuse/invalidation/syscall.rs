@@ -1,0 +1,114 @@
+//! System call classification: why a thread requests a directory's attributes. FUSE sends the same GETATTR for `stat`
+//! and for a permission check.
+
+use libc::c_long;
+
+const CHANGES_NAMES: &[c_long] = &[
+    libc::SYS_mkdirat,
+    libc::SYS_mknodat,
+    libc::SYS_unlinkat,
+    libc::SYS_renameat2,
+    libc::SYS_linkat,
+    libc::SYS_symlinkat,
+];
+const READS: &[c_long] = &[
+    libc::SYS_statx,
+    libc::SYS_newfstatat,
+    libc::SYS_fstat,
+    libc::SYS_faccessat,
+    libc::SYS_faccessat2,
+    libc::SYS_readlinkat,
+    libc::SYS_execve,
+    libc::SYS_chdir,
+    libc::SYS_getxattr,
+    libc::SYS_lgetxattr,
+];
+
+/// The calls that newer architectures have dropped.
+#[cfg(target_arch = "x86_64")]
+mod legacy {
+    use libc::c_long;
+    pub const CHANGES_NAMES: &[c_long] = &[
+        libc::SYS_creat,
+        libc::SYS_mkdir,
+        libc::SYS_mknod,
+        libc::SYS_unlink,
+        libc::SYS_rmdir,
+        libc::SYS_rename,
+        libc::SYS_renameat,
+        libc::SYS_link,
+        libc::SYS_symlink,
+    ];
+    pub const READS: &[c_long] = &[libc::SYS_stat, libc::SYS_lstat, libc::SYS_access, libc::SYS_readlink];
+}
+#[cfg(not(target_arch = "x86_64"))]
+mod legacy {
+    /// `renameat` of the generic table in asm-generic/unistd.h.
+    pub const CHANGES_NAMES: &[libc::c_long] = &[38];
+    pub const READS: &[libc::c_long] = &[];
+}
+
+/// What the system call of a waiting thread does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Syscall {
+    /// It may create, remove or rename, and returns no attributes.
+    ChangesNames,
+    /// It opens an existing name. It returns no attributes and locks no directory exclusively.
+    Opens,
+    /// It locks no directory exclusively.
+    Reads,
+    /// Any other call, or the thread cannot be inspected.
+    Other,
+}
+
+impl Syscall {
+    /// None: the thread has not gone to sleep yet.
+    #[must_use]
+    pub fn of(thread: u32) -> Option<Self> {
+        std::fs::read_to_string(format!("/proc/{thread}/syscall"))
+            .map_or(Some(Self::Other), |text| Self::parse(&text))
+    }
+
+    /// Parses `/proc/TID/syscall`: the number, then the arguments in hexadecimal.
+    fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.split_ascii_whitespace();
+        let first = fields.next().filter(|first| *first != "running")?;
+        let Ok(number) = first.parse::<c_long>() else { return Some(Self::Other) };
+        if number == libc::SYS_openat {
+            let flags =
+                fields.nth(2).and_then(|flags| i64::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
+            let creates = |flags| flags & i64::from(libc::O_CREAT) != 0;
+            return Some(
+                flags.map_or(
+                    Self::Other,
+                    |flags| if creates(flags) { Self::ChangesNames } else { Self::Opens },
+                ),
+            );
+        }
+        Some(if CHANGES_NAMES.contains(&number) || legacy::CHANGES_NAMES.contains(&number) {
+            Self::ChangesNames
+        } else if READS.contains(&number) || legacy::READS.contains(&number) {
+            Self::Reads
+        } else {
+            Self::Other
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_is_classified_by_its_number_and_open_flags() {
+        let of = |number: c_long, third: i32| {
+            Syscall::parse(&format!("{number} 0xffffff9c 0x7f00 {third:#x} 0x0\n"))
+        };
+        assert_eq!(of(libc::SYS_openat, libc::O_WRONLY | libc::O_CREAT), Some(Syscall::ChangesNames));
+        assert_eq!(of(libc::SYS_openat, libc::O_RDWR), Some(Syscall::Opens));
+        assert_eq!(of(libc::SYS_unlinkat, 0), Some(Syscall::ChangesNames));
+        assert_eq!(of(libc::SYS_statx, libc::O_CREAT), Some(Syscall::Reads));
+        assert_eq!(of(libc::SYS_io_uring_enter, 0), Some(Syscall::Other));
+        assert_eq!((Syscall::parse("running\n"), Syscall::of(0)), (None, Some(Syscall::Other)));
+    }
+}
