@@ -433,6 +433,7 @@ impl Filesystem for Dfs {
         // (`dfs sync`, umount.fuse.dfs).
         let (ino, root) = (self.inode(node), self.0.inodes.root());
         self.change(request, reply, move |fs, _| async move {
+            let _locked = fs.inodes.names.request_in(ino);
             if ino == root { fs.client.sync().await } else { fs.client.fsync(ino).await }
         });
     }

@@ -229,7 +229,7 @@ impl MountState {
 
     /// Whether the kernel may cache attributes that the client has cached.
     pub fn is_cacheable(&self, attr: &Attr) -> bool {
-        !self.is_guess(attr) && !self.has_barrier(InodeNo(attr.ino))
+        if attr.kind() == Kind::Dir { self.admit_dir_attr(InodeNo(attr.ino)) } else { !self.is_guess(attr) }
     }
 
     /// Attributes for the kernel.

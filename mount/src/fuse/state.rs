@@ -18,7 +18,7 @@ use dfs_client::Client;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{InitFlags, KernelConfig, ReplyEmpty, Request};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::runtime::Handle;
 
 /// The longest write and read of one request, in bytes.
@@ -64,6 +64,8 @@ pub struct MountState {
     pub size_recipients: SizeRecipients,
     pub renames: RenameRetries,
     pub shared_dirs: SharedDirs,
+    /// Held from the moment that names become stale until their barrier is up.
+    pub barrier: Mutex<()>,
     /// Whether the kernel offers `FUSE_EXPIRE_ONLY`.
     pub has_expire_only: AtomicBool,
     /// Set once the mount is there.
@@ -90,6 +92,7 @@ impl Dfs {
             size_recipients: SizeRecipients::default(),
             renames: RenameRetries::default(),
             shared_dirs: SharedDirs::default(),
+            barrier: Mutex::default(),
             has_expire_only: AtomicBool::new(false),
             kernel: OnceLock::new(),
         }))

@@ -45,6 +45,8 @@ struct InodeEntry {
     name: u32,
     /// The earliest expiry of its cached attributes.
     attr: u32,
+    /// A directory: a reply has made its attributes cacheable since they were last invalidated.
+    has_attr: bool,
     /// The size last reported to the kernel.
     size: u64,
     /// The threads that received the attributes since their last local change.
@@ -300,6 +302,11 @@ impl InodeTable {
         }
     }
 
+    /// Sets whether the kernel may have valid attributes of a directory, and returns the previous value.
+    pub fn set_has_attr(&self, dir: InodeNo, has_attr: bool) -> bool {
+        self.shard(dir).get_mut(&dir).is_some_and(|known| std::mem::replace(&mut known.has_attr, has_attr))
+    }
+
     /// The names of an inode are about to be invalidated.
     pub fn name_dropped(&self, ino: InodeNo) {
         if let Some(known) = self.shard(ino).get_mut(&ino) {
@@ -390,6 +397,7 @@ impl InodeTable {
                 is_dir,
                 has_pages,
                 reads_pages: has_pages,
+                has_attr: is_dir,
                 gives_rights,
                 size,
                 rights,

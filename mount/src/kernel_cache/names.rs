@@ -18,10 +18,8 @@ use tokio::sync::{Notify, watch};
 
 /// The most cached names of one inode.
 const LINKS_MAX: usize = 8;
-/// The kernel starts a time-out when the receiving thread next runs, and rounds it up to a clock tick.
-const SLACK: Duration = Duration::from_millis(100);
-/// A thread is assumed to have stored a reply after this time.
-pub const DELIVERY_MAX: Duration = Duration::from_millis(500);
+/// A thread is assumed to have stored a reply after this time. The kernel starts a time-out only then.
+pub const DELIVERY_MAX: Duration = Duration::from_millis(250);
 /// How long an inode counts as contended after a recall, and the most inodes that do.
 const CONTENDED: Duration = Duration::from_secs(2);
 const CONTENDED_MAX: usize = 4096;
@@ -73,7 +71,8 @@ pub struct StaleName {
     pub cached: CachedName,
     /// A lookup has shown that it no longer refers to the inode.
     pub is_changed: bool,
-    /// Distinguishes it from a later recall of the same name.
+    /// The first and the last recall of the name since it was last invalidated.
+    first_id: u64,
     id: u64,
 }
 
@@ -98,10 +97,8 @@ pub struct Task {
 /// A name that has just become stale.
 pub struct Recalled {
     pub dir: InodeNo,
-    pub stale: StaleName,
-    pub task: Arc<Task>,
-    /// The caller must start the task.
-    pub is_first: bool,
+    /// The directory had no stale names: the caller must start this task.
+    pub new_task: Option<Arc<Task>>,
 }
 
 struct CachedDir {
@@ -183,6 +180,12 @@ impl State {
         Some(cached)
     }
 
+    fn remove_stale(&mut self, dir: InodeNo, name: &[u8]) -> Option<CachedName> {
+        let dir = self.stale.get_mut(&dir)?;
+        dir.task.wake.notify_one();
+        dir.names.remove(name).map(|stale| stale.cached)
+    }
+
     /// Removes the names of an inode, and returns those that have not timed out.
     fn take(&mut self, ino: InodeNo, now: Instant) -> Vec<(InodeNo, Bytes, CachedName)> {
         let links = self.links.remove(&ino).unwrap_or_default();
@@ -219,7 +222,7 @@ impl NameTable {
         reply: &NameReply,
     ) -> bool {
         let now = Instant::now();
-        let (until, delivery) = (now + ttl + SLACK, Arc::clone(&reply.0));
+        let (until, delivery) = (now + ttl + DELIVERY_MAX, Arc::clone(&reply.0));
         let mut state = self.lock();
         if let Some(dir) = state.cached.get_mut(&dir)
             && let Some(cached) = dir.names.get_mut(name).filter(|cached| cached.ino == ino)
@@ -252,9 +255,11 @@ impl NameTable {
         state.stale.contains_key(&dir) || state.cached.get(&dir).is_some_and(|dir| dir.until > Instant::now())
     }
 
-    /// The kernel has removed a name.
+    /// The kernel is about to remove a name.
     pub fn removed(&self, dir: InodeNo, name: &[u8]) {
-        self.lock().remove(dir, name);
+        let mut state = self.lock();
+        state.remove(dir, name);
+        state.remove_stale(dir, name);
     }
 
     /// The kernel has forgotten an inode, and so its names.
@@ -266,11 +271,8 @@ impl NameTable {
     /// the new name stale.
     pub fn renamed(&self, old: (InodeNo, &Bytes), new: (InodeNo, &Bytes), exchange: bool) -> Vec<Recalled> {
         let mut state = self.lock();
-        let [source, target] = [old, new].map(|(dir, name)| {
-            let stale = state.stale.get(&dir).and_then(|dir| dir.names.get(name));
-            let stale = stale.map(|stale| stale.cached.clone());
-            (state.remove(dir, name), stale)
-        });
+        let [source, target] =
+            [old, new].map(|(dir, name)| (state.remove(dir, name), state.remove_stale(dir, name)));
         let mut recalled = Vec::new();
         for ((cached, stale), (dir, name)) in
             [(source, new)].into_iter().chain(exchange.then_some((target, old)))
@@ -296,20 +298,20 @@ impl NameTable {
             let task = Task { progress: watch::Sender::new(Progress::Running), wake: Notify::new() };
             StaleDir { names: HashMap::new(), task: Arc::new(task) }
         });
-        let mut is_changed = false;
+        let (mut is_changed, mut first_id) = (false, id);
         if let Some(earlier) = entry.names.remove(&name) {
+            first_id = earlier.first_id;
             // The kernel may still have either binding.
             is_changed = earlier.is_changed || earlier.cached.ino != cached.ino;
             cached.owner = if earlier.cached.owner == cached.owner { cached.owner } else { u32::MAX };
             cached.until = cached.until.max(earlier.cached.until);
             cached.deliveries.extend(earlier.cached.deliveries);
         }
-        let stale = StaleName { name: name.clone(), cached, is_changed, id };
-        entry.names.insert(name, stale.clone());
+        entry.names.insert(name.clone(), StaleName { name, cached, is_changed, first_id, id });
         entry.task.wake.notify_one();
-        let task = Arc::clone(&entry.task);
+        let new_task = is_first.then(|| Arc::clone(&entry.task));
         self.stale_dirs.store(state.stale.len(), Ordering::SeqCst);
-        Recalled { dir, stale, task, is_first }
+        Recalled { dir, new_task }
     }
 
     /// Whether any directory has stale names.
@@ -335,8 +337,10 @@ impl NameTable {
     /// Whether the kernel may still use a stale name.
     #[must_use]
     pub fn is_pending(&self, dir: InodeNo, stale: &StaleName) -> bool {
+        let state = self.lock();
+        let current = state.stale.get(&dir).and_then(|dir| dir.names.get(&stale.name));
         stale.cached.until > Instant::now()
-            && self.lock().stale.get(&dir).is_some_and(|dir| dir.names.contains_key(&stale.name))
+            && current.is_some_and(|current| current.first_id == stale.first_id)
     }
 
     /// Records that a stale name no longer refers to its inode.
@@ -421,54 +425,63 @@ mod tests {
     const DIR: InodeNo = InodeNo(2);
     const OTHER: InodeNo = InodeNo(3);
     const FILE: InodeNo = InodeNo(7);
-    const A: &Bytes = &Bytes::from_static(b"a");
-    const B: &Bytes = &Bytes::from_static(b"b");
+    static A: Bytes = Bytes::from_static(b"a");
+    static B: Bytes = Bytes::from_static(b"b");
 
     fn record(table: &NameTable, dir: InodeNo, name: &[u8], ino: InodeNo) -> bool {
         table.record((dir, name), (ino, 0), Duration::from_secs(1000), &NameReply::to(1))
     }
 
-    fn places(recalled: &[Recalled]) -> Vec<(InodeNo, &[u8])> {
-        recalled.iter().map(|name| (name.dir, &name.stale.name[..])).collect()
+    fn stale(table: &NameTable, dir: InodeNo) -> Vec<StaleName> {
+        table.stale_in(dir).map(|(names, _)| names).unwrap_or_default()
+    }
+
+    fn stale_names(table: &NameTable) -> [Vec<Bytes>; 2] {
+        [DIR, OTHER].map(|dir| stale(table, dir).into_iter().map(|stale| stale.name).collect())
     }
 
     #[test]
     fn a_recall_makes_only_the_names_of_its_inode_stale() {
         let table = NameTable::default();
         assert!(
-            record(&table, DIR, A, FILE) && record(&table, OTHER, B, FILE) && record(&table, DIR, B, OTHER)
+            record(&table, DIR, &A, FILE)
+                && record(&table, OTHER, &B, FILE)
+                && record(&table, DIR, &B, OTHER)
         );
         assert!(table.recall(DIR).is_empty() && !table.any_stale());
-        let recalled = table.recall(FILE);
-        assert_eq!(places(&recalled), [(DIR, &A[..]), (OTHER, &B[..])]);
-        assert!(table.is_pending(DIR, &recalled[0].stale) && table.inode_of(DIR, B) == Some(OTHER));
-        assert!(table.remaining(DIR, &[recalled[0].stale.clone()]).is_empty());
+        assert_eq!(table.recall(FILE).len(), 2);
+        assert_eq!(stale_names(&table), [[A.clone()], [B.clone()]]);
+        assert_eq!(table.inode_of(DIR, &B), Some(OTHER));
+        assert!(table.remaining(DIR, &stale(&table, DIR)).is_empty());
         assert!(!table.has_stale(DIR) && table.has_stale(OTHER));
     }
 
     #[test]
     fn an_earlier_notification_does_not_count_for_a_later_recall() {
         let table = NameTable::default();
-        record(&table, DIR, A, FILE);
-        let first = table.recall(FILE).remove(0);
-        record(&table, DIR, A, FILE);
-        let second = table.recall(FILE).remove(0);
-        assert!(first.is_first && !second.is_first);
-        assert_eq!(table.remaining(DIR, &[first.stale]).len(), 1);
-        assert!(table.remaining(DIR, &[second.stale]).is_empty());
+        let recall = || {
+            record(&table, DIR, &A, FILE);
+            (table.recall(FILE)[0].new_task.is_some(), stale(&table, DIR))
+        };
+        let ((starts, first), (starts_again, second)) = (recall(), recall());
+        assert!(starts && !starts_again);
+        assert!(table.remaining(DIR, &first).len() == 1 && table.is_pending(DIR, &first[0]));
+        assert!(table.remaining(DIR, &second).is_empty());
+        assert!(recall().0 && !table.is_pending(DIR, &first[0]));
     }
 
     #[test]
     fn cached_and_stale_names_follow_a_rename() {
         let table = NameTable::default();
-        record(&table, DIR, A, FILE);
-        record(&table, OTHER, B, InodeNo(8));
-        assert!(table.renamed((DIR, A), (OTHER, B), true).is_empty());
-        assert_eq!((table.inode_of(DIR, A), table.inode_of(OTHER, B)), (Some(InodeNo(8)), Some(FILE)));
-        assert!(table.renamed((OTHER, B), (DIR, A), false).is_empty());
+        record(&table, DIR, &A, FILE);
+        record(&table, OTHER, &B, InodeNo(8));
+        assert!(table.renamed((DIR, &A), (OTHER, &B), true).is_empty());
+        assert_eq!((table.inode_of(DIR, &A), table.inode_of(OTHER, &B)), (Some(InodeNo(8)), Some(FILE)));
+        assert!(table.renamed((OTHER, &B), (DIR, &A), false).is_empty());
         assert!(table.recall(InodeNo(8)).is_empty(), "it was replaced");
-        assert_eq!(places(&table.recall(FILE)), [(DIR, &A[..])]);
-        assert_eq!(places(&table.renamed((DIR, A), (OTHER, B), false)), [(OTHER, &B[..])]);
+        table.recall(FILE);
+        assert_eq!(table.renamed((DIR, &A), (OTHER, &B), false).len(), 1);
+        assert_eq!(stale_names(&table), [vec![], vec![B.clone()]]);
     }
 
     #[test]

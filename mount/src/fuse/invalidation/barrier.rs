@@ -1,4 +1,4 @@
-//! The barrier: keeps path resolution out of a directory whose stale names could not be invalidated yet.
+//! The barrier: keeps path resolution out of a directory until its stale names are invalidated.
 //!
 //! The kernel checks the search permission before it uses a cached name, and requests the directory's attributes for
 //! that if it has none (`fuse_permission` in fs/fuse/dir.c). Attributes can be invalidated without a lock. So the
@@ -18,16 +18,29 @@ use std::time::{Duration, Instant};
 const LOOKUPS_MAX: usize = 256;
 /// How often a waiting GETATTR checks whether its own thread blocks the notification.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How long it waits then, if its system call does not take the lock. A stacked file system may take it even so.
+/// How long it waits then, if its system call changes no names. Few such calls take the lock.
 const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
 impl MountState {
-    /// Makes the kernel request a directory's attributes before it resolves another name in it.
+    /// Makes the kernel request a directory's attributes before it resolves another name in it. The caller holds
+    /// the barrier lock.
     pub(super) fn raise_barrier(&self, dir: InodeNo) {
-        self.invalidate_attr(dir);
+        // An invalidation also discards the replies in flight, and their threads would check the previous mode.
+        if self.inodes.set_has_attr(dir, false) {
+            self.invalidate_attr(dir);
+        }
     }
 
-    /// Whether a GETATTR must call [`MountState::pass_barrier`], and no reply may make the attributes cacheable.
+    /// Whether a reply may make a directory's attributes cacheable.
+    pub fn admit_dir_attr(&self, dir: InodeNo) -> bool {
+        // Checked again after the flag is set: a barrier that is raised later sees it.
+        !self.has_barrier(dir) && {
+            self.inodes.set_has_attr(dir, true);
+            !self.has_barrier(dir)
+        }
+    }
+
+    /// Whether a GETATTR must call [`MountState::pass_barrier`].
     pub fn has_barrier(&self, dir: InodeNo) -> bool {
         self.inodes.names.has_stale(dir)
     }
@@ -56,7 +69,7 @@ impl MountState {
             // The kernel also checks permissions while it holds the lock. If no request holds it, this caller may.
             if state == Progress::Blocked && names.requests_in(dir).is_none() {
                 let may_hold_lock =
-                    matches!(Syscall::of(caller.thread), Some(Syscall::ChangesNames | Syscall::Other));
+                    matches!(Syscall::of(caller.thread), Some(Syscall::ChangesNames | Syscall::Unknown));
                 if may_hold_lock || blocked_since.get_or_insert_with(Instant::now).elapsed() > BLOCKED_MAX {
                     return;
                 }

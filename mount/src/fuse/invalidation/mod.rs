@@ -57,13 +57,18 @@ impl MountState {
         let began = Instant::now();
         self.inodes.attr_dropped(ino);
         self.inodes.rights_changed(ino);
-        while self.log_failure(kernel.invalidate_attr(node)) == Some(NotifyOutcome::Unknown) {
+        let invalidate_attr = || {
+            let _barrier = known.is_dir.then(|| self.lock_barrier());
+            self.inodes.set_has_attr(ino, false);
+            self.log_failure(kernel.invalidate_attr(node))
+        };
+        while invalidate_attr() == Some(NotifyOutcome::Unknown) {
             if self.inodes.known(ino).is_none() || began.elapsed() > ON_ITS_WAY {
                 break;
             }
             tokio::time::sleep(PAUSE).await;
         }
-        self.invalidate_names(ino, known.is_dir).await;
+        self.invalidate_names(ino, known.is_dir);
         if known.is_dir
             && let Some(listed) = self.dirs.latest(|handle| handle.listed(ino))
             && let Some(left) = LISTING.checked_sub(listed.elapsed())

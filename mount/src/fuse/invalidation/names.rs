@@ -1,8 +1,8 @@
 //! Name invalidation: decides how long the kernel may cache a name, and invalidates the names of a recalled inode.
 //!
 //! The notification takes the directory's lock. The kernel may hold that lock for a request that waits, through the
-//! master, for this very recall. So a task sends the notification, and the recall does not wait for it once it stalls:
-//! [the barrier](super::barrier) then keeps programs from the stale names.
+//! master, for this very recall. So a task sends the notification, and the recall does not wait for it:
+//! [the barrier](super::barrier) keeps programs from the stale names meanwhile.
 //!
 //! With `FUSE_EXPIRE_ONLY` the kernel only repeats the lookup. Without it, the notification also detaches whatever is
 //! mounted on the name, so it is sent only for a name that the barrier has found changed.
@@ -10,16 +10,21 @@
 //! Absent names are never cached: Linux 6.19 ignores the notification for them.
 
 use super::PAUSE;
+use crate::fuse::errno::is_fault;
+use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
-use crate::kernel_cache::names::{DELIVERY_MAX, Delivery, NameReply, Progress, Recalled, StaleName, Task};
+use crate::kernel_cache::names::{
+    DELIVERY_MAX, Delivery, NameReply, NameTable, Progress, Recalled, StaleName, Task,
+};
 use crate::kernel_cache::notify::{KernelNotifier, NotifyOutcome};
 use crate::procfs::{self, ThreadActivity};
 use bytes::Bytes;
 use dfs_proto::v1::{Attr, Kind};
 use dfs_proto::{FsResult, InodeNo};
+use fuser::ReplyEmpty;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a kernel without `FUSE_EXPIRE_ONLY` may cache a name. It bounds the time for which the barrier stays up.
@@ -66,54 +71,53 @@ impl MountState {
             && self.kernel.get().is_some_and(|kernel| !kernel.options.noexpire)
     }
 
-    /// Returns when no path resolution that begins later can use a cached name of the inode.
-    pub(super) async fn invalidate_names(self: &Arc<Self>, ino: InodeNo, is_dir: bool) {
+    /// No path resolution that begins after this call uses a cached name of the inode.
+    pub(super) fn invalidate_names(self: &Arc<Self>, ino: InodeNo, is_dir: bool) {
         if is_dir {
             self.inodes.names.mark_contended(ino);
         }
-        for Recalled { dir, stale, task, .. } in self.recall_names(ino) {
-            if !is_dir {
-                self.inodes.names.mark_contended(dir);
-            }
-            let mut progress = task.progress.subscribe();
-            while self.inodes.names.is_pending(dir, &stale) {
-                if *progress.borrow_and_update() != Progress::Running {
-                    self.raise_barrier(dir);
-                    break;
-                }
-                let _in_time = tokio::time::timeout_at(stale.cached.until.into(), progress.changed()).await;
-            }
+        for dir in self.recall_names(ino).into_iter().filter(|_| !is_dir) {
+            self.inodes.names.mark_contended(dir);
         }
     }
 
-    fn recall_names(self: &Arc<Self>, ino: InodeNo) -> Vec<Recalled> {
+    fn recall_names(self: &Arc<Self>, ino: InodeNo) -> Vec<InodeNo> {
         self.inodes.name_dropped(ino);
-        let recalled = self.inodes.names.recall(ino);
-        self.start_tasks(&recalled);
-        recalled
+        self.make_stale(|names| names.recall(ino))
     }
 
-    fn start_tasks(self: &Arc<Self>, recalled: &[Recalled]) {
-        for name in recalled.iter().filter(|name| name.is_first) {
-            self.runtime.spawn(Arc::clone(self).invalidate_stale(name.dir, Arc::clone(&name.task)));
-        }
+    /// Raises the barriers and starts the tasks for the names that `change` makes stale. Returns their directories.
+    fn make_stale(self: &Arc<Self>, change: impl FnOnce(&NameTable) -> Vec<Recalled>) -> Vec<InodeNo> {
+        let _barrier = self.lock_barrier();
+        let begin = |Recalled { dir, new_task }| {
+            self.raise_barrier(dir);
+            if let Some(task) = new_task {
+                self.runtime.spawn(Arc::clone(self).invalidate_stale(dir, task));
+            }
+            dir
+        };
+        change(&self.inodes.names).into_iter().map(begin).collect()
     }
 
-    /// Runs a change that removes or replaces these names. If it is slow or fails, it may take effect on other mounts
-    /// before the kernel learns of it, so the names become stale.
+    pub(super) fn lock_barrier(&self) -> MutexGuard<'_, ()> {
+        self.barrier.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs a change that removes or replaces these names, calls `record` if it succeeds, and replies. The names become
+    /// stale if the change may take effect without the kernel's knowledge: it is slow, fails or is interrupted.
     pub async fn replace_names(
         self: &Arc<Self>,
         names: &[(InodeNo, &[u8])],
+        answer: &Responder<ReplyEmpty>,
         change: impl Future<Output = FsResult<()>>,
-    ) -> FsResult<()> {
+        record: impl FnOnce(),
+    ) {
         let recall = || {
-            for (dir, name) in names {
-                let ino = self.inodes.names.inode_of(*dir, name);
-                for recalled in ino.into_iter().flat_map(|ino| self.recall_names(ino)) {
-                    self.raise_barrier(recalled.dir);
-                }
+            for ino in names.iter().filter_map(|(dir, name)| self.inodes.names.inode_of(*dir, name)) {
+                self.recall_names(ino);
             }
         };
+        let _locked: Vec<_> = names.iter().map(|(dir, _)| self.inodes.names.request_in(*dir)).collect();
         let mut change = pin!(change);
         let result = match tokio::time::timeout(UNANSWERED, &mut change).await {
             Ok(result) => result,
@@ -122,20 +126,28 @@ impl MountState {
                 change.await
             }
         };
-        result.inspect_err(|error| {
-            if crate::fuse::errno::is_fault(error.code) {
-                recall();
+        match result {
+            Ok(()) => {
+                let is_sent = answer.send(|reply| {
+                    record();
+                    reply.ok();
+                });
+                if !is_sent {
+                    recall();
+                }
             }
-        })
+            Err(error) => {
+                if is_fault(error.code) {
+                    recall();
+                }
+                answer.fail(&error);
+            }
+        }
     }
 
     /// Records a rename before its reply.
     pub fn name_moved(self: &Arc<Self>, old: (InodeNo, &Bytes), new: (InodeNo, &Bytes), exchange: bool) {
-        let recalled = self.inodes.names.renamed(old, new, exchange);
-        self.start_tasks(&recalled);
-        for name in recalled {
-            self.raise_barrier(name.dir);
-        }
+        self.make_stale(|names| names.renamed(old, new, exchange));
     }
 
     /// The task of one directory. It ends when the directory has no stale names.
@@ -162,8 +174,10 @@ impl MountState {
             }
             awaited = None;
             task.progress.send_replace(Progress::Running);
-            for delivery in stale.iter().flat_map(|stale| &stale.cached.deliveries) {
-                stored(delivery).await;
+            for name in &stale {
+                for delivery in &name.cached.deliveries {
+                    stored(delivery).await;
+                }
             }
             self.notify(dir, &stale, &task).await;
             invalidated = stale;
@@ -187,8 +201,8 @@ impl MountState {
         let (began, mut pause) = (Instant::now(), PAUSE);
         while tokio::time::timeout(pause, &mut sending).await.is_err() {
             let thread = thread.load(Ordering::Relaxed);
-            // The time limit keeps recalls going if /proc does not show the thread.
-            let is_blocked = began.elapsed() > DELIVERY_MAX
+            // The time limit applies if /proc does not show the thread.
+            let is_blocked = began.elapsed() > 2 * DELIVERY_MAX
                 || (thread != 0 && procfs::in_call(thread, &[libc::SYS_write]) == Some(true));
             pause = if is_blocked { BLOCKED_PAUSE } else { PAUSE };
             task.progress.send_replace(if is_blocked { Progress::Blocked } else { Progress::Running });

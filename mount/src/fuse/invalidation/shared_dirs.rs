@@ -29,18 +29,19 @@ impl SharedDirs {
 }
 
 impl MountState {
+    /// Call before a directory's attributes are requested from the master. A quicker reply with the recent ones would
+    /// make the kernel discard that reply.
+    pub fn forget_shared(&self, dir: InodeNo) {
+        self.shared_dirs.lock().remove(&dir);
+    }
+
     /// Records attributes that the master has just returned.
     pub fn record_if_shared(&self, attr: &Attr) {
         let ino = InodeNo(attr.ino);
-        if attr.kind() != Kind::Dir {
+        if attr.kind() != Kind::Dir || self.client.is_leased(ino) {
             return;
         }
-        let is_leased = self.client.is_leased(ino);
         let mut dirs = self.shared_dirs.lock();
-        if is_leased {
-            dirs.remove(&ino);
-            return;
-        }
         if dirs.len() >= TRACKED_MAX {
             dirs.clear();
         }
@@ -56,8 +57,9 @@ impl MountState {
         }
         let suffices = match Syscall::of(caller.thread)? {
             Syscall::ChangesNames | Syscall::Opens if caller.uid == 0 => true,
-            Syscall::ChangesNames => attr.surely_lets_change_names(&caller.cred()),
-            Syscall::Opens | Syscall::Reads | Syscall::Other => false,
+            // If the master refused the lookup of a subdirectory, the kernel would detach what is mounted on it.
+            Syscall::ChangesNames => attr.nlink == 2 && attr.surely_lets_change_names(&caller.cred()),
+            Syscall::Opens | Syscall::Other | Syscall::Unknown => false,
         };
         suffices.then_some(attr)
     }

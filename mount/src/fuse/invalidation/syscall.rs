@@ -11,54 +11,34 @@ const CHANGES_NAMES: &[c_long] = &[
     libc::SYS_linkat,
     libc::SYS_symlinkat,
 ];
-const READS: &[c_long] = &[
-    libc::SYS_statx,
-    libc::SYS_newfstatat,
-    libc::SYS_fstat,
-    libc::SYS_faccessat,
-    libc::SYS_faccessat2,
-    libc::SYS_readlinkat,
-    libc::SYS_execve,
-    libc::SYS_chdir,
-    libc::SYS_getxattr,
-    libc::SYS_lgetxattr,
-];
 
 /// The calls that newer architectures have dropped.
 #[cfg(target_arch = "x86_64")]
-mod legacy {
-    use libc::c_long;
-    pub const CHANGES_NAMES: &[c_long] = &[
-        libc::SYS_creat,
-        libc::SYS_mkdir,
-        libc::SYS_mknod,
-        libc::SYS_unlink,
-        libc::SYS_rmdir,
-        libc::SYS_rename,
-        libc::SYS_renameat,
-        libc::SYS_link,
-        libc::SYS_symlink,
-    ];
-    pub const READS: &[c_long] = &[libc::SYS_stat, libc::SYS_lstat, libc::SYS_access, libc::SYS_readlink];
-}
+const LEGACY: &[c_long] = &[
+    libc::SYS_creat,
+    libc::SYS_mkdir,
+    libc::SYS_mknod,
+    libc::SYS_unlink,
+    libc::SYS_rmdir,
+    libc::SYS_rename,
+    libc::SYS_renameat,
+    libc::SYS_link,
+    libc::SYS_symlink,
+];
+/// `renameat` of asm-generic/unistd.h.
 #[cfg(not(target_arch = "x86_64"))]
-mod legacy {
-    /// `renameat` of the generic table in asm-generic/unistd.h.
-    pub const CHANGES_NAMES: &[libc::c_long] = &[38];
-    pub const READS: &[libc::c_long] = &[];
-}
+const LEGACY: &[c_long] = &[38];
 
 /// What the system call of a waiting thread does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syscall {
     /// It may create, remove or rename, and returns no attributes.
     ChangesNames,
-    /// It opens an existing name. It returns no attributes and locks no directory exclusively.
+    /// It opens an existing name, and returns no attributes.
     Opens,
-    /// It locks no directory exclusively.
-    Reads,
-    /// Any other call, or the thread cannot be inspected.
     Other,
+    /// The thread cannot be inspected.
+    Unknown,
 }
 
 impl Syscall {
@@ -66,7 +46,7 @@ impl Syscall {
     #[must_use]
     pub fn of(thread: u32) -> Option<Self> {
         std::fs::read_to_string(format!("/proc/{thread}/syscall"))
-            .map_or(Some(Self::Other), |text| Self::parse(&text))
+            .map_or(Some(Self::Unknown), |text| Self::parse(&text))
     }
 
     /// Parses `/proc/TID/syscall`: the number, then the arguments in hexadecimal.
@@ -85,13 +65,8 @@ impl Syscall {
                 ),
             );
         }
-        Some(if CHANGES_NAMES.contains(&number) || legacy::CHANGES_NAMES.contains(&number) {
-            Self::ChangesNames
-        } else if READS.contains(&number) || legacy::READS.contains(&number) {
-            Self::Reads
-        } else {
-            Self::Other
-        })
+        let changes_names = CHANGES_NAMES.contains(&number) || LEGACY.contains(&number);
+        Some(if changes_names { Self::ChangesNames } else { Self::Other })
     }
 }
 
@@ -107,8 +82,7 @@ mod tests {
         assert_eq!(of(libc::SYS_openat, libc::O_WRONLY | libc::O_CREAT), Some(Syscall::ChangesNames));
         assert_eq!(of(libc::SYS_openat, libc::O_RDWR), Some(Syscall::Opens));
         assert_eq!(of(libc::SYS_unlinkat, 0), Some(Syscall::ChangesNames));
-        assert_eq!(of(libc::SYS_statx, libc::O_CREAT), Some(Syscall::Reads));
-        assert_eq!(of(libc::SYS_io_uring_enter, 0), Some(Syscall::Other));
-        assert_eq!((Syscall::parse("running\n"), Syscall::of(0)), (None, Some(Syscall::Other)));
+        assert_eq!(of(libc::SYS_statx, libc::O_CREAT), Some(Syscall::Other));
+        assert_eq!((Syscall::parse("running\n"), Syscall::of(0)), (None, Some(Syscall::Unknown)));
     }
 }

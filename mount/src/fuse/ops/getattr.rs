@@ -33,6 +33,7 @@ impl Dfs {
             if fs.has_barrier(ino) {
                 fs.pass_barrier(ino, caller).await;
             }
+            fs.forget_shared(ino);
             let (attr, _settled) = match fs.settle_end(ino).await {
                 Some((attr, settled)) => (attr, Some(settled)),
                 None => (fs.client.getattr(ino).await, None),

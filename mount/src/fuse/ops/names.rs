@@ -52,21 +52,19 @@ impl Dfs {
             return;
         };
         let name = Bytes::copy_from_slice(name);
-        self.change(request, reply, move |fs, caller| async move {
-            let (cred, _locked) = (caller.cred(), fs.inodes.names.request_in(parent));
+        let caller = Caller::of(request);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let remove = async {
-                if directory {
-                    fs.client.rmdir(&cred, parent, &name).await
+                let removed = if directory {
+                    fs.client.rmdir(&caller.cred(), parent, &name).await
                 } else {
-                    fs.client.unlink(&cred, parent, &name).await
-                }
+                    fs.client.unlink(&caller.cred(), parent, &name).await
+                };
+                fs.changed_by(caller.thread, [parent]);
+                removed
             };
-            let removed = fs.replace_names(&[(parent, &name)], remove).await;
-            if removed.is_ok() {
-                fs.inodes.names.removed(parent, &name);
-            }
-            fs.changed_by(caller.thread, [parent]);
-            removed
+            fs.replace_names(&[(parent, &name)], &answer, remove, || fs.inodes.names.removed(parent, &name))
+                .await;
         });
     }
 
@@ -114,32 +112,38 @@ impl Dfs {
         if !understood.contains(flags) || (exchange && (no_replace || whiteout)) {
             return reply.error(Errno::EINVAL);
         }
-        self.change(request, reply, move |fs, caller| async move {
+        let caller = Caller::of(request);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let (cred, client) = (caller.cred(), &fs.client);
             // The times of what is renamed change, too. (Of what is replaced the kernel knows.)
-            let known = |dir, name: &[u8]| client.looked_up(dir, name)?.0.map(|attr| InodeNo(attr.ino));
+            let known = |dir, name: &[u8]| {
+                let cached = client.looked_up(dir, name).and_then(|(attr, _)| attr);
+                cached.map(|attr| InodeNo(attr.ino)).or_else(|| fs.inodes.names.inode_of(dir, name))
+            };
             let moved = [known(parent, &child), exchange.then(|| known(new_parent, &new_child)).flatten()];
-            let _locked = [parent, new_parent].map(|dir| fs.inodes.names.request_in(dir));
             let rename = async {
-                if whiteout {
+                let renamed = if whiteout {
                     client
                         .rename_with_whiteout(&cred, parent, &child, new_parent, &new_child, no_replace)
                         .await
                 } else {
                     client.rename(&cred, parent, &child, new_parent, &new_child, no_replace, exchange).await
-                }
+                };
+                fs.changed_by(
+                    caller.thread,
+                    [parent, new_parent].into_iter().chain(moved.into_iter().flatten()),
+                );
+                fs.renames.end(caller.thread);
+                renamed
             };
-            let renamed = fs.replace_names(&[(parent, &child), (new_parent, &new_child)], rename).await;
-            fs.changed_by(caller.thread, [parent, new_parent].into_iter().chain(moved.into_iter().flatten()));
-            fs.renames.end(caller.thread);
-            if renamed.is_ok() {
-                fs.name_moved((parent, &child), (new_parent, &new_child), exchange);
-                let names = [(new_parent, &new_child), (parent, &child)];
-                for (ino, (dir, name)) in moved.into_iter().zip(names) {
+            let (old, new) = ((parent, &child), (new_parent, &new_child));
+            let record = || {
+                fs.name_moved(old, new, exchange);
+                for (ino, (dir, name)) in moved.into_iter().zip([new, old]) {
                     ino.inspect(|ino| fs.inodes.called(*ino, dir, name));
                 }
-            }
-            renamed
+            };
+            fs.replace_names(&[(parent, &child), (new_parent, &new_child)], &answer, rename, record).await;
         });
     }
 
