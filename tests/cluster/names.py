@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
@@ -25,6 +26,11 @@ PROMPT = 8
 def third_frozen():
     os.kill(THIRD_PID, signal.SIGSTOP)
     try:
+        deadline = time.monotonic() + PROMPT
+        states = ["ps", "-L", "-o", "state=", "-p", str(THIRD_PID)]
+        while set(subprocess.check_output(states, text=True, timeout=60).split()) != {"T"}:
+            assert time.monotonic() < deadline, "the third mount does not stop"
+            time.sleep(0.005)
         yield
     finally:
         os.kill(THIRD_PID, signal.SIGCONT)
@@ -148,11 +154,13 @@ class Names(unittest.TestCase):
         for name in ("dir", "links"):
             (self.a / name).mkdir()
         for name in ("blocked", "moved", "written"):
-            (self.a / "dir" / name).touch()
+            (self.a / "dir" / name).write_text("old")
         os.link(self.a / "dir/blocked", self.a / "links/blocked")
-        (self.c / "links/blocked").stat()
+        # A read waits for a lease, which a lookup may not get.
+        (self.c / "links/blocked").read_text()
         with third_frozen():
             for name in ("moved", "written"):
+                (self.b / "dir" / name).read_text()
                 (self.b / "dir" / name).stat()
             removal = self.pool.submit((self.b / "dir/blocked").unlink)
             self.assertFalse(wait([removal], 0.2).done)
