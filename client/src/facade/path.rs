@@ -80,7 +80,7 @@ impl FileSystem {
             dir.mode >> 6
         } else if dir.has_acl {
             0
-        } else if user.gid == dir.gid || user.groups.contains(&dir.gid) {
+        } else if user.in_group(dir.gid) {
             dir.mode >> 3
         } else {
             dir.mode

@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -209,6 +210,7 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
                 Ok(Some(frame)) => {
                     last_frame_at = Instant::now();
                     route.learn(&frame.masters);
+                    shared.level.fetch_max(frame.level, Ordering::Relaxed);
                     if let Err(refused) = refusal(&frame) {
                         return refused;
                     }

@@ -120,6 +120,12 @@ impl Session {
         self.shared.root_squash.load(Ordering::Relaxed)
     }
 
+    /// The cluster's feature level. A raise arrives with the next response to a keep-alive.
+    #[must_use]
+    pub fn level(&self) -> dfs_proto::FeatureLevel {
+        dfs_proto::FeatureLevel::of(self.shared.level.load(Ordering::Relaxed))
+    }
+
     /// Whether another client recently caused a recall of this directory's write lease. A new lease would not last long.
     #[must_use]
     pub fn is_contested(&self, dir: InodeNo) -> bool {

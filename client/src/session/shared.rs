@@ -11,7 +11,7 @@ use dfs_env::Env;
 use dfs_proto::v1::{Cred, ErrorCode, Hello, MasterFrame, Timestamp, Welcome, request};
 use dfs_proto::{FsError, FsResult, SessionId, history, limits};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, watch};
@@ -50,6 +50,8 @@ pub struct Shared {
     /// The master maps root to the user `nobody`.
     pub root_squash: AtomicBool,
     pub prepares: AtomicBool,
+    /// The cluster's feature level, as in a welcome.
+    pub level: AtomicU32,
     /// The cluster's key for hashing names into cookies, if the master shares it with this client.
     pub hash_key: OnceLock<[u8; 16]>,
     /// The greatest Raft term whose leader welcomed this client.
@@ -92,6 +94,7 @@ impl Shared {
             closed: watch::Sender::new(false),
             finished: watch::Sender::new(false),
             root_squash: AtomicBool::new(false),
+            level: AtomicU32::new(0),
             prepares: AtomicBool::new(false),
             hash_key: OnceLock::new(),
             newest_term: AtomicU64::new(0),
@@ -343,6 +346,7 @@ impl Shared {
             state.welcome(welcome, &mut freed);
         }
         self.root_squash.store(welcome.root_squash, Ordering::Relaxed);
+        self.level.store(welcome.level, Ordering::Relaxed);
         self.prepares.store(welcome.prepares, Ordering::Relaxed);
         if let Ok(key) = welcome.hash_key.as_ref().try_into() {
             // A cluster keeps its key.

@@ -3,6 +3,7 @@
 
 use super::{Client, ClientState, OpenFile, own_cred};
 use dfs_proto::InodeNo;
+use dfs_proto::attr::FLAG_NOATIME;
 use dfs_proto::v1::{self, Attr, Kind, Timestamp, TouchItem, mutation};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -62,8 +63,12 @@ impl Atimes {
     }
 }
 
-/// Whether a read at `now` moves the access time: it is not later than the last change, or a day old.
+/// Whether a read at `now` moves the access time: it is not later than the last change, or a day old. It never does
+/// after `chattr +A`.
 fn moves(attr: &Attr, now: Timestamp) -> bool {
+    if attr.flags & FLAG_NOATIME != 0 {
+        return false;
+    }
     let Some(atime) = attr.atime else { return true };
     let before = |time: Option<Timestamp>| time.is_some_and(|time| atime.key() <= time.key());
     before(attr.mtime) || before(attr.ctime) || is_old(atime, now)
@@ -84,8 +89,31 @@ impl Client {
         if inner.config.noatime || !file.flags.read || file.noatime.load(Ordering::Relaxed) {
             return false;
         }
-        let atime = inner.cache.attr(file.ino).and_then(|(attr, _)| inner.overlaid(attr).atime);
+        let attr = inner.cache.attr(file.ino).filter(|(attr, _)| attr.flags & FLAG_NOATIME == 0);
+        let atime = attr.and_then(|(attr, _)| inner.overlaid(attr).atime);
         atime.is_some_and(|atime| is_old(atime, inner.master.now()))
+    }
+
+    /// Whether the next read through a file may update its access time. Only then does a caller have to check for its
+    /// own reasons to call [`OpenFile::leave_atime`].
+    #[must_use]
+    pub fn read_may_update_atime(&self, file: &OpenFile) -> bool {
+        let inner = &self.inner;
+        let is_due = |(attr, _)| moves(&inner.overlaid(attr), inner.master.now());
+        !inner.config.noatime
+            && !file.noatime.load(Ordering::Relaxed)
+            && inner.cache.attr(file.ino).is_none_or(is_due)
+    }
+
+    /// Records that a directory is read, if that updates its access time and `counts` agrees. This is for a caller
+    /// that sets `nodiratime` in order to decide for each listing.
+    pub fn record_listing(&self, dir: InodeNo, counts: impl FnOnce() -> bool) {
+        let inner = &self.inner;
+        let Some(attr) = inner.cache.last_attr(dir).filter(|_| !inner.config.noatime) else { return };
+        let (attr, now) = (inner.overlaid(attr), inner.master.now());
+        if moves(&attr, now) && counts() {
+            inner.atimes.add(&attr, now);
+        }
     }
 }
 
@@ -137,5 +165,6 @@ mod tests {
         assert!(!moves(&attr(at(5), at(1), at(4)), now));
         assert!(moves(&attr(at(5), at(1), at(4)), Timestamp { seconds: 5 + DAY, nanos: 0 }));
         assert!(moves(&attr(None, at(1), at(4)), now));
+        assert!(!moves(&Attr { flags: FLAG_NOATIME, ..attr(at(5), at(5), at(1)) }, now));
     }
 }

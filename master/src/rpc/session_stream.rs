@@ -240,6 +240,7 @@ impl Connection {
         let session = self.link.session;
         let masters =
             if self.keep_alive == 0 { Vec::new() } else { self.link.namespace.leader.master.node.voters() };
+        let level = (self.keep_alive != 0).then(|| self.link.namespace.leader.master.level().ok()).flatten();
         let mut tables = self.link.namespace.tables();
         if !tables.serves(session, self.link.generation) {
             // Pending recalls and callbacks belong to the stream that replaced this one.
@@ -254,6 +255,7 @@ impl Connection {
         let mut frame = MasterFrame {
             now: Some(Timestamp::from_system(self.link.namespace.leader.master.env.clock.system())),
             masters,
+            level: level.map_or(0, dfs_proto::FeatureLevel::get),
             keep_alive: std::mem::take(&mut self.keep_alive),
             asks,
             return_leases: surplus,

@@ -70,6 +70,12 @@ impl ApplyContext<'_> {
         FeatureLevel::of(self.cluster.format)
     }
 
+    /// The credentials with which a command runs. A command without any runs as `nobody`, never as root.
+    pub fn cred(&self, cred: Option<&Cred>) -> Cred {
+        let cred = cred.cloned().unwrap_or_else(Cred::nobody);
+        if self.level() >= FeatureLevel::V2 { cred } else { cred.at_level_1() }
+    }
+
     pub fn find(&self, dir: InodeNo, name: &[u8]) -> io::Result<Option<v1::DentryRow>> {
         find_dentry(&self.tx, &self.hash_key, dir, name)
     }

@@ -16,6 +16,7 @@ pub mod kv;
 pub mod lease_hints;
 mod ops;
 mod permissions;
+mod preallocation;
 mod query;
 pub mod read;
 mod repair;
@@ -154,8 +155,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
             Ok(Applied::System(v1::SystemAnswer { body: Some(body) }))
         }
         Some(command::Body::Mutation(op)) => {
-            // A command without credentials runs as `nobody`, never as root.
-            let cred = command.cred.clone().unwrap_or_else(v1::Cred::nobody);
+            let cred = state.cred(command.cred.as_ref());
             let by = Caller {
                 cred: &cred,
                 session: SessionId(command.session),

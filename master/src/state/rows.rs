@@ -2,9 +2,10 @@
 
 use super::keys;
 use super::kv::Tx;
+use super::preallocation::Preallocation;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind, Timestamp};
-use dfs_proto::{ByteLen, ChunkId, FsError, InodeNo, NodeId, SessionId};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsError, InodeNo, NodeId, SessionId};
 use prost::Message;
 use std::io;
 use std::ops::ControlFlow;
@@ -175,14 +176,21 @@ pub struct Inode {
     pub target: Bytes,
     /// The sum of the slices' lengths.
     pub mapped: ByteLen,
+    pub preallocation: Preallocation,
     /// A commit that is stored but not yet applied: see `ops/data/prepared.rs`.
     pub prepared: Option<v1::Commit>,
 }
 
 impl Inode {
+    /// An inode without data.
+    pub fn new(attr: Attr, target: Bytes) -> Self {
+        Self { attr, target, mapped: ByteLen(0), preallocation: Preallocation::default(), prepared: None }
+    }
+
     pub fn from_row(key: &[u8], row: v1::InodeRow) -> io::Result<Self> {
         let attr = row.attr.ok_or_else(|| corrupt(key, "an inode without attributes"))?;
-        Ok(Self { attr, target: row.target, mapped: ByteLen(row.mapped_bytes), prepared: row.prepared })
+        let (mapped, preallocation) = (ByteLen(row.mapped_bytes), Preallocation::from_row(row.preallocation));
+        Ok(Self { attr, target: row.target, mapped, preallocation, prepared: row.prepared })
     }
 
     pub fn to_row(&self) -> v1::InodeRow {
@@ -191,6 +199,7 @@ impl Inode {
             target: self.target.clone(),
             mapped_bytes: self.mapped.get(),
             prepared: self.prepared.clone(),
+            preallocation: self.preallocation.to_row(),
         }
     }
 
@@ -227,6 +236,27 @@ impl Inode {
     /// Sets the mapped byte count and updates `blocks`.
     pub fn set_mapped(&mut self, mapped: ByteLen) {
         self.mapped = mapped;
-        self.attr.blocks = mapped.get().div_ceil(512);
+        self.attr.blocks = self.blocks();
+    }
+
+    /// Records that a slice now maps a range that was a hole.
+    pub fn fill(&mut self, at: ByteOffset, len: ByteLen) {
+        self.preallocation.mapped(&(at.get()..(at + len).get()));
+        self.set_mapped(ByteLen(self.mapped.get() + len.get()));
+    }
+
+    /// Changes the preallocated ranges and updates `blocks`.
+    pub fn change_preallocation(&mut self, change: impl FnOnce(&mut Preallocation)) {
+        let before = self.preallocation.unwritten();
+        change(&mut self.preallocation);
+        // Without preallocation the row must stay as level 1 writes it, even if `blocks` is corrupt.
+        if self.preallocation.unwritten() != before {
+            self.attr.blocks = self.blocks();
+        }
+    }
+
+    /// The correct value of `attr.blocks`.
+    pub fn blocks(&self) -> u64 {
+        self.mapped.get().saturating_add(self.preallocation.unwritten()).div_ceil(512)
     }
 }

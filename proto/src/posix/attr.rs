@@ -3,6 +3,7 @@
 //! The state machine applies these rules. A client that holds the leases applies them too, when it acknowledges an
 //! asynchronous metadata operation before the masters have seen it. Sharing the rules keeps both results identical.
 
+use super::capabilities::Capability;
 use super::credentials::{GROUP_EXEC, PRIVILEGED, SET_GID};
 use crate::limits::XATTR_NAME_MAX;
 use crate::v1::{Attr, Create, Cred, Kind, Timestamp, TouchItem};
@@ -17,6 +18,8 @@ pub const POLICY_PREFIX: &[u8] = b"user.dfs.";
 pub const FLAG_IMMUTABLE: u32 = 0x10;
 /// `FS_APPEND_FL`: a file grows only at its end, a directory loses no entry.
 pub const FLAG_APPEND: u32 = 0x20;
+/// `FS_NOATIME_FL`: reads do not update the access time.
+pub const FLAG_NOATIME: u32 = 0x80;
 /// Only owners remove what is in a directory with this bit.
 pub const STICKY: u32 = 0o1000;
 
@@ -131,7 +134,7 @@ impl Attr {
             _ => {
                 let mode = what.mode & 0o7777;
                 let both = SET_GID | GROUP_EXEC;
-                let foreign = !cred.is_root() && !cred.in_group(self.gid);
+                let foreign = !cred.in_group_or_capable(self);
                 if mode & both == both && inherits && foreign { mode & !SET_GID } else { mode }
             }
         }
@@ -174,7 +177,7 @@ impl Attr {
     /// What the caller may do without a doubt: read 4, write 2, execute or search 1.
     fn sure_bits(&self, cred: &Cred) -> u32 {
         let bits = match cred {
-            cred if cred.is_root() => 7,
+            cred if cred.is_capable(Capability::DacOverride, self) => 7,
             cred if cred.uid == self.uid => self.mode >> 6,
             // A named user or group may have less than the bits say.
             _ if self.has_acl => 0,

@@ -1,6 +1,7 @@
 //! Caller credentials, root squashing, and the mode bits whose handling depends on the caller.
 
-use crate::v1::Cred;
+use super::capabilities::Capability;
+use crate::v1::{Attr, Cred};
 
 pub const SET_UID: u32 = 0o4000;
 pub const SET_GID: u32 = 0o2000;
@@ -18,9 +19,10 @@ impl Cred {
         Self { uid: Self::NOBODY, gid: Self::NOBODY, groups: Vec::new() }
     }
 
-    /// These credentials after root squashing (`root_squash`): no user or group id is 0.
+    /// These credentials after root squashing (`root_squash`): no user or group id is 0, and there are no capabilities.
     #[must_use]
     pub fn squashed(mut self) -> Self {
+        self = self.without_capabilities();
         for id in [&mut self.uid, &mut self.gid].into_iter().chain(&mut self.groups) {
             *id = if *id == 0 { Self::NOBODY } else { *id };
         }
@@ -35,16 +37,37 @@ impl Cred {
 
     #[must_use]
     pub fn in_group(&self, gid: u32) -> bool {
-        self.gid == gid || self.groups.contains(&gid)
+        self.gid == gid || self.supplementary_groups().contains(&gid)
+    }
+
+    /// Whether the caller may keep or set the set-group-id bit of an inode (`in_group_or_capable` of the kernel).
+    #[must_use]
+    pub fn in_group_or_capable(&self, attr: &Attr) -> bool {
+        self.in_group(attr.gid) || self.is_capable(Capability::Fsetid, attr)
+    }
+
+    /// Whether the caller owns an inode or has `CAP_FOWNER` over it.
+    #[must_use]
+    pub fn owns_or_capable(&self, attr: &Attr) -> bool {
+        self.uid == attr.uid || self.is_capable(Capability::Fowner, attr)
+    }
+
+    /// The mode of an inode after a write or chown by this caller. Unlike [`Cred::end_privileges`], it considers capabilities.
+    #[must_use]
+    pub fn mode_without_privileges(&self, attr: &Attr) -> u32 {
+        without_privileges(attr.mode, self.in_group_or_capable(attr))
     }
 
     /// A mode, of a file of the group `gid`, without the bits that a write or chown by this caller ends
     /// (`setattr_should_drop_suidgid` of the kernel).
     #[must_use]
     pub fn end_privileges(&self, mode: u32, gid: u32) -> u32 {
-        let member = self.is_root() || self.in_group(gid);
-        // Without execute permission for the group the bit means mandatory locking: members may keep it.
-        let set_gid = if mode & GROUP_EXEC != 0 || !member { SET_GID } else { 0 };
-        mode & !SET_UID & !set_gid
+        without_privileges(mode, self.is_root() || self.in_group(gid))
     }
+}
+
+fn without_privileges(mode: u32, member: bool) -> u32 {
+    // Without execute permission for the group the bit means mandatory locking: members may keep it.
+    let set_gid = if mode & GROUP_EXEC != 0 || !member { SET_GID } else { 0 };
+    mode & !SET_UID & !set_gid
 }

@@ -2,6 +2,7 @@
 
 pub mod acl;
 pub mod attr;
+pub mod capabilities;
 pub mod credentials;
 pub mod dir_cookie;
 pub mod time;

@@ -3,6 +3,7 @@
 
 use super::RunNo;
 use dfs_proto::cred::{PRIVILEGED, SET_GID};
+use dfs_proto::posix::capabilities::Capability;
 use dfs_proto::v1::{Attr, Cred, SetAttr, Timestamp};
 
 /// The attributes that a commit can set along with its data.
@@ -41,8 +42,11 @@ impl AttrSet {
         let plain = attr.flags == 0 && !attr.has_acl && !attr.has_capability;
         // A chown clears suid and sgid, so the order of the merged changes would matter.
         let settled = !chowns || attr.mode & PRIVILEGED == 0;
-        let allowed = cred.uid == 0
-            || (cred.uid == attr.uid && !chowns && self.mode.is_none_or(|mode| mode & SET_GID == 0));
+        // The master checks merged changes against the old owner, so no step may depend on an earlier chown.
+        let capable = cred.is_capable_of_chown(attr, self.uid, self.gid)
+            && [Capability::Fowner, Capability::Fsetid].into_iter().all(|each| cred.is_capable(each, attr));
+        let allowed =
+            capable || (cred.uid == attr.uid && !chowns && self.mode.is_none_or(|mode| mode & SET_GID == 0));
         plain && settled && allowed
     }
 

@@ -6,7 +6,7 @@ use crate::leases::LeaseTerm;
 use crate::vfs::{Client, ClientState, attr_of, check_name, entry, own_cred};
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
-use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
 use std::time::Duration;
 
 impl Client {
@@ -38,6 +38,13 @@ impl Client {
     #[must_use]
     pub fn taken_for(&self, cred: &Cred) -> Cred {
         self.inner.taken_for(cred)
+    }
+
+    /// Whether credentials may carry capabilities ([`Cred::with_capabilities`]): the cluster is at feature level 2, and
+    /// does not squash this client's root.
+    #[must_use]
+    pub fn accepts_capabilities(&self) -> bool {
+        self.inner.session.level() >= FeatureLevel::V2 && !self.inner.session.squashes_root()
     }
 
     /// What [`Client::getattr`] returns if it need not wait or settle anything first, and how long that stays valid.
@@ -238,14 +245,14 @@ impl ClientState {
 
     /// Reduces a truncate of an open file to its current size to an update of its times. `rsync --inplace` truncates
     /// every file after the last byte that it wrote. None: the size differs or is uncertain, or there are privileges to
-    /// clear.
+    /// clear or preallocated blocks to release.
     fn without_size(&self, change: &v1::SetAttr) -> Option<v1::SetAttr> {
         let ino = InodeNo(change.ino);
         // A caller that does not have the file open needs write permission, which the master checks.
         let size = change.size.filter(|_| change.by_handle && self.session.leases().may_write(ino))?;
         let (known, _) = self.cache.attr(ino)?;
         let attr = self.overlaid(known);
-        let keeps = attr.size == size && attr.mode & PRIVILEGED == 0;
+        let keeps = attr.size == size && attr.mode & PRIVILEGED == 0 && known.blocks <= size.div_ceil(512);
         let mtime_now = change.mtime.is_none();
         keeps.then_some(v1::SetAttr { size: None, by_handle: false, mtime_now, ..*change })
     }
@@ -286,6 +293,7 @@ impl ClientState {
             attr = known;
         }
         if let Some(dirty) = dirty {
+            let committed_blocks = attr.blocks;
             if dirty.end > attr.size {
                 // Roughly: a hole before the written bytes would be counted, but never more than fits in memory.
                 let grown = (dirty.end - attr.size).min(self.config.write_memory);
@@ -298,7 +306,7 @@ impl ClientState {
             }
             if dirty.whole && dirty.end == attr.size {
                 // All its holes are filled, as in a file that was first extended to its size and then written.
-                attr.blocks = attr.size.div_ceil(512);
+                attr.blocks = committed_blocks.max(attr.size.div_ceil(512));
             }
             let mut changed = |seen: Timestamp| {
                 if attr.ctime.is_none_or(|time| time.key() < seen.key()) {

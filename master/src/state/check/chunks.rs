@@ -20,6 +20,8 @@ pub struct Mapped {
     pub ends: BTreeMap<u64, u64>,
     /// The extents that slices refer to, by chunk and offset.
     pub extents: BTreeSet<(u64, u64)>,
+    /// The inodes whose preallocation disagrees with their slices.
+    pub wrong_preallocation: BTreeSet<u64>,
 }
 
 pub fn check(found: &Found, violations: &mut Violations) -> Mapped {
@@ -166,6 +168,15 @@ fn check_slices(found: &Found, violations: &mut Violations) -> Mapped {
         violations.unless(counted == there, Subject::Inode(*ino), || {
             format!("inode {ino} counts {counted} mapped bytes of {there}")
         });
+        if !inode.preallocation.is_empty() {
+            let slices = found.slices.range((*ino, 0)..=(*ino, u64::MAX));
+            let ranges = slices.map(|((_, at), slice)| *at..at.saturating_add(slice.length));
+            if !inode.preallocation.is_consistent(ranges) {
+                mapped.wrong_preallocation.insert(*ino);
+                let text = format!("the preallocated ranges of inode {ino} disagree with its slices");
+                violations.push(Subject::Inode(*ino), text);
+            }
+        }
     }
     mapped
 }

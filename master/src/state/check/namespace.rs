@@ -137,7 +137,7 @@ fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violatio
             format!("symlink {ino} has the wrong size")
         });
     }
-    violations.unless(attr.blocks == inode.mapped.get().div_ceil(512), subject(), || {
+    violations.unless(attr.blocks == inode.blocks(), subject(), || {
         format!("inode {ino} has {} blocks for {} bytes", attr.blocks, inode.mapped)
     });
 }

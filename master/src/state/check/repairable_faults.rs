@@ -109,6 +109,7 @@ fn inode(ino: u64, row: &Inode, found: &Found, counts: &Counts, mapped: &Mapped)
         has_default_acl: marks.has_default_acl,
         has_capability: marks.has_capability,
         bare: attr.bare && marks.bare,
+        drop_preallocation: mapped.wrong_preallocation.contains(&ino),
     }))
 }
 

@@ -48,7 +48,7 @@ pub(super) fn set_mode_and_owner(
 
 /// Sets the permission bits and updates the ACL to match.
 fn chmod(s: &mut ApplyContext<'_>, cred: &Cred, inode: &mut Inode, mode: u32) -> OpResult<()> {
-    let foreign = !permissions::is_root(cred) && !permissions::in_group(cred, inode.attr.gid);
+    let foreign = !cred.in_group_or_capable(&inode.attr);
     inode.attr.mode = mode & 0o7777 & if foreign { !SET_GID } else { !0 };
     if let Some(mut list) = acl::access_acl(&s.tx, inode)? {
         list.chmod(mode);
@@ -73,7 +73,7 @@ pub(super) fn set_times(s: &ApplyContext<'_>, inode: &mut Inode, op: &v1::SetAtt
 /// Clears setuid, setgid and capabilities on a write or chown. See the kernel's `setattr_should_drop_suidgid()`.
 pub fn drop_privileges(s: &mut ApplyContext<'_>, writer: &Cred, inode: &mut Inode) -> OpResult<()> {
     drop_capability(s, inode)?;
-    inode.attr.mode = writer.end_privileges(inode.attr.mode, inode.attr.gid);
+    inode.attr.mode = writer.mode_without_privileges(&inode.attr);
     Ok(())
 }
 
@@ -120,7 +120,7 @@ pub(super) fn check_owner(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpRes
     let owner = cred.uid == attr.uid;
     let may_uid = op.uid.is_none_or(|uid| owner && uid == attr.uid);
     let may_gid = op.gid.is_none_or(|gid| owner && (gid == attr.gid || permissions::in_group(cred, gid)));
-    if !permissions::is_root(cred) && (!may_uid || !may_gid) {
+    if !(may_uid && may_gid || cred.is_capable_of_chown(attr, op.uid, op.gid)) {
         return refused(ErrorCode::ErrorNotPermitted, "chown is not allowed");
     }
     if op.uid == Some(u32::MAX) || op.gid == Some(u32::MAX) {
@@ -130,7 +130,7 @@ pub(super) fn check_owner(cred: &Cred, inode: &Inode, op: &v1::SetAttr) -> OpRes
     let drops = op.kill_priv
         && op.size.is_none()
         && !inode.is_dir()
-        && cred.end_privileges(attr.mode, attr.gid) != attr.mode;
+        && cred.mode_without_privileges(attr) != attr.mode;
     if (op.mode.is_some() || drops) && !permissions::owns(cred, attr) {
         return refused(ErrorCode::ErrorNotPermitted, "the mode is the owner's to change");
     }

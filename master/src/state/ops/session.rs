@@ -12,7 +12,7 @@ use dfs_proto::limits::{
 };
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, Attr, ErrorCode, InoRange, Kind, LeaseKind, Timestamp, answer};
-use dfs_proto::{ByteLen, FeatureLevel, FsError, InodeNo, SessionId};
+use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId};
 
 /// The cluster row of a new cluster, from the settings in its first command.
 pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow, FsError> {
@@ -62,7 +62,7 @@ pub fn init(s: &mut ApplyContext<'_>, op: &v1::Init) {
         bare: true,
         ..Default::default()
     };
-    s.tx.put_inode(&Inode { attr, target: Bytes::new(), mapped: ByteLen(0), prepared: None });
+    s.tx.put_inode(&Inode::new(attr, Bytes::new()));
 }
 
 pub fn open(s: &mut ApplyContext<'_>, op: &v1::OpenSession) -> Body {

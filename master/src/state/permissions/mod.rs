@@ -1,11 +1,13 @@
 //! Permission checks: mode bits, ACLs, the sticky bit, and the immutable and append-only flags, in the order of Linux
-//! (fs/namei.c: inode_permission, may_create, may_delete). Uid 0 has every capability.
+//! (fs/namei.c: inode_permission, may_create, may_delete). Uid 0 has every capability. Other callers have those in their
+//! credentials, over the inodes that their user namespace maps.
 
 pub(crate) mod acl;
 
 use super::kv::Tx;
 use super::rows::{Inode, OpError, OpResult, refused};
 use acl::Verdict;
+use dfs_proto::posix::capabilities::Capability;
 use dfs_proto::v1::{Attr, Cred, ErrorCode};
 use std::io;
 
@@ -29,15 +31,19 @@ pub fn in_group(cred: &Cred, gid: u32) -> bool {
 
 /// Whether the caller owns the inode or has `CAP_FOWNER`.
 pub fn owns(cred: &Cred, attr: &Attr) -> bool {
-    is_root(cred) || cred.uid == attr.uid
+    cred.owns_or_capable(attr)
 }
 
 /// Whether mode and ACL let the caller do all of `mask`.
 pub fn permits(tx: &Tx<'_>, cred: &Cred, inode: &Inode, mask: u32) -> io::Result<bool> {
     let attr = &inode.attr;
-    if is_root(cred) {
-        // CAP_DAC_OVERRIDE: everything except executing a file without any execute bit.
+    if cred.is_capable(Capability::DacOverride, attr) {
+        // Everything except executing a file without any execute bit.
         return Ok(inode.is_dir() || mask & EXEC == 0 || attr.mode & ANY_EXEC != 0);
+    }
+    let only_reads = if inode.is_dir() { mask & WRITE == 0 } else { mask == READ };
+    if only_reads && cred.is_capable(Capability::DacReadSearch, attr) {
+        return Ok(true);
     }
     let granted = if cred.uid == attr.uid {
         attr.mode >> 6
@@ -89,10 +95,7 @@ pub fn may_add(tx: &Tx<'_>, cred: &Cred, dir: &Inode) -> OpResult<()> {
 /// Whether the victim's entry may be taken out of the directory.
 pub fn may_remove(tx: &Tx<'_>, cred: &Cred, dir: &Inode, victim: &Inode) -> OpResult<()> {
     require(tx, cred, dir, WRITE | EXEC)?;
-    let sticky = dir.attr.mode & STICKY != 0
-        && !is_root(cred)
-        && cred.uid != victim.attr.uid
-        && cred.uid != dir.attr.uid;
+    let sticky = dir.attr.mode & STICKY != 0 && !owns(cred, &victim.attr) && cred.uid != dir.attr.uid;
     if sticky || dir.has_flag(FLAG_APPEND) || victim.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }

@@ -6,6 +6,7 @@ use crate::state::keys;
 use crate::state::kv::Tx;
 use crate::state::ops::data::replication_factor;
 use crate::state::ops::namespace::orphan::{self, Orphan};
+use crate::state::preallocation::Preallocation;
 use crate::state::restored::Base;
 use crate::state::rows::{Inode, OpResult};
 use bytes::Bytes;
@@ -91,7 +92,7 @@ fn fresh(s: &ApplyContext<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Ino
         parent: if is_dir { parent.get() } else { 0 },
         ..Attr::default()
     };
-    Inode { attr, target: Bytes::new(), mapped: ByteLen(0), prepared: None }
+    Inode::new(attr, Bytes::new())
 }
 
 /// Recreates an inode of which only slices or entries remain.
@@ -131,6 +132,9 @@ pub fn inode(s: &mut ApplyContext<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
     inode.attr.has_default_acl = op.has_default_acl;
     inode.attr.has_capability = op.has_capability;
     inode.attr.bare = op.bare;
+    if op.drop_preallocation {
+        inode.preallocation = Preallocation::default();
+    }
     inode.set_mapped(ByteLen(op.mapped));
     match (op.nlink, kept) {
         (0, None) => orphan::put(s, ino, Orphan::Unlinked),

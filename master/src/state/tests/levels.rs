@@ -2,6 +2,8 @@
 
 use super::*;
 use dfs_proto::FeatureLevel;
+use dfs_proto::attr::FLAG_NOATIME;
+use dfs_proto::posix::capabilities::{Capabilities, Capability};
 
 fn command(op: system::Op) -> v1::Command {
     v1::Command { body: Some(command::Body::System(v1::System { op: Some(op) })), ..v1::Command::default() }
@@ -76,4 +78,26 @@ fn a_state_of_a_later_level_is_not_touched() {
     w.kv.apply(&tx.into_writes()).unwrap();
     let batch = v1::Batch { version: BATCH_VERSION, commands: vec![command(requirement(0))] };
     assert!(apply(&w.kv, &batch).unwrap_err().to_string().contains("keyspace format 3"));
+}
+
+#[test]
+fn capabilities_preallocation_and_inherited_flags_begin_at_level_2() {
+    for (at, effects) in [(FeatureLevel::V1, (false, 0, 0)), (FeatureLevel::V2, (true, 8, FLAG_NOATIME))] {
+        let mut w = started_at(at);
+        assert_eq!(run_at(&w, at, system::Op::OpenSession(v1::OpenSession::default())), None);
+        w.session = cluster_row(&w.kv).unwrap().unwrap().next_session - 1;
+        let run = |cred: &Cred, op| {
+            body(w.run_as_of(feature_level::batch_version(at), w.command(cred, op))).map(attr_of)
+        };
+        let flags = v1::SetAttr { ino: ROOT, flags: Some(FLAG_NOATIME), ..Default::default() };
+        run(&root(), mutation::Op::SetAttr(flags)).unwrap();
+        let ino = run(&root(), mutation::Op::Create(new(ROOT, "f", Kind::File, 0o644))).unwrap().ino;
+        let allocate = v1::Fallocate { ino, length: 4096, ..Default::default() };
+        let file = run(&root(), mutation::Op::Fallocate(allocate)).unwrap();
+        let capable = user(5).with_capabilities(&Capabilities::for_all_ids(Capability::ALL));
+        let chown =
+            run(&capable, mutation::Op::SetAttr(v1::SetAttr { ino, uid: Some(5), ..Default::default() }));
+        assert_eq!((chown.is_ok(), file.blocks, file.flags), effects);
+        w.check();
+    }
 }

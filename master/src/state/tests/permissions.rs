@@ -2,6 +2,7 @@
 
 use super::*;
 use Kind::{Dir, Fifo, File, Symlink};
+use dfs_proto::posix::capabilities::{Capabilities, Capability};
 
 fn member(uid: u32, groups: &[u32]) -> Cred {
     Cred { uid, gid: uid, groups: groups.to_vec() }
@@ -405,4 +406,66 @@ fn xattr_namespaces_limits_and_flags() {
     remove("user.big").unwrap();
     assert_eq!(code(remove("user.big")), ErrorCode::ErrorNoData);
     w.check();
+}
+
+/// User 100 with these capabilities in a namespace that maps the ids 100 to 199.
+fn in_namespace(set: u32) -> Cred {
+    user(100).with_capabilities(&Capabilities { set, uids: vec![100..=199], gids: vec![100..=199] })
+}
+
+#[test]
+fn each_capability_grants_its_right_and_only_over_mapped_inodes() {
+    type Call = fn(&World, &Cred, u64, u64) -> bool;
+    fn may(w: &World, cred: &Cred, ino: u64, mask: u32) -> bool {
+        w.ask(cred, v1::query::Op::Access(v1::Access { ino, mask })).is_ok()
+    }
+    let (read, all) = (Capability::DacReadSearch.bit() | Capability::DacOverride.bit(), Capability::ALL);
+    let calls: [(u32, Call); 7] = [
+        (Capability::Chown.bit(), |w, by, _, ino| {
+            w.set_attr(by, v1::SetAttr { uid: Some(199), ..set(ino) }).is_ok()
+        }),
+        (Capability::Fowner.bit(), |w, by, _, ino| w.chmod(by, ino, 0o600).is_ok()),
+        (Capability::Fowner.bit(), |w, by, _, ino| {
+            w.set_attr(by, v1::SetAttr { mtime: Some(Timestamp::default()), ..set(ino) }).is_ok()
+        }),
+        (Capability::Fowner.bit(), |w, by, dir, _| w.unlink(by, dir, "f", false).is_ok()),
+        (Capability::DacOverride.bit(), |w, by, _, ino| may(w, by, ino, 2)),
+        (read, |w, by, _, ino| may(w, by, ino, 4)),
+        (Capability::Setfcap.bit(), |w, by, _, ino| {
+            w.set_xattr(by, ino, "security.capability", b"x").is_ok()
+        }),
+    ];
+    for (index, (needed, call)) in calls.into_iter().enumerate() {
+        let attempt = |capabilities, uid, gid| {
+            let (w, dir, file) = world();
+            w.chmod(&root(), dir, 0o1777).unwrap();
+            w.set_attr(&root(), v1::SetAttr { uid: Some(uid), gid: Some(gid), ..set(file.ino) }).unwrap();
+            call(&w, &in_namespace(capabilities), dir, file.ino)
+        };
+        let results = [(needed, 150, 150), (all & !needed, 150, 150), (all, 200, 150), (all, 150, 0)];
+        assert_eq!(
+            results.map(|(set, uid, gid)| attempt(set, uid, gid)),
+            [true, false, false, false],
+            "{index}"
+        );
+    }
+}
+
+#[test]
+fn capabilities_grant_nothing_that_needs_the_initial_namespace() {
+    let (w, dir, _) = world();
+    let by = in_namespace(u32::MAX);
+    let file = w.make(&by, dir, "own", File, 0o644).unwrap();
+    assert_eq!((file.uid, file.gid), (100, 100));
+    let refused = [
+        w.set_attr(&by, v1::SetAttr { uid: Some(0), ..set(file.ino) }),
+        w.set_attr(&by, v1::SetAttr { gid: Some(200), ..set(file.ino) }),
+        w.set_attr(&by, v1::SetAttr { flags: Some(0x10), ..set(file.ino) }),
+        w.set_xattr(&by, file.ino, "trusted.a", b""),
+        w.set_xattr(&by, file.ino, "security.a", b""),
+        w.make(&by, dir, "disk", Kind::Block, 0o600),
+    ];
+    assert_eq!(refused.map(code), [ErrorCode::ErrorNotPermitted; 6]);
+    w.chmod(&by, file.ino, 0o6755).unwrap();
+    assert_eq!(w.set_attr(&by, v1::SetAttr { size: Some(1), ..set(file.ino) }).unwrap().mode, 0o755);
 }

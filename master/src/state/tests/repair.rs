@@ -549,3 +549,17 @@ fn a_file_without_a_name_that_never_had_one_stays_what_it_is() {
     s.w.heals("has 9 blocks", &["nlink 0"]);
     assert_eq!(s.w.kv.get(&keys::orphan(ino)).unwrap(), Some(vec![1]), "{:?}", Orphan::Anonymous);
 }
+
+#[test]
+fn preallocation_that_disagrees_with_the_slices_is_dropped() {
+    let s = sample();
+    let before = s.w.attr(s.file).unwrap().blocks;
+    let op = v1::Fallocate { ino: s.file, length: 1 << 20, keep_size: true, ..Default::default() };
+    assert_eq!(attr_of(s.w.mutate(&root(), mutation::Op::Fallocate(op)).unwrap()).blocks, 2048);
+    s.w.check();
+    s.w.change::<InodeRow>(keys::inode(InodeNo(s.file)), |row| {
+        row.preallocation.as_mut().unwrap().unwritten -= 1
+    });
+    s.w.heals("preallocated ranges", &["mapped bytes"]);
+    assert_eq!(s.w.attr(s.file).unwrap().blocks, before);
+}

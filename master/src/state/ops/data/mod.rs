@@ -13,7 +13,7 @@ use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, CommitSlice, ErrorCode, Kind, SliceRow, Timestamp};
-use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, FeatureLevel, InodeNo};
 use slices::Placed;
 use std::collections::BTreeSet;
 
@@ -124,7 +124,7 @@ fn commit_now(s: &mut ApplyContext<'_>, by: &Caller<'_>, inode: &mut Inode, op: 
     check(s, by, inode, &op.slices)?;
     make(s, inode, &op.slices)?;
     if op.kill_priv {
-        let writer = op.writer.clone().unwrap_or_else(v1::Cred::nobody);
+        let writer = s.cred(op.writer.as_ref());
         attr_rules::drop_privileges(s, &writer, inode)?;
     }
     if !op.slices.is_empty() || op.set.is_none() {
@@ -203,6 +203,9 @@ pub fn resize(s: &mut ApplyContext<'_>, inode: &mut Inode, size: u64) -> OpResul
     // have slices there, which entries of older versions removed too.
     let end = if s.takes_steps { inode.attr.size } else { u64::MAX };
     slices::cut(s, inode, ByteOffset(size), ByteOffset(end))?;
+    if size <= inode.attr.size {
+        inode.change_preallocation(|ranges| ranges.remove(&(size..u64::MAX)));
+    }
     inode.attr.size = size;
     Ok(())
 }
@@ -228,6 +231,15 @@ pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) 
     if changes_bytes {
         slices::cut(s, &mut inode, ByteOffset(op.offset), ByteOffset(end))?;
     }
+    if op.punch_hole {
+        inode.change_preallocation(|ranges| ranges.remove(&(op.offset..end)));
+    } else if s.level() >= FeatureLevel::V2 {
+        if op.zero_range {
+            inode.change_preallocation(|ranges| ranges.add(op.offset..end, 0));
+        } else {
+            preallocate(s, &mut inode, op.offset, end)?;
+        }
+    }
     if !op.keep_size {
         inode.attr.size = inode.attr.size.max(end);
     }
@@ -235,6 +247,27 @@ pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) 
     inode.modified(s.now);
     s.tx.put_inode(&inode);
     Ok(entry(&inode, false))
+}
+
+/// Records `[from, to)` as preallocated. If it is only part of the file and has more slices than one command may read,
+/// the holes after those slices are left out.
+fn preallocate(s: &ApplyContext<'_>, inode: &mut Inode, from: u64, to: u64) -> OpResult<()> {
+    let size = inode.attr.size;
+    if from == 0 && to >= size {
+        let written = inode.mapped.get().saturating_sub(inode.preallocation.written());
+        inode.change_preallocation(|ranges| ranges.add(0..to, written));
+        return Ok(());
+    }
+    let (limit, inside) = (LAYOUT_SLICES_MAX as usize, to.min(size));
+    let found = slices::overlapping(&s.tx, inode.ino(), ByteOffset(from), ByteOffset(inside), limit)?;
+    let range_of = |(at, slice): &Placed| at.get().max(from)..(at.get() + slice.length).min(to);
+    let written = found.iter().map(|slice| inode.preallocation.outside(&range_of(slice))).sum();
+    let scanned = found.last().filter(|_| found.len() == limit).map_or(to, |last| range_of(last).end);
+    inode.change_preallocation(|ranges| {
+        ranges.add(from..scanned, written);
+        ranges.add(scanned.max(size)..to, 0);
+    });
+    Ok(())
 }
 
 /// copy_file_range(2) by reference: the target's slices point to the source's extents. May copy less than asked for.

@@ -78,6 +78,7 @@ pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: By
     for slice in overlapping(&s.tx, ino, from, to, usize::MAX)? {
         let (at, slice_end) = (slice.0, end(&slice));
         gone += slice.1.length.min(slice_end.min(to).get() - at.max(from).get());
+        inode.preallocation.unmapped(&(at.max(from).get()..slice_end.min(to).get()));
         if slice_end > to {
             let tail = part(&slice, to, slice_end);
             add_user(s, &tail, ino, to)?;
@@ -110,7 +111,7 @@ pub fn part(slice: &Placed, from: ByteOffset, to: ByteOffset) -> SliceRow {
 pub fn insert(s: &mut ApplyContext<'_>, inode: &mut Inode, at: ByteOffset, row: &SliceRow) -> OpResult<()> {
     add_user(s, row, inode.ino(), at)?;
     s.tx.put_row(keys::slice(inode.ino(), at), row);
-    inode.set_mapped(ByteLen(inode.mapped.get() + row.length));
+    inode.fill(at, ByteLen(row.length));
     Ok(())
 }
 
@@ -187,7 +188,7 @@ pub fn extend(
     s.tx.put_row(key, &before.1);
     chunk.live += len.get();
     s.cluster.live_bytes += len.get();
-    inode.set_mapped(ByteLen(inode.mapped.get() + len.get()));
+    inode.fill(file_at, len);
     Ok(true)
 }
 

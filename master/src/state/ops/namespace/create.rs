@@ -7,11 +7,11 @@ use crate::state::permissions::acl::{self, Acl};
 use crate::state::permissions::{self, EXEC};
 use crate::state::rows::{Inode, OpResult, refused};
 use bytes::Bytes;
-use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
+use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use dfs_proto::limits::{LINK_MAX, PATH_MAX};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode, Kind};
-use dfs_proto::{ByteLen, InodeNo};
+use dfs_proto::{FeatureLevel, InodeNo};
 
 pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpResult<Body> {
     let mut parent = directory(&s.tx, InodeNo(op.parent))?;
@@ -109,6 +109,10 @@ fn new_inode(
 ) -> OpResult<(Inode, Acls)> {
     let ino = session::number_for(s, by)?;
     let mut attr = parent.attr.newborn(by.cred, op, ino.get(), s.now);
+    // Clients do not predict this: they create synchronously in a directory with flags.
+    if s.level() >= FeatureLevel::V2 && matches!(op.kind(), Kind::File | Kind::Dir) {
+        attr.flags = parent.attr.flags & FLAG_NOATIME;
+    }
     let mut acls = Vec::new();
     let inherited = if op.kind() == Kind::Symlink { None } else { acl::default_acl(&s.tx, parent)? };
     if let Some(default) = inherited {
@@ -124,7 +128,7 @@ fn new_inode(
         }
     }
     let target = if op.kind() == Kind::Symlink { op.target.clone() } else { Bytes::new() };
-    Ok((Inode { attr, target, mapped: ByteLen(0), prepared: None }, acls))
+    Ok((Inode::new(attr, target), acls))
 }
 
 pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResult<Body> {

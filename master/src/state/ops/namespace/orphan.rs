@@ -3,6 +3,7 @@
 use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::ops::data::{prepared, replication_factor, slices};
+use crate::state::preallocation::Preallocation;
 use crate::state::rows::{OpResult, corrupt, refused};
 use dfs_proto::limits::REAP_ROWS_MAX;
 use dfs_proto::v1::system_answer::Body;
@@ -73,6 +74,7 @@ pub fn reap(s: &mut ApplyContext<'_>, op: &v1::Reap) -> OpResult<Body> {
 /// Returns the number of rows freed, at least one.
 fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<usize> {
     let mut inode = s.tx.inode(ino)?;
+    inode.change_preallocation(|ranges| *ranges = Preallocation::default());
     let mapped = if inode.mapped == ByteLen(0) {
         // Usually a directory. It has no slices, so skip the disk read.
         Vec::new()

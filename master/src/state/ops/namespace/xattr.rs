@@ -11,6 +11,7 @@ use crate::state::rows::{Inode, OpResult, corrupt, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{XATTR_LIST_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX};
+use dfs_proto::posix::capabilities::Capability;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
 use std::io;
@@ -60,7 +61,7 @@ pub fn may_read(tx: &Tx<'_>, cred: &Cred, inode: &Inode, name: &[u8]) -> OpResul
     }
 }
 
-fn may_write(tx: &Tx<'_>, cred: &Cred, inode: &Inode, space: Space) -> OpResult<()> {
+fn may_write(tx: &Tx<'_>, cred: &Cred, inode: &Inode, space: Space, name: &[u8]) -> OpResult<()> {
     if inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND) {
         return refused(ErrorCode::ErrorNotPermitted, "the immutable or append-only flag is set");
     }
@@ -73,6 +74,7 @@ fn may_write(tx: &Tx<'_>, cred: &Cred, inode: &Inode, space: Space) -> OpResult<
             }
             return permissions::require(tx, cred, inode, WRITE);
         }
+        Space::Security if name == CAPABILITY => !cred.is_capable(Capability::Setfcap, &inode.attr),
         Space::Trusted | Space::Security => !permissions::is_root(cred),
         Space::AccessAcl | Space::DefaultAcl if inode.kind() == Kind::Symlink => {
             return refused(ErrorCode::ErrorNotSupported, "symlinks have no ACL");
@@ -89,7 +91,7 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::SetXattr) -> OpRe
     }
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
     by.expects_unchanged(&inode)?;
-    may_write(&s.tx, by.cred, &inode, space)?;
+    may_write(&s.tx, by.cred, &inode, space, &op.name)?;
     if let Some(policy) = Policy::named(&op.name)? {
         return policy.set(s, by, op);
     }
@@ -132,7 +134,7 @@ fn set_access_acl(
 ) -> OpResult<()> {
     if let Some(list) = &list {
         inode.attr.mode = inode.attr.mode & !0o777 | list.mode();
-        if !permissions::is_root(by.cred) && !permissions::in_group(by.cred, inode.attr.gid) {
+        if !by.cred.in_group_or_capable(&inode.attr) {
             inode.attr.mode &= !SET_GID;
         }
     }
@@ -164,10 +166,13 @@ pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -
     let mut inode = s.tx.inode(InodeNo(op.ino))?;
     by.expects_unchanged(&inode)?;
     if op.name.as_ref() == CAPABILITY && !inode.has_flag(FLAG_IMMUTABLE | FLAG_APPEND) {
-        // Write permission suffices, since a write would clear the capability too.
-        permissions::require(&s.tx, by.cred, &inode, WRITE)?;
+        // The right to write or to chown suffices, since either would clear the capability too.
+        let capable = |capability| by.cred.is_capable(capability, &inode.attr);
+        if !capable(Capability::Setfcap) && !capable(Capability::Chown) {
+            permissions::require(&s.tx, by.cred, &inode, WRITE)?;
+        }
     } else {
-        may_write(&s.tx, by.cred, &inode, space)?;
+        may_write(&s.tx, by.cred, &inode, space, &op.name)?;
     }
     if let Some(policy) = Policy::named(&op.name)? {
         return policy.remove(s, by, inode.ino());

@@ -141,3 +141,23 @@ fn a_small_file_costs_few_rows() {
     let rows = writes.values().filter(|value| value.is_some()).count();
     assert_eq!(rows, 6, "inode, dentry, parent, answer, session, cluster");
 }
+
+#[test]
+fn preallocation_counts_holes_once_and_reads_a_bounded_number_of_slices() {
+    let w = World::new();
+    let (ino, mut writer) = (w.file("f"), w.writer());
+    let allocate = |offset, length| {
+        let op = v1::Fallocate { ino, offset, length, keep_size: true, ..Default::default() };
+        attr_of(w.mutate(&root(), mutation::Op::Fallocate(op)).unwrap()).blocks
+    };
+    let limit = u64::from(dfs_proto::limits::LAYOUT_SLICES_MAX);
+    let slices: Vec<_> = (0..limit + 10).map(|block| writer.slice(block * 512 + 511, 1)).collect();
+    for slices in slices.chunks(dfs_proto::limits::COMMIT_SLICES_MAX) {
+        w.commit(ino, slices.to_vec()).unwrap();
+    }
+    // Nine slices are not read, and neither are the holes before them counted. Their bytes make one more block.
+    assert_eq!(allocate(512, (limit + 19) * 512), limit + 10 + 1);
+    w.check();
+    assert_eq!(allocate(0, (limit + 20) * 512), limit + 20);
+    w.check();
+}

@@ -14,7 +14,7 @@ enum Step {
     Truncate(usize, u64),
     Punch(usize, u64, u64),
     Zero(usize, u64, u64, bool),
-    Allocate(usize, u64, u64),
+    Allocate(usize, u64, u64, bool),
     Copy(usize, u64, usize, u64, u64),
     NewChunk,
     Seal,
@@ -46,7 +46,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (file(), at()).prop_map(|(f, a)| Step::Truncate(f, a)),
         2 => (file(), at(), len()).prop_map(|(f, a, l)| Step::Punch(f, a, l)),
         1 => (file(), at(), len(), any::<bool>()).prop_map(|(f, a, l, k)| Step::Zero(f, a, l, k)),
-        1 => (file(), at(), len()).prop_map(|(f, a, l)| Step::Allocate(f, a, l)),
+        3 => (file(), at(), len(), any::<bool>()).prop_map(|(f, a, l, k)| Step::Allocate(f, a, l, k)),
         4 => (file(), at(), file(), at(), len()).prop_map(|(f, a, t, b, l)| Step::Copy(f, a, t, b, l)),
         1 => Just(Step::NewChunk),
         2 => Just(Step::Seal),
@@ -79,6 +79,10 @@ struct Files {
     writer: Writer,
     inos: Vec<u64>,
     models: Vec<Vec<u64>>,
+    /// The offsets of each file that fallocate has covered.
+    preallocated: [BTreeSet<u64>; 3],
+    /// Whether a hole was copied.
+    copied: bool,
     last: Option<v1::CommitSlice>,
     /// Each file's prepared commit, and whether its data arrived.
     prepared: [Option<(v1::CommitSlice, bool)>; 3],
@@ -111,6 +115,8 @@ impl Files {
             w,
             inos,
             models: vec![vec![]; 3],
+            preallocated: Default::default(),
+            copied: false,
             last: None,
             prepared: [None; 3],
             names: 0,
@@ -248,6 +254,12 @@ impl Files {
             let (from, to) = (usize::try_from(offset).unwrap().min(model.len()), end.min(model.len()));
             model[from..to].fill(0);
         }
+        let range = offset..offset + length;
+        if punch_hole {
+            self.preallocated[file].retain(|at| !range.contains(at));
+        } else {
+            self.preallocated[file].extend(range);
+        }
     }
 
     fn copy(&mut self, from: usize, from_offset: u64, to: usize, to_offset: u64, length: u64) {
@@ -274,6 +286,7 @@ impl Files {
                     .take(usize::try_from(expected).unwrap())
                     .copied()
                     .collect();
+                self.copied |= values.contains(&0);
                 write_model(&mut self.models[to], to_offset, values);
             }
             Ok(other) => panic!("{other:?}"),
@@ -420,11 +433,14 @@ impl Files {
             Step::Truncate(file, size) => {
                 let op = v1::SetAttr { ino: self.inos[file], size: Some(size), ..Default::default() };
                 self.w.set_attr(&root(), op).unwrap();
+                if size <= self.models[file].len() as u64 {
+                    self.preallocated[file].retain(|at| *at < size);
+                }
                 self.models[file].resize(usize::try_from(size).unwrap(), 0);
             }
             Step::Punch(file, at, len) => self.fallocate(file, at, len, true, true, false),
             Step::Zero(file, at, len, keep) => self.fallocate(file, at, len, keep, false, true),
-            Step::Allocate(file, at, len) => self.fallocate(file, at, len, false, false, false),
+            Step::Allocate(file, at, len, keep) => self.fallocate(file, at, len, keep, false, false),
             Step::Copy(from, from_offset, to, to_offset, len) => {
                 self.copy(from, from_offset, to, to_offset, len);
             }
@@ -453,6 +469,7 @@ impl Files {
                 self.w.reap_all();
                 self.inos[file] = fresh;
                 self.models[file].clear();
+                self.preallocated[file].clear();
                 self.factors[file] = 3;
             }
         }
@@ -461,12 +478,18 @@ impl Files {
     fn check(&self) {
         self.w.check();
         self.check_replication_factors(false);
-        for (ino, model) in self.inos.iter().zip(&self.models) {
+        for ((ino, model), preallocated) in self.inos.iter().zip(&self.models).zip(&self.preallocated) {
             let origin = |at: u64| self.moved.get(&at).copied().unwrap_or(at);
             let bytes: Vec<u64> = self.w.bytes(*ino).into_iter().map(origin).collect();
             assert_eq!(&bytes, model);
             let mapped = model.iter().filter(|byte| **byte != 0).count() as u64;
-            assert_eq!(self.w.attr(*ino).unwrap().blocks, mapped.div_ceil(512));
+            let inode = kv::Tx::new(&self.w.kv).inode(InodeNo(*ino)).unwrap();
+            let is_hole = |at: &&u64| model.get(usize::try_from(**at).unwrap()).is_none_or(|byte| *byte == 0);
+            let holes = preallocated.iter().filter(is_hole).count() as u64;
+            // Only a copy of a hole over written bytes releases them without a punch or a truncation.
+            let unwritten = inode.preallocation.unwritten();
+            assert!(unwritten == holes || (self.copied && unwritten < holes), "{unwritten} of {holes}");
+            assert_eq!(inode.attr.blocks, (mapped + unwritten).div_ceil(512));
         }
     }
 }
