@@ -576,7 +576,8 @@ class Races(Base):
                     fcntl.flock(fd, fcntl.LOCK_UN)
                 else:
                     fcntl.lockf(fd, fcntl.LOCK_UN)
-        processes(work, [(who % 2, "flock" if who < 2 else "fcntl") for who in range(4)])
+        for kind in ("flock", "fcntl"):
+            processes(work, [(mount, kind) for mount in range(2)])
         self.assertEqual(read(self.at(1, "n")), b"%d" % (4 * rounds))
 
     def test_a_waiter_wakes_at_once(self):

@@ -53,6 +53,13 @@ step "the level is raised under an old mount"
 replace "$DFS_BIN_DIR" c1 c2 m1 m2 m3
 mount_from "$OLD"
 shows "level 2 is available"
+NEW_MNT=$WORK/new-mnt
+mkdir "$NEW_MNT"
+(
+    trap 'umount "$NEW_MNT" || fusermount3 -u "$NEW_MNT"' EXIT
+    timeout 60 dfs-mount --log-file "$WORK/new-mount.log" "$NEW_MNT"
+    timeout 60 python3 "$ROOT/tests/posix/mixed_locks.py" "$MNT" "$NEW_MNT"
+) || fail "the locks of an old and a new mount do not exclude each other"
 [[ $(dfs cluster upgrade --json | tr -d ' \n') == *'"raised":true'* ]] || fail "not raised"
 [[ $(dfs cluster upgrade --json | tr -d ' \n') == *'"raised":false'* ]] || fail "raised twice"
 [[ $(status_of 's["level"], s["upgrade_available"]') == "2 False" ]] || fail "$(dfs status)"

@@ -255,9 +255,8 @@ fn acl(rng: &mut StdRng) -> Vec<(u16, u16, u32)> {
     entries
 }
 
-/// Draws the next step of a process. Locks are all of flock's kind or all of fcntl's: a dfs mount keeps both in one space
-/// (as NFS does), ext4 in two.
-pub fn draw(rng: &mut StdRng, flocks: bool) -> Op {
+/// Draws the next step of a process.
+pub fn draw(rng: &mut StdRng) -> Op {
     let slot = rng.random_range(0..SLOTS);
     let seed = rng.random_range(1..255);
     match rng.random_range(0..118) {
@@ -340,7 +339,7 @@ pub fn draw(rng: &mut StdRng, flocks: bool) -> Op {
         108 => Op::RemoveXattr { path: path(rng), name: xattr_name(rng) },
         109..=111 => Op::SetAcl { path: path(rng), default: rng.random(), entries: acl(rng) },
         112 => Op::RemoveAcl { path: path(rng), default: rng.random() },
-        113..=116 if flocks => {
+        113..=116 if rng.random() => {
             let how = [libc::LOCK_SH, libc::LOCK_EX, libc::LOCK_UN][rng.random_range(0..3)];
             Op::Flock { slot, how: how | libc::LOCK_NB }
         }

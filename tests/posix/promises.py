@@ -77,6 +77,14 @@ def read(path):
         return file.read()
 
 
+def set_flags(path, flags):
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        fcntl.ioctl(fd, 0x40086602, struct.pack("l", flags))  # FS_IOC_SETFLAGS
+    finally:
+        os.close(fd)
+
+
 class Base(unittest.TestCase):
     def setUp(self):
         self.dir = os.path.join(TOP, self.id())
@@ -412,13 +420,34 @@ class OpenFiles(Base):
         os.close(direct)
         os.close(cached)
 
-    def test_nameless_files_fall_back(self):
-        # FUSE has O_TMPFILE, the library does not: programs make a name and unlink it.
-        self.fails(errno.EOPNOTSUPP, os.open, ".", os.O_TMPFILE | os.O_RDWR)
-        import tempfile
-        with tempfile.TemporaryFile(dir=".") as file:
-            file.write(b"x")
-        self.assertEqual(os.listdir("."), [])
+    def test_nameless_files_get_a_name_by_linkat(self):
+        def link(fd, name):
+            # With a directory descriptor Python calls linkat, which follows the link in /proc.
+            top = os.open(".", os.O_RDONLY)
+            self.addCleanup(os.close, top)
+            os.link(f"/proc/self/fd/{fd}", name, dst_dir_fd=top)
+
+        def work():
+            fd = os.open(".", os.O_TMPFILE | os.O_RDWR, 0o666)
+            os.write(fd, b"whole")
+            self.assertEqual((os.fstat(fd).st_nlink, os.listdir(".")), (0, []))
+            link(fd, "f")
+            self.assertEqual(os.fstat(fd).st_nlink, 1)
+            self.fails(errno.EEXIST, link, fd, "f")
+            os.write(fd, b" and more")
+            os.close(fd)
+            self.fails(errno.ENOENT, link, os.open(".", os.O_TMPFILE | os.O_WRONLY | os.O_EXCL), "g")
+
+        os.chown(".", 0, 2001)
+        os.chmod(".", 0o2777)
+        subprocess.check_call(["setfacl", "-d", "-m", f"u:{OTHER}:rw,o::-", "."])
+        self.assertEqual(as_user(USER, work), 0)
+        made = os.stat("f")
+        self.assertEqual((made.st_uid, made.st_gid, made.st_mode & 0o7777), (USER, 2001, 0o660))
+        self.assertEqual((os.listdir("."), read("f")), (["f"], b"whole and more"))
+        self.assertEqual(as_user(OTHER, lambda: read("f")), 0)
+        os.mkdir("closed", 0o755)
+        self.assertEqual(as_user(USER, lambda: os.open("closed", os.O_TMPFILE | os.O_RDWR)), errno.EACCES)
 
     def test_unlinked_files_live_until_the_last_close(self):
         fd = os.open("f", os.O_RDWR | os.O_CREAT)
@@ -590,6 +619,36 @@ class Locks(Base):
         first.close()
         fcntl.fcntl(second, fcntl.F_OFD_SETLK, lock)
 
+    def test_flock_and_range_locks_are_independent(self):
+        whole, last_byte = range_lock(fcntl.F_WRLCK, 0, 0), range_lock(fcntl.F_WRLCK, (1 << 63) - 1, 1)
+        with open("f", "r+b") as first, open("f", "r+b") as second:
+            def conflict(lock):
+                return struct.unpack("hhqqi4x", fcntl.fcntl(second, fcntl.F_OFD_GETLK, lock))[:4]
+
+            fcntl.flock(first, fcntl.LOCK_EX)
+            self.assertEqual([conflict(whole)[0], conflict(last_byte)[0]], [fcntl.F_UNLCK] * 2)
+            for command in (fcntl.F_SETLK, fcntl.F_OFD_SETLK):
+                fcntl.fcntl(first, command, whole)
+                self.assertEqual(conflict(last_byte), (fcntl.F_WRLCK, os.SEEK_SET, 0, 0))
+                fcntl.fcntl(first, command, range_lock(fcntl.F_UNLCK, 0, 0))
+                self.fails(errno.EAGAIN, fcntl.flock, second, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            fcntl.fcntl(first, fcntl.F_OFD_SETLK, whole)
+            fcntl.flock(first, fcntl.LOCK_UN)
+            fcntl.flock(second, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self.assertEqual(conflict(whole)[0], fcntl.F_WRLCK)
+
+    def test_an_flock_is_part_of_no_deadlock(self):
+        whole = range_lock(fcntl.F_WRLCK, 0, 0)
+        with open("f", "r+b") as first, open("f", "r+b") as second, ThreadPoolExecutor(2) as pool:
+            fcntl.flock(first, fcntl.LOCK_EX)
+            fcntl.fcntl(second, fcntl.F_OFD_SETLK, whole)
+            waits = [pool.submit(fcntl.fcntl, first, fcntl.F_OFD_SETLKW, whole), pool.submit(fcntl.flock, second, fcntl.LOCK_EX)]
+            time.sleep(0.2)
+            ended = [wait.done() for wait in waits]
+            fcntl.flock(first, fcntl.LOCK_UN)
+            fcntl.fcntl(second, fcntl.F_OFD_SETLK, range_lock(fcntl.F_UNLCK, 0, 0))
+            self.assertEqual((ended, [wait.exception(10) for wait in waits]), ([False] * 2, [None] * 2))
+
     def test_a_killed_process_holds_nothing(self):
         def work():
             self.kept = [open("f", "r+b"), open("g", "r+b")]
@@ -693,7 +752,7 @@ class Locks(Base):
             self.assertLess(time.monotonic() - start, 5)
         waiter = os.fork()
         if waiter == 0:
-            fcntl.flock(open("f", "r+b"), fcntl.LOCK_EX)
+            fcntl.lockf(open("f", "r+b"), fcntl.LOCK_EX)
             os._exit(0)
         time.sleep(0.3)
         os.kill(waiter, signal.SIGKILL)
@@ -1062,6 +1121,24 @@ class Space(Base):
         self.fails(errno.ENOSPC, fallocate, 0, 0, 2 * space.f_blocks * space.f_frsize)
         self.assertEqual(os.fstat(fd).st_size, 15000)
         os.close(fd)
+
+    def test_fallocate_counts_as_blocks(self):
+        fd, mib = os.open("f", os.O_RDWR | os.O_CREAT), 1 << 20
+        self.addCleanup(os.close, fd)
+
+        def after(mode, offset, length):
+            self.assertEqual(libc.fallocate(fd, mode, ctypes.c_long(offset * mib), ctypes.c_long(length * mib)), 0)
+            return os.fstat(fd).st_blocks * 512 / mib
+
+        keep, punch, zero = 1, 2, 16
+        os.write(fd, b"x" * mib)
+        self.assertEqual([after(0, 2, 2), after(0, 0, 4), after(keep, 4, 2)], [3, 4, 6])
+        os.pwrite(fd, b"x" * mib, 2 * mib)
+        self.assertEqual(os.fstat(fd).st_blocks * 512, 6 * mib)
+        self.assertEqual([after(punch | keep, 1, 2), after(zero, 0, 2), after(0, 2, 1)], [4, 5, 6])
+        for size in (4 * mib, mib):
+            os.ftruncate(fd, size)
+            self.assertEqual(os.fstat(fd).st_blocks * 512, size)
 
     def test_sizes_up_to_2_63_minus_1(self):
         most = (1 << 63) - 1

@@ -19,6 +19,10 @@ export DFS_MASTERS
 timeout 600 python3 "$ROOT/tests/posix/promises.py" "$MNT/promises" "$@" 2>"$WORK/promises.log" || { cat "$WORK/promises.log"; fail "a promise is broken"; }
 unittest_summary "$WORK/promises.log"
 
+step "capabilities, user namespaces, bind mounts and idmapped mounts"
+timeout 300 python3 -B "$ROOT/tests/posix/containers.py" "$MNT/promises" 2>"$WORK/containers.log" || { cat "$WORK/containers.log"; fail "a promise is broken"; }
+unittest_summary "$WORK/containers.log"
+
 step "a call that waits for the cluster survives a handled signal, and ends on a later SIGKILL"
 timeout 60 python3 - "$MNT/signalled" "$(pid master-1)" <<'PY' || fail "signals end the wrong calls"
 import os, signal, subprocess, sys, time

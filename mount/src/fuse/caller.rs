@@ -1,9 +1,20 @@
 //! Caller identity: the credentials with which a request goes to the masters.
+//!
+//! The kernel checks every call, but against attributes that may be stale. The masters check it again, so they need the
+//! caller's groups and capabilities too. FUSE does not send those; they come from `/proc`.
+//!
+//! With the `idmap` option the kernel sends no caller ids at all, on any mount (`fuse_get_req` in fs/fuse/dev.c), and
+//! never the mapping. The ids then come from `/proc` as well. They mean nothing on an idmapped mount, so the kernel's
+//! check is the only one for a caller that may be using such a mount.
 
+use super::state::MountState;
 use crate::procfs::{self, Rights};
-use dfs_client::Client;
+use dfs_proto::posix::capabilities::{Capabilities, Capability};
 use dfs_proto::v1::Cred;
-use fuser::Request;
+use fuser::{Owner, Request};
+
+/// In place of an id that the kernel has not sent. No user or group has it.
+const NO_ID: u32 = u32::MAX;
 
 /// The process that made a request.
 #[derive(Clone, Copy, Debug)]
@@ -11,37 +22,87 @@ pub struct Caller {
     pub uid: u32,
     gid: u32,
     pub thread: u32,
+    /// The owner of the inode that the request creates, if it creates one.
+    owner: Option<Owner>,
 }
 
 impl Caller {
     pub fn of(request: &Request) -> Self {
-        // Only an idmapped mount omits the ids, and the mount does not offer FUSE_ALLOW_IDMAP. No user has the id -1.
-        let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
-        Self { uid, gid, thread: request.pid() }
+        let (uid, gid) = (request.uid().unwrap_or(NO_ID), request.gid().unwrap_or(NO_ID));
+        Self { uid, gid, thread: request.pid(), owner: None }
     }
 
-    /// Where groups do not count.
+    /// The caller of a request that may create an inode.
+    pub fn creating(request: &Request, owner: impl Into<Option<Owner>>) -> Self {
+        Self { owner: owner.into(), ..Self::of(request) }
+    }
+
+    /// Whether the kernel has sent the caller's ids.
+    pub fn has_ids(self) -> bool {
+        self.uid != NO_ID
+    }
+
+    /// Where groups and capabilities do not count.
     pub fn without_groups(self) -> Cred {
         Cred { uid: self.uid, gid: self.gid, groups: Vec::new() }
     }
 
-    /// With the supplementary groups as they are at this moment. Root's change nothing.
-    pub fn cred(self) -> Cred {
-        Cred { uid: self.uid, gid: self.gid, groups: self.rights().groups }
+    /// With the supplementary groups and capabilities as they are at this moment. Root's change nothing.
+    pub fn cred(self, fs: &MountState) -> Cred {
+        self.cred_with(fs, self.rights())
     }
 
     /// The credentials for a read-only request. The kernel has already admitted a caller that may read everything, such
     /// as a backup program, so the request goes to the masters as root. Under root squashing that would not help.
-    pub fn reader(self, client: &Client) -> Cred {
+    pub fn reader(self, fs: &MountState) -> Cred {
         let rights = self.rights();
-        if rights.reads_all && client.taken_for(&Cred::default()).is_root() {
+        if rights.reads_all && fs.client.taken_for(&Cred::default()).is_root() {
             return Cred::default();
         }
-        Cred { uid: self.uid, gid: self.gid, groups: rights.groups }
+        self.cred_with(fs, rights)
     }
 
     fn rights(self) -> Rights {
         if self.uid == 0 { Rights::default() } else { procfs::rights(self.thread) }
+    }
+
+    fn cred_with(self, fs: &MountState, rights: Rights) -> Cred {
+        let (cred, capabilities) = if self.has_ids() {
+            let capabilities = match rights.ids {
+                // overlayfs and the NFS server act for other users, who do not have the thread's capabilities.
+                Some((uid, _)) if uid != self.uid => procfs::mounter_capabilities(self.thread, self.uid),
+                _ => rights.capabilities,
+            };
+            (Cred { groups: rights.groups, ..self.without_groups() }, capabilities)
+        } else {
+            self.identify(fs, rights)
+        };
+        match capabilities {
+            Some(capabilities) if !cred.is_root() && fs.client.accepts_capabilities() => {
+                cred.with_capabilities(&capabilities)
+            }
+            _ => cred,
+        }
+    }
+
+    /// The credentials and capabilities of a caller whose ids the kernel has not sent.
+    fn identify(self, fs: &MountState, rights: Rights) -> (Cred, Option<Capabilities>) {
+        let owner = self.owner.map(|owner| (owner.uid, owner.gid));
+        match rights.ids {
+            Some((uid, gid))
+                if owner.is_none_or(|owner| owner == (uid, gid))
+                    && (uid == 0 || !fs.mounts.has_idmapped(self.thread)) =>
+            {
+                (Cred { uid, gid, groups: rights.groups }, rights.capabilities)
+            }
+            // A failure to read `/proc` must not grant anything. Thread 0 is outside this pid namespace.
+            None if self.thread != 0 && owner.is_none() => (Cred::nobody(), None),
+            _ => {
+                // Not root: that would also keep set-user-id in a truncate, and list `trusted.` xattrs.
+                let (uid, gid) = owner.unwrap_or((Cred::NOBODY, Cred::NOBODY));
+                (Cred { uid, gid, groups: Vec::new() }, Some(Capabilities::for_all_ids(Capability::ALL)))
+            }
+        }
     }
 
     /// Whether it was sent SIGKILL: it will not see what becomes of its request.

@@ -12,8 +12,13 @@ use std::os::unix::ffi::OsStrExt;
 const BLOCK_SIZE: u32 = 4096;
 /// `__FMODE_EXEC` of linux/fs.h: the open is for execve(2).
 const FMODE_EXEC: i32 = 0x20;
-/// The last byte of a lock to the end of the file, as the kernel says it (OFFSET_MAX) and as the master does.
+/// The last byte of a lock to the end of the file, as the kernel says it (OFFSET_MAX).
 const LOCK_TO_END: u64 = i64::MAX.unsigned_abs();
+/// The range that stands for an flock at the master. Clients of release 9fe006f lock up to `u64::MAX` for both kinds, so
+/// they conflict with it. It cannot begin higher: their F_GETLK would pass that start to the kernel, which returns EIO.
+const FLOCK_RANGE: (u64, u64) = (LOCK_TO_END, u64::MAX);
+/// The last byte of fcntl locks at the master. It also stands for the byte after it.
+const RANGE_LOCK_END: u64 = FLOCK_RANGE.0 - 1;
 
 /// A name or a link target, as the client takes it.
 pub fn name(name: &OsStr) -> Bytes {
@@ -94,16 +99,23 @@ pub fn open_flags(flags: i32) -> OpenFlags {
     }
 }
 
-/// A lock on the bytes from `range.0` to `range.1` inclusive; `None` if `typ` is not a lock type.
+/// An fcntl lock on the bytes from `range.0` to `range.1` inclusive; `None` if `typ` is not a lock type.
 pub fn file_lock(owner: LockOwner, range: (u64, u64), typ: i32, pid: u32) -> Option<Lock> {
     Some(Lock {
         owner: owner.0,
-        start: range.0,
-        end: lock_end(range.1),
+        start: range.0.min(RANGE_LOCK_END),
+        end: range.1.min(RANGE_LOCK_END),
         r#type: lock_type(typ)?.into(),
         pid,
         ..Lock::default()
     })
+}
+
+/// An flock; `None` if `typ` is not a lock type.
+pub fn flock(owner: LockOwner, typ: i32, pid: u32) -> Option<Lock> {
+    // The kernel gives an open file's flock and OFD locks one owner. With its own, the flock is in no deadlock cycle.
+    let lock = file_lock(LockOwner(!owner.0), (0, 0), typ, pid)?;
+    Some(Lock { start: FLOCK_RANGE.0, end: FLOCK_RANGE.1, ..lock })
 }
 
 /// The type of a lock; `None` when it is none.
@@ -125,14 +137,9 @@ pub const fn lock_number(typ: lock::Type) -> i32 {
     }
 }
 
-/// The end of a lock, the kernel's as ours.
-pub const fn lock_end(end: u64) -> u64 {
-    if end >= LOCK_TO_END { u64::MAX } else { end }
-}
-
 /// The end of a lock, ours as the kernel's.
 pub const fn kernel_lock_end(end: u64) -> u64 {
-    if end > LOCK_TO_END { LOCK_TO_END } else { end }
+    if end >= RANGE_LOCK_END { LOCK_TO_END } else { end }
 }
 
 #[cfg(test)]
@@ -164,12 +171,26 @@ mod tests {
 
     #[test]
     fn locks_to_the_end_survive_the_way_to_the_master_and_back() {
-        assert_eq!(lock_end(LOCK_TO_END), u64::MAX);
+        let end = |end| file_lock(LockOwner(1), (0, end), libc::F_WRLCK, 0).expect("a lock").end;
+        assert_eq!(kernel_lock_end(end(LOCK_TO_END)), LOCK_TO_END);
         assert_eq!(kernel_lock_end(u64::MAX), LOCK_TO_END);
-        assert_eq!((lock_end(5), kernel_lock_end(5)), (5, 5));
+        assert_eq!((end(5), kernel_lock_end(5)), (5, 5));
         for typ in [libc::F_RDLCK, libc::F_WRLCK, libc::F_UNLCK] {
             assert_eq!(lock_type(typ).map(lock_number), Some(typ));
         }
         assert_eq!(lock_type(77), None);
+    }
+
+    #[test]
+    fn the_two_kinds_of_lock_conflict_only_with_those_of_old_clients() {
+        let range = |start, end| file_lock(LockOwner(1), (start, end), libc::F_WRLCK, 0).expect("a lock");
+        let overlap = |a: &Lock, b: &Lock| a.start <= b.end && b.start <= a.end;
+        let whole = flock(LockOwner(1), libc::F_WRLCK, 0).expect("a lock");
+        let old = Lock { start: 0, end: u64::MAX, ..Lock::default() };
+        for range in [range(0, 0), range(0, LOCK_TO_END), range(LOCK_TO_END, LOCK_TO_END)] {
+            assert!(range.start <= range.end && range.owner != whole.owner);
+            assert!(!overlap(&range, &whole) && overlap(&range, &old));
+        }
+        assert!(overlap(&whole, &old) && whole.start <= LOCK_TO_END);
     }
 }

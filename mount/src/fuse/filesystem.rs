@@ -1,7 +1,7 @@
 //! The FUSE library's callbacks. Each decodes its arguments and calls the client, or a handler in [`super::ops`].
 
 use super::caller::Caller;
-use super::convert::{file_lock, kind_of_mode, name, time_change};
+use super::convert::{file_lock, flock, kind_of_mode, name, time_change};
 use super::interrupt::InterruptPolicy;
 use super::ops::dirs::Dir;
 use super::ops::files::WriteTo;
@@ -124,7 +124,7 @@ impl Filesystem for Dfs {
         mode: u32,
         umask: u32,
         rdev: u32,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let what = kind_of_mode(mode).map(|kind| v1::Create {
@@ -137,7 +137,7 @@ impl Filesystem for Dfs {
             exclusive: true,
             ..v1::Create::default()
         });
-        self.make(request, what, reply);
+        self.make(request, owner, what, reply);
     }
 
     fn mkdir(
@@ -147,7 +147,7 @@ impl Filesystem for Dfs {
         child: &OsStr,
         mode: u32,
         umask: u32,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let what = v1::Create {
@@ -159,7 +159,7 @@ impl Filesystem for Dfs {
             exclusive: true,
             ..v1::Create::default()
         };
-        self.make(request, Ok(what), reply);
+        self.make(request, owner, Ok(what), reply);
     }
 
     fn unlink(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEmpty) {
@@ -176,7 +176,7 @@ impl Filesystem for Dfs {
         parent: fuser::INodeNo,
         child: &OsStr,
         target: &Path,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let what = v1::Create {
@@ -188,7 +188,7 @@ impl Filesystem for Dfs {
             exclusive: true,
             ..v1::Create::default()
         };
-        self.make(request, Ok(what), reply);
+        self.make(request, owner, Ok(what), reply);
     }
 
     fn rename(
@@ -199,10 +199,10 @@ impl Filesystem for Dfs {
         new_parent: fuser::INodeNo,
         new_child: &OsStr,
         flags: RenameFlags,
-        _owner: Option<Owner>,
+        owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        self.serve_rename(request, (parent, child), (new_parent, new_child), flags, reply);
+        self.serve_rename(request, (parent, child), (new_parent, new_child), flags, owner, reply);
     }
 
     fn link(
@@ -239,7 +239,7 @@ impl Filesystem for Dfs {
         umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
         let what = v1::Create {
@@ -252,10 +252,31 @@ impl Filesystem for Dfs {
             open: true,
             ..v1::Create::default()
         };
-        let caller = Caller::of(request);
-        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            fs.create(caller, what, flags, answer).await;
-        });
+        self.serve_create(request, owner, what, flags, reply);
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: fuser::INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        // With O_EXCL the kernel itself refuses a later link.
+        let what = v1::Create {
+            parent: self.inode(parent).get(),
+            kind: Kind::File.into(),
+            mode: mode & 0o7777,
+            umask,
+            open: true,
+            anonymous: true,
+            ..v1::Create::default()
+        };
+        self.serve_create(request, owner, what, flags, reply);
     }
 
     fn read(
@@ -274,6 +295,7 @@ impl Filesystem for Dfs {
         let Some(file) = self.0.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
+        self.0.check_atime_flags(request.pid(), node, &file.open);
         // The kernel caches mapped pages whatever the open flags are. Its reads into the page cache have no lock owner.
         let direct = owner.is_some() && (file.is_direct() || flags.0 & libc::O_DIRECT != 0);
         if !direct {
@@ -360,11 +382,12 @@ impl Filesystem for Dfs {
         });
     }
 
-    fn opendir(&self, request: &Request, node: fuser::INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, request: &Request, node: fuser::INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         // The kernel has checked the right to read it, and the master will with every page.
         let (ino, fs) = (self.inode(node), &self.0);
         let (reader, mode) = fs.listings.open(ino, fs.client.edition(ino), fs.inodes.now());
-        let handle = fs.dirs.insert(Dir::new(ino, Caller::of(request).reader(&fs.client), reader));
+        let handle = fs.dirs.insert(Dir::new(ino, Caller::of(request).reader(fs), reader));
+        fs.atime.dir_opened(handle, flags.0);
         reply.opened(
             handle,
             match mode {
@@ -378,7 +401,7 @@ impl Filesystem for Dfs {
     fn readdir(
         &self,
         request: &Request,
-        _node: fuser::INodeNo,
+        node: fuser::INodeNo,
         handle: FileHandle,
         offset: u64,
         reply: ReplyDirectory,
@@ -386,6 +409,9 @@ impl Filesystem for Dfs {
         let Some(dir) = self.0.dirs.get(handle) else {
             return reply.error(Errno::EBADF);
         };
+        if offset == 0 {
+            self.0.record_listing(request.pid(), node, handle);
+        }
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.list(&dir, offset, &answer).await;
         });
@@ -394,7 +420,7 @@ impl Filesystem for Dfs {
     fn readdirplus(
         &self,
         request: &Request,
-        _node: fuser::INodeNo,
+        node: fuser::INodeNo,
         handle: FileHandle,
         offset: u64,
         reply: ReplyDirectoryPlus,
@@ -402,6 +428,9 @@ impl Filesystem for Dfs {
         let Some(dir) = self.0.dirs.get(handle) else {
             return reply.error(Errno::EBADF);
         };
+        if offset == 0 {
+            self.0.record_listing(request.pid(), node, handle);
+        }
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.list(&dir, offset, &answer).await;
         });
@@ -417,6 +446,7 @@ impl Filesystem for Dfs {
     ) {
         if let Some(dir) = self.0.dirs.remove(handle) {
             dir.closes(&self.0.listings);
+            self.0.atime.dir_closed(handle);
         }
         reply.ok();
     }
@@ -478,7 +508,7 @@ impl Filesystem for Dfs {
     fn access(&self, request: &Request, node: fuser::INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let (ino, mask) = (self.inode(node), mask.bits().unsigned_abs());
         self.change(request, reply, move |fs, caller| async move {
-            fs.client.access(&caller.cred(), ino, mask).await
+            fs.client.access(&caller.cred(&fs), ino, mask).await
         });
     }
 
@@ -533,7 +563,7 @@ impl Filesystem for Dfs {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let Some(lock) = file_lock(owner, (0, u64::MAX), typ, pid) else {
+        let Some(lock) = flock(owner, typ, pid) else {
             return reply.error(Errno::EINVAL);
         };
         self.serve_lock(request, node, handle, v1::Lock { wait: sleep, ..lock }, LockKind::Flock, reply);

@@ -3,6 +3,7 @@
 //! File system semantics belong to the client. The submodules handle only what is specific to FUSE: kernel cache
 //! coherence, handle numbers and interrupts.
 
+mod atime;
 mod caller;
 mod convert;
 pub mod errno;
@@ -15,5 +16,6 @@ mod ops;
 mod reply;
 mod state;
 
+pub use atime::AtimePolicy;
 pub use ops::ioctl::SERVER_PID;
 pub use state::Dfs;

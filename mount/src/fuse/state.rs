@@ -1,5 +1,6 @@
 //! Mount state: what all request handlers share, and the helpers that they have in common.
 
+use super::atime::AtimePolicy;
 use super::caller::Caller;
 use super::file_growth::SizeRecipients;
 use super::handles::Handles;
@@ -68,6 +69,10 @@ pub struct MountState {
     pub barrier: Mutex<()>,
     /// Whether the kernel offers `FUSE_EXPIRE_ONLY`.
     pub has_expire_only: AtomicBool,
+    pub mounts: procfs::MountTable,
+    pub atime: AtimePolicy,
+    /// The `idmap` option.
+    pub idmap: bool,
     /// Set once the mount is there.
     pub kernel: OnceLock<KernelNotifier>,
 }
@@ -78,7 +83,14 @@ pub struct Dfs(pub Arc<MountState>);
 impl Dfs {
     /// Serves `client`'s files with `root` as the root.
     #[must_use]
-    pub fn new(client: Client, root: InodeNo, registry: Arc<PendingRequests>, runtime: Handle) -> Self {
+    pub fn new(
+        client: Client,
+        root: InodeNo,
+        registry: Arc<PendingRequests>,
+        runtime: Handle,
+        atime: AtimePolicy,
+        idmap: bool,
+    ) -> Self {
         Self(Arc::new(MountState {
             client,
             inodes: InodeTable::new(root),
@@ -94,6 +106,9 @@ impl Dfs {
             shared_dirs: SharedDirs::default(),
             barrier: Mutex::default(),
             has_expire_only: AtomicBool::new(false),
+            mounts: procfs::MountTable::default(),
+            atime,
+            idmap,
             kernel: OnceLock::new(),
         }))
     }
@@ -139,6 +154,9 @@ pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
         if config.add_capabilities(flag).is_err() {
             tracing::info!(?flag, "this kernel lacks a FUSE capability");
         }
+    }
+    if fs.idmap && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_err() {
+        tracing::warn!("option 'idmap' has no effect: it needs Linux 6.12 and allow_other");
     }
     // Each answers an error with the nearest value that will do, and that is taken.
     if let Err(most) = config.set_max_write(REQUEST_MAX) {

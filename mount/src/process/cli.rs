@@ -36,12 +36,14 @@ Options of -o (separated by commas):
                          that races with one on another mount is then not retried
   noexpire               Invalidate names as on a kernel without FUSE_EXPIRE_ONLY (before 6.5). The
                          kernel then caches names for at most a second
+  idmap                  Allow idmapped mounts (Linux 6.12). Only the kernel checks their permissions
   nosymfollow            Do not follow symbolic links when resolving paths (symfollow turns it off)
   context=LABEL          The SELinux label of all files; also fscontext, defcontext and rootcontext.
                          Put a value that contains commas in double quotes
   remount                Change ro, suid, dev, exec, symfollow and sync (for writes, not names) of an
                          existing mount. Any of these that is not given returns to its default;
-                         mount(8) passes them all. All other options keep their values
+                         mount(8) passes them all. The atime options change if one is given. All
+                         other options keep their values
 Also accepted: suid, dev, exec, sync and their opposites, and fstab's _netdev, nofail and x-….
 
 SOURCE may name the masters and a directory: HOST:PORT,HOST:PORT:/PATH. Any other name is a label.

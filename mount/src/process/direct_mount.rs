@@ -38,9 +38,6 @@ pub fn mount(
     }
     data.extend_from_slice(labels);
     let mut flags = remount::flags(options);
-    if options.noatime == Some(true) {
-        flags |= libc::MS_NOATIME;
-    }
     if options.dirsync {
         flags |= libc::MS_DIRSYNC;
     }

@@ -8,8 +8,8 @@ use super::mountpoint::{self, Mount};
 use super::namespace::MountNamespace;
 use super::options::Options;
 use super::syscall_helper::{HelperTask, assist};
-use crate::fuse::Dfs;
 use crate::fuse::interrupt::PendingRequests;
+use crate::fuse::{AtimePolicy, Dfs};
 use crate::kernel_cache::notify::{CacheOptions, KernelNotifier};
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Env;
@@ -57,9 +57,9 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
         let default = Duration::from_millis(limits::OPERATION_MS);
         config.operation_timeout = config.operation_timeout.or(Some(default));
     }
-    // A read-only mount does not update access times either.
-    config.noatime = options.noatime.unwrap_or(config.noatime) || options.read_only;
-    config.nodiratime |= options.nodiratime;
+    // The mount flags can change, so `fuse/atime.rs` applies them to each read, and records listings itself.
+    config.noatime &= options.noatime.is_none();
+    config.nodiratime = true;
     config.flush_on_close = options.flush_on_close.unwrap_or(config.flush_on_close);
     config.sync_names |= options.sync || options.dirsync;
     Ok(config)
@@ -180,7 +180,25 @@ impl Served {
             None => None,
         };
         let registry = Arc::new(PendingRequests::new(self.limit));
-        let fs = Dfs::new(self.client.clone(), root, Arc::clone(&registry), self.runtime.handle().clone());
+        let options = &request.options;
+        if options.idmap && !self.client.accepts_capabilities() {
+            return Err(Failure::operation(
+                "option 'idmap' needs feature level 2, and a client without root_squash",
+            ));
+        }
+        // fusermount3 3.14 cannot set `nodiratime` in the kernel.
+        let atime = AtimePolicy::new(
+            options.noatime == Some(true) || options.read_only,
+            options.nodiratime && !is_root(),
+        );
+        let fs = Dfs::new(
+            self.client.clone(),
+            root,
+            Arc::clone(&registry),
+            self.runtime.handle().clone(),
+            atime,
+            options.idmap,
+        );
         let shared = fs.shared();
         let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
         let session = self.mount(fs, &request.options, config).map_err(|error| {
@@ -204,6 +222,7 @@ impl Served {
         let mount = self.topmost_mount().map_err(|error| Failure::operation(format!("/proc: {error}")))?;
         if let Some(mount) = &mount {
             mountpoint::set_read_ahead(mount, READ_AHEAD_KIB);
+            shared.mounts.set_device(mount.major, mount.minor);
         }
         Ok(ActiveMount { session, registry, mount, _pid_file: pid_file })
     }
@@ -491,17 +510,16 @@ mod tests {
     }
 
     #[test]
-    fn read_only_implies_noatime() {
+    fn only_the_settings_file_turns_access_times_off_permanently() {
         let settings = |list: &str| {
             let mut options = Options::default();
             options.add(&format!("masters=h:1,{list}")).expect("good options");
             settings(&Env::real(), &options, Path::new("/mnt")).expect("good settings")
         };
-        assert!(settings("ro").noatime && settings("noatime").noatime && !settings("rw").noatime);
-        assert!(settings("nodiratime").nodiratime && !settings("nodiratime").noatime);
+        assert!(!settings("ro").noatime && !settings("noatime").noatime);
         let file = tempfile::NamedTempFile::new().expect("temporary file");
         std::fs::write(&file, "noatime = true").expect("written");
         let with_file = |list: &str| settings(&format!("config={}{list}", file.path().display())).noatime;
-        assert!(with_file("") && with_file(",relatime,ro") && !with_file(",relatime"));
+        assert!(with_file("") && with_file(",ro") && !with_file(",relatime"));
     }
 }

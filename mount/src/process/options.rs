@@ -32,6 +32,8 @@ pub struct Options {
     pub overlay: bool,
     /// Invalidate names as on a kernel without `FUSE_EXPIRE_ONLY`.
     pub noexpire: bool,
+    /// Idmapped mounts of this mount can be made.
+    pub idmap: bool,
     /// Addresses, separated by commas.
     pub masters: Option<String>,
     pub config: Option<PathBuf>,
@@ -76,6 +78,7 @@ const IGNORED: &[&str] = &[
     "noiversion",
     "nomand",
     "seclabel",
+    "idmapped",
     "default_permissions",
 ];
 
@@ -159,6 +162,7 @@ impl Options {
             "dirsync" => self.dirsync = true,
             "overlay" => self.overlay = true,
             "noexpire" => self.noexpire = true,
+            "idmap" => self.idmap = true,
             "hard" => (self.operation_timeout, self.soft) = (Some(None), false),
             "soft" => {
                 // Use the timeout of the settings unless an option gave one.
@@ -266,7 +270,7 @@ mod tests {
     fn every_option_is_read() {
         let options = parsed(
             "ro,subdir=/a/b/,allow_other,noatime,nodiratime,flush_on_close,noexec,nosuid,nodev,sync,dirsync,masters=h:1+[::1]:2,config=/c,\
-             overlay,noexpire,write_memory=64MiB,read_cache=1GiB,timeout=5s",
+             overlay,noexpire,idmap,write_memory=64MiB,read_cache=1GiB,timeout=5s",
         )
         .expect("good options");
         let wanted = Options {
@@ -284,6 +288,7 @@ mod tests {
             dirsync: true,
             overlay: true,
             noexpire: true,
+            idmap: true,
             masters: Some("h:1,[::1]:2".to_owned()),
             config: Some(PathBuf::from("/c")),
             write_memory: Some(64 << 20),

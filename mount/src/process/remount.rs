@@ -29,7 +29,7 @@ pub fn run(named: &Path, options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The mount flags for the kernel. They exclude access times, which dfs-mount maintains itself.
+/// The mount flags for the kernel. A remount without any flag for access times keeps the current ones.
 pub fn flags(options: &Options) -> libc::c_ulong {
     let chosen = [
         (options.read_only, libc::MS_RDONLY),
@@ -38,6 +38,9 @@ pub fn flags(options: &Options) -> libc::c_ulong {
         (options.dev == Some(false), libc::MS_NODEV),
         (options.nosymfollow, libc::MS_NOSYMFOLLOW),
         (options.sync, libc::MS_SYNCHRONOUS),
+        (options.noatime == Some(true), libc::MS_NOATIME),
+        (options.noatime == Some(false), libc::MS_RELATIME),
+        (options.nodiratime, libc::MS_NODIRATIME),
     ];
     chosen.into_iter().filter(|(wanted, _)| *wanted).fold(0, |flags, (_, flag)| flags | flag)
 }
@@ -53,13 +56,13 @@ mod tests {
             options.add(list).expect("good options");
             flags(&options)
         };
-        assert_eq!(flags_of("remount,rw,noatime,subdir=/a,timeout=5"), 0);
+        assert_eq!(flags_of("remount,rw,noatime,subdir=/a,timeout=5"), libc::MS_NOATIME);
         // As the mount table shows a mount.
         assert_eq!(
             flags_of(
                 "remount,rw,nosuid,nodev,relatime,user_id=0,group_id=0,default_permissions,allow_other,ro"
             ),
-            libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV
+            libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV | libc::MS_RELATIME
         );
         assert_eq!(flags_of("remount,noexec,sync"), libc::MS_NOEXEC | libc::MS_SYNCHRONOUS);
     }

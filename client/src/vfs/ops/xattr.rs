@@ -60,6 +60,10 @@ impl Client {
                 format!("a value of {} bytes; {} are allowed", value.len(), limits::XATTR_VALUE_MAX),
             ));
         }
+        if name == CAPABILITY {
+            // The commit of an earlier write would clear it.
+            self.inner.flush_if_dirty(ino).await?;
+        }
         let change = v1::SetXattr {
             ino: ino.get(),
             name: Bytes::copy_from_slice(name),

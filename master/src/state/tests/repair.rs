@@ -558,7 +558,7 @@ fn preallocation_that_disagrees_with_the_slices_is_dropped() {
     assert_eq!(attr_of(s.w.mutate(&root(), mutation::Op::Fallocate(op)).unwrap()).blocks, 2048);
     s.w.check();
     s.w.change::<InodeRow>(keys::inode(InodeNo(s.file)), |row| {
-        row.preallocation.as_mut().unwrap().unwritten -= 1
+        row.preallocation.as_mut().unwrap().unwritten -= 1;
     });
     s.w.heals("preallocated ranges", &["mapped bytes"]);
     assert_eq!(s.w.attr(s.file).unwrap().blocks, before);

@@ -86,7 +86,7 @@ impl MountState {
         if stale.is_changed {
             return false;
         }
-        match self.client.lookup(&caller.reader(&self.client), dir, &stale.name).await {
+        match self.client.lookup(&caller.reader(self), dir, &stale.name).await {
             Ok(attr) if attr.ino == stale.cached.ino.get() => return attr.uid == stale.cached.owner,
             Ok(_) => {}
             Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}

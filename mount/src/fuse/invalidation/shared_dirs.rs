@@ -52,13 +52,14 @@ impl MountState {
     pub fn shared_attr(&self, dir: InodeNo, caller: Caller) -> Option<Attr> {
         let (attr, _) = *self.shared_dirs.lock().get(&dir).filter(|(_, at)| at.elapsed() < RECENT)?;
         // Under a lease, or through a name in the kernel's cache, a lookup would not reach the master.
-        if self.client.is_leased(dir) || self.inodes.names.has_names_in(dir) {
+        // With `idmap`, the master may not repeat the check.
+        if self.idmap || self.client.is_leased(dir) || self.inodes.names.has_names_in(dir) {
             return None;
         }
         let suffices = match Syscall::of(caller.thread)? {
             Syscall::ChangesNames | Syscall::Opens if caller.uid == 0 => true,
             // If the master refused the lookup of a subdirectory, the kernel would detach what is mounted on it.
-            Syscall::ChangesNames => attr.nlink == 2 && attr.surely_lets_change_names(&caller.cred()),
+            Syscall::ChangesNames => attr.nlink == 2 && attr.surely_lets_change_names(&caller.cred(self)),
             Syscall::Opens | Syscall::Other | Syscall::Unknown => false,
         };
         suffices.then_some(attr)

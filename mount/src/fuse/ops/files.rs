@@ -7,7 +7,7 @@ use crate::fuse::convert::open_flags;
 use crate::fuse::file_growth::GrowthGuard;
 use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
 use crate::fuse::reply::{Responder, bad_handle};
-use crate::fuse::state::MountState;
+use crate::fuse::state::{Dfs, MountState};
 use crate::kernel_cache::names::NameReply;
 use bytes::Bytes;
 use dfs_client::leases::Term;
@@ -16,8 +16,8 @@ use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
 use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::{
-    Errno, FileHandle, FopenFlags, Generation, ReplyCreate, ReplyData, ReplyEmpty, ReplyLseek, ReplyOpen,
-    ReplyWrite, Request, WriteFlags,
+    Errno, FileHandle, FopenFlags, Generation, Owner, ReplyCreate, ReplyData, ReplyEmpty, ReplyLseek,
+    ReplyOpen, ReplyWrite, Request, WriteFlags,
 };
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
@@ -72,6 +72,23 @@ impl File {
     }
 }
 
+impl Dfs {
+    /// Serves CREATE and TMPFILE.
+    pub fn serve_create(
+        &self,
+        request: &Request,
+        owner: Owner,
+        what: v1::Create,
+        flags: i32,
+        reply: ReplyCreate,
+    ) {
+        let caller = Caller::creating(request, owner);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            fs.create(caller, what, flags, answer).await;
+        });
+    }
+}
+
 impl MountState {
     /// The open file of a handle.
     pub fn file(&self, handle: FileHandle) -> FsResult<Arc<File>> {
@@ -92,7 +109,7 @@ impl MountState {
         let ends_privileges = flags & libc::O_TRUNC != 0 && self.may_end_privileges(caller, ino);
         let wanted = open_flags(flags);
         let looks = !wanted.write && !wanted.truncate && !wanted.exec;
-        let cred = if looks { caller.reader(&self.client) } else { caller.cred() };
+        let cred = if looks { caller.reader(self) } else { caller.cred(self) };
         match self.client.open(&cred, ino, wanted).await {
             Ok(open) => {
                 if ends_privileges {
@@ -100,7 +117,7 @@ impl MountState {
                 }
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
                 let (handle, how) = self.opened(Arc::clone(&open), flags);
-                if self.client.wants_a_read(&open) {
+                if self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
                     // The mount does not see reads from the page cache. Nearly every reader begins with the first page.
                     self.drop_pages_of(ino, 0..1).await;
                 }
@@ -112,10 +129,10 @@ impl MountState {
         }
     }
 
-    pub async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
-        let (parent, name) = (InodeNo(what.parent), what.name.clone());
+    async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
+        let (parent, name, anonymous) = (InodeNo(what.parent), what.name.clone(), what.anonymous);
         let _locked = self.inodes.names.request_in(parent);
-        let made = self.client.create_open(&caller.cred(), what, open_flags(flags)).await;
+        let made = self.client.create_open(&caller.cred(self), what, open_flags(flags)).await;
         self.changed_by(caller.thread, [parent]);
         let (made, open) = match made {
             Ok(made) => made,
@@ -126,10 +143,13 @@ impl MountState {
             Ok(shown) => {
                 let ino = InodeNo(made.attr.ino);
                 self.inodes.looked_up(ino, false, caller.thread);
-                self.inodes.called(ino, parent, &name);
                 // One time-out for both.
                 let delivery = NameReply::to(caller.thread);
-                let ttl = self.ttl(&made.attr).min(self.name_ttl(&delivery, parent, &name, &made.attr));
+                let mut ttl = self.ttl(&made.attr);
+                if !anonymous {
+                    self.inodes.called(ino, parent, &name);
+                    ttl = ttl.min(self.name_ttl(&delivery, parent, &name, &made.attr));
+                }
                 // As with a link: what was there before, the kernel may know better by now.
                 let ttl = if made.created { ttl } else { Duration::ZERO };
                 self.record_entry_reply(caller.thread, &made.attr, ttl, ttl);
@@ -188,8 +208,9 @@ impl MountState {
         // Shared pages are written back through any handle, at their own place.
         let write_back = to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let ends_privileges = to.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let ended_by = |cred: fn(Caller) -> Cred| {
-            if ends_privileges { Privileges::EndedBy(cred(Caller::of(request))) } else { Privileges::Keep }
+        let caller = Caller::of(request);
+        let ended_by = |cred: &dyn Fn() -> Cred| {
+            if ends_privileges { Privileges::EndedBy(cred()) } else { Privileges::Keep }
         };
         let direct = file.is_direct() && !write_back;
         let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
@@ -198,7 +219,7 @@ impl MountState {
         if !direct {
             let _runtime = self.runtime.enter();
             // Which groups the writer is in is asked for when it counts.
-            let privileges = ended_by(Caller::without_groups);
+            let privileges = ended_by(&|| caller.without_groups());
             let now = AssertUnwindSafe(|| {
                 if write_back {
                     self.client.try_write_back(ino, to.offset, data)
@@ -236,8 +257,7 @@ impl MountState {
         }
         let policy = if write_back { InterruptPolicy::Endless } else { InterruptPolicy::Killed };
         let data = Bytes::copy_from_slice(data);
-        let privileges = ended_by(Caller::cred);
-        let caller = Caller::of(request);
+        let privileges = ended_by(&|| caller.cred(self));
         // Register the write before an invalidation can wait for its pages. Write-back under a lease waits only for
         // memory, and must be buffered before the lease ends: later it would overwrite other clients' data.
         let has_lease = write_back && self.client.is_leased(ino);
@@ -478,7 +498,8 @@ impl MountState {
         }
         let keep = has(libc::FALLOC_FL_KEEP_SIZE);
         let ends_privileges = self.may_end_privileges(caller, file.open.ino);
-        let done = self.client.fallocate(&caller.cred(), &file.open, offset, length, keep, punch, zero).await;
+        let done =
+            self.client.fallocate(&caller.cred(self), &file.open, offset, length, keep, punch, zero).await;
         if ends_privileges {
             self.invalidate_privileges(file.open.ino);
         }
@@ -545,7 +566,7 @@ impl MountState {
             let ends_privileges = self.may_end_privileges(caller, target.open.ino);
             let copied = self
                 .client
-                .copy_range(&caller.cred(), &source.open, from.1, &target.open, to.1, length)
+                .copy_range(&caller.cred(self), &source.open, from.1, &target.open, to.1, length)
                 .await;
             if ends_privileges {
                 self.invalidate_privileges(target.open.ino);

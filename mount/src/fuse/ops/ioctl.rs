@@ -3,7 +3,8 @@
 use crate::fuse::caller::Caller;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
-use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
+use crate::procfs;
+use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::{Errno, ReplyIoctl};
@@ -12,14 +13,15 @@ use std::sync::Arc;
 /// `FS_IOC_GETFLAGS` and `FS_IOC_SETFLAGS` of linux/fs.h, as 64-bit and 32-bit programs number them.
 const GET_FLAGS: [u32; 2] = [0x8008_6601, 0x8004_6601];
 const SET_FLAGS: [u32; 2] = [0x4008_6602, 0x4004_6602];
+/// The kernel checks the caller of this one. It passes the other number on unchecked.
+const NATIVE_SET_FLAGS: u32 = SET_FLAGS[if size_of::<libc::c_long>() == 8 { 0 } else { 1 }];
 /// `FS_IOC_FSGETXATTR` and `FS_IOC_FSSETXATTR`: the same flags as XFS numbers them. The kernel asks so before it sets any.
 const GET_XFLAGS: u32 = 0x801c_581f;
 const SET_XFLAGS: u32 = 0x401c_5820;
 /// `struct fsxattr`, in bytes; its first word are the flags, the rest is all zeroes here.
 const XFLAGS_LEN: usize = 28;
 /// The flags that are kept, and how XFS numbers them.
-const IMMUTABLE: (u32, u32) = (FLAG_IMMUTABLE, 0x08);
-const APPENDED: (u32, u32) = (FLAG_APPEND, 0x10);
+const FLAGS: [(u32, u32); 3] = [(FLAG_IMMUTABLE, 0x08), (FLAG_APPEND, 0x10), (FLAG_NOATIME, 0x40)];
 /// `_IOR('d', 0x70, u32)`: the process id of the dfs-mount that serves the file.
 pub const SERVER_PID: u32 = 0x8004_6470;
 
@@ -41,24 +43,26 @@ impl Command {
             GET_XFLAGS => return Some(Ok(Self::GetXflags)),
             get if GET_FLAGS.contains(&get) => return Some(Ok(Self::GetFlags)),
             set if SET_FLAGS.contains(&set) => {
-                word().filter(|flags| flags & !(IMMUTABLE.0 | APPENDED.0) == 0)
+                word().filter(|flags| from_xflags(to_xflags(*flags)) == Some(*flags))
             }
             SET_XFLAGS => word().and_then(from_xflags).filter(|_| input[4..].iter().all(|byte| *byte == 0)),
             _ => return None,
         };
         Some(flags.map(Self::SetFlags).ok_or_else(|| {
-            FsError::new(ErrorCode::ErrorNotSupported, "file flags other than immutable and append-only")
+            FsError::new(
+                ErrorCode::ErrorNotSupported,
+                "file flags other than immutable, append-only and noatime",
+            )
         }))
     }
 }
 
 fn to_xflags(flags: u32) -> u32 {
-    [IMMUTABLE, APPENDED].iter().filter(|(flag, _)| flags & flag != 0).map(|(_, xflag)| xflag).sum()
+    FLAGS.iter().filter(|(flag, _)| flags & flag != 0).map(|(_, xflag)| xflag).sum()
 }
 
 fn from_xflags(xflags: u32) -> Option<u32> {
-    let flags =
-        [IMMUTABLE, APPENDED].iter().filter(|(_, xflag)| xflags & xflag != 0).map(|(flag, _)| flag).sum();
+    let flags = FLAGS.iter().filter(|(_, xflag)| xflags & xflag != 0).map(|(flag, _)| flag).sum();
     (to_xflags(flags) == xflags).then_some(flags)
 }
 
@@ -72,6 +76,10 @@ impl MountState {
         buffer_size: u32,
         answer: Responder<ReplyIoctl>,
     ) {
+        if !caller.has_ids() && SET_FLAGS.contains(&number) && number != NATIVE_SET_FLAGS {
+            // The masters may not know this caller either, so no check would remain.
+            return answer.refuse(Errno::ENOTTY);
+        }
         let result = match Command::parse(number, &input) {
             None => return answer.refuse(Errno::ENOTTY),
             Some(Ok(command)) => self.carry_out(caller, ino, command).await,
@@ -102,6 +110,13 @@ impl MountState {
                 Ok(bytes)
             }
             Command::SetFlags(flags) => {
+                // The masters give uid 0 every capability, even if it has dropped them or is in a user namespace.
+                let changed = flags ^ self.client.getattr(ino).await?.flags;
+                if changed & (FLAG_IMMUTABLE | FLAG_APPEND) != 0
+                    && procfs::lacks_linux_immutable(caller.thread)
+                {
+                    return Err(ErrorCode::ErrorNotPermitted.into());
+                }
                 let change = v1::SetAttr { ino: ino.get(), flags: Some(flags), ..v1::SetAttr::default() };
                 self.setattr(caller, change, None).await?;
                 // The kernel does not know that this changes ctime.
@@ -136,5 +151,6 @@ mod tests {
         assert_eq!(Command::parse(SERVER_PID, b""), Some(Ok(Command::ServerPid)));
         assert!(Command::parse(0x5401, b"").is_none(), "TCGETS");
         assert_eq!((to_xflags(0x20), from_xflags(0x10)), (0x10, Some(0x20)));
+        assert_eq!((set(SET_FLAGS[0], 0x80), to_xflags(0x80)), (Some(Ok(Command::SetFlags(0x80))), 0x40));
     }
 }

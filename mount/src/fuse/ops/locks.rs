@@ -1,7 +1,7 @@
 //! Advisory locks (flock and fcntl).
 //!
-//! Both kinds share one lock space, as on NFS: an flock is a lock on the whole file. They differ only in how a blocking
-//! request converts an existing lock.
+//! Both kinds are byte-range locks at the master, on ranges that never overlap (`convert.rs`). Here they differ only in
+//! how a blocking request converts an existing lock.
 
 use crate::fuse::convert::{kernel_lock_end, lock_number};
 use crate::fuse::interrupt::InterruptPolicy;

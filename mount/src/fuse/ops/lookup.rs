@@ -51,7 +51,7 @@ impl Dfs {
                 return answer.uncached_entry(&fs, Ok(attr));
             }
             let _locked = fs.inodes.names.request_in(parent);
-            let mut found = client.lookup(&caller.reader(client), parent, &child).await;
+            let mut found = client.lookup(&caller.reader(&fs), parent, &child).await;
             let settled = match &found {
                 Ok(attr) => fs.settle_end(InodeNo(attr.ino)).await,
                 Err(_) => None,

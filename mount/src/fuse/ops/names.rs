@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dfs_client::Client;
 use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
-use fuser::{Errno, RenameFlags, ReplyEmpty, ReplyEntry, Request};
+use fuser::{Errno, Owner, RenameFlags, ReplyEmpty, ReplyEntry, Request};
 use std::ffi::OsStr;
 use std::panic::AssertUnwindSafe;
 
@@ -56,9 +56,9 @@ impl Dfs {
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let remove = async {
                 let removed = if directory {
-                    fs.client.rmdir(&caller.cred(), parent, &name).await
+                    fs.client.rmdir(&caller.cred(&fs), parent, &name).await
                 } else {
-                    fs.client.unlink(&caller.cred(), parent, &name).await
+                    fs.client.unlink(&caller.cred(&fs), parent, &name).await
                 };
                 fs.changed_by(caller.thread, [parent]);
                 removed
@@ -69,7 +69,7 @@ impl Dfs {
     }
 
     /// Makes an inode that is not opened.
-    pub fn make(&self, request: &Request, what: FsResult<v1::Create>, reply: ReplyEntry) {
+    pub fn make(&self, request: &Request, owner: Owner, what: FsResult<v1::Create>, reply: ReplyEntry) {
         let made = || {
             let what = what.as_ref().ok()?;
             let make = |client: &Client, cred: &Cred| client.create_at_once(cred, what);
@@ -80,7 +80,7 @@ impl Dfs {
             Responder::at_once(request, reply).entry(&self.0, made, name);
         };
         let Some(reply) = at_once(reply, made, respond) else { return };
-        let caller = Caller::of(request);
+        let caller = Caller::creating(request, owner);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let what = match what {
                 Ok(what) => what,
@@ -88,7 +88,7 @@ impl Dfs {
             };
             let (parent, name) = (InodeNo(what.parent), what.name.clone());
             let _locked = fs.inodes.names.request_in(parent);
-            let made = fs.client.create(&caller.cred(), what).await.map(|made| made.attr);
+            let made = fs.client.create(&caller.cred(&fs), what).await.map(|made| made.attr);
             fs.changed_by(caller.thread, [parent]);
             answer.entry(&fs, made, Some((parent, &name)));
         });
@@ -100,6 +100,7 @@ impl Dfs {
         (parent, child): (fuser::INodeNo, &OsStr),
         (new_parent, new_child): (fuser::INodeNo, &OsStr),
         flags: RenameFlags,
+        owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (parent, new_parent) = (self.inode(parent), self.inode(new_parent));
@@ -112,9 +113,9 @@ impl Dfs {
         if !understood.contains(flags) || (exchange && (no_replace || whiteout)) {
             return reply.error(Errno::EINVAL);
         }
-        let caller = Caller::of(request);
+        let caller = Caller::creating(request, owner);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            let (cred, client) = (caller.cred(), &fs.client);
+            let (cred, client) = (caller.cred(&fs), &fs.client);
             // The times of what is renamed change, too. (Of what is replaced the kernel knows.)
             let known = |dir, name: &[u8]| {
                 let cached = client.looked_up(dir, name).and_then(|(attr, _)| attr);
@@ -159,7 +160,7 @@ impl Dfs {
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let _locked = fs.inodes.names.request_in(parent);
-            let linked = fs.client.link(&caller.cred(), ino, parent, &child).await;
+            let linked = fs.client.link(&caller.cred(&fs), ino, parent, &child).await;
             fs.changed_by(caller.thread, [parent]);
             fs.inodes.linked(ino);
             // The kernel stores this reply without checking for newer ones.

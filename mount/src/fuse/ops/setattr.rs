@@ -9,6 +9,7 @@ use crate::procfs;
 use dfs_client::OpenFlags;
 use dfs_proto::attr::CAPABILITY;
 use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::posix::capabilities::Capability;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
@@ -70,7 +71,11 @@ impl MountState {
             // Else the kernel could bring them later: the file would have the time of that, or be immutable by then.
             self.bring_mapped(InodeNo(change.ino)).await;
         }
-        let cred = caller.cred();
+        let mut cred = caller.cred(self);
+        if change.kill_priv && !caller.has_ids() {
+            // The kernel does not check who clears privileges by chown(2) with -1 twice.
+            cred = cred.without_capabilities();
+        }
         if let Some(privileged) = self.is_copied_up(caller, &cred, &change).await {
             return self.chown_copied_up(&cred, change, &privileged).await;
         }
@@ -89,13 +94,15 @@ impl MountState {
     /// of a file that would lose privileges.
     async fn is_copied_up(&self, caller: Caller, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let owner = change.uid.is_some() && change.gid.is_some();
-        if cred.uid != 0 || !owner || change.mode.is_some() || change.size.is_some() {
+        if !owner || change.mode.is_some() || change.size.is_some() {
             return None;
         }
         // Known, as it was made and given its mode here just now.
         let (attr, _) = self.client.cached_attr(InodeNo(change.ino))?;
         let privileged = attr.kind() == v1::Kind::File && attr.is_privileged();
-        (privileged && in_call(caller.thread, COPIERS).await).then_some(attr)
+        let capable =
+            [Capability::Chown, Capability::Fowner].into_iter().all(|each| cred.is_capable(each, &attr));
+        (privileged && capable && in_call(caller.thread, COPIERS).await).then_some(attr)
     }
 
     /// Sets the owner and leaves the file its privileges.
@@ -123,7 +130,8 @@ impl MountState {
     /// Before a write that ends privileges the kernel says so in words that it also has for chown(2) with -1 twice, which
     /// on a file with such privileges is the owner's. The write does it by itself: nothing is to be done for it here.
     async fn goes_before_a_write(&self, caller: Caller, change: &v1::SetAttr) -> FsResult<bool> {
-        let uid = self.client.taken_for(&caller.without_groups()).uid;
+        let cred = if caller.has_ids() { caller.without_groups() } else { caller.cred(self) };
+        let uid = self.client.taken_for(&cred).uid;
         let ino = InodeNo(change.ino);
         if uid == 0 {
             // The kernel sends this before a write by root, which must clear only capabilities. A chown by root also
@@ -138,7 +146,7 @@ impl MountState {
 
     /// Removes an extended attribute.
     pub async fn removexattr(&self, caller: Caller, ino: InodeNo, name: &[u8]) -> FsResult<()> {
-        let removed = self.client.removexattr(&caller.cred(), ino, name).await;
+        let removed = self.client.removexattr(&caller.cred(self), ino, name).await;
         self.xattr_changed(caller.thread, ino, name);
         // The kernel sends this before a write that only the open handle authorizes. The write itself removes the
         // capability.

@@ -27,7 +27,7 @@ impl Dfs {
         let (ino, key, value) = (self.inode(node), name(key), bytes::Bytes::copy_from_slice(value));
         let (create, replace) = (flags & libc::XATTR_CREATE != 0, flags & libc::XATTR_REPLACE != 0);
         self.change(request, reply, move |fs, caller| async move {
-            let set = fs.client.setxattr(&caller.cred(), ino, &key, &value, create, replace).await;
+            let set = fs.client.setxattr(&caller.cred(&fs), ino, &key, &value, create, replace).await;
             fs.xattr_changed(caller.thread, ino, &key);
             set
         });
@@ -50,7 +50,7 @@ impl Dfs {
         let Some(reply) = at_once(reply, lacks, |reply, ()| reply.error(none)) else { return };
         let (key, caller) = (name(key), Caller::of(request));
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            match fs.client.getxattr(&caller.reader(&fs.client), ino, &key).await {
+            match fs.client.getxattr(&caller.reader(&fs), ino, &key).await {
                 Ok(value) => answer.value(&value, buffer_size),
                 Err(error) if error.code == ErrorCode::ErrorNoData => answer.refuse(none),
                 Err(error) => answer.fail(&error),
@@ -70,7 +70,7 @@ impl Dfs {
         let respond = |reply, ()| Responder::at_once(request, reply).value(&[], buffer_size);
         let Some(reply) = at_once(reply, lacks, respond) else { return };
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            match fs.client.listxattr(&caller.cred(), ino).await {
+            match fs.client.listxattr(&caller.cred(&fs), ino).await {
                 Ok(names) => {
                     let list: Vec<u8> =
                         names.iter().flat_map(|name| [name, &b"\0"[..]]).flatten().copied().collect();

@@ -1,7 +1,12 @@
-//! Thread inspection through `/proc`: the groups, pending signals and current system call of a thread that made a
-//! request.
+//! Thread inspection through `/proc`: the pending signals, current system call, rights and mounts of a thread that
+//! made a request.
 
-use dfs_proto::limits;
+mod mounts;
+mod rights;
+
+pub use mounts::{MountFlags, MountTable, opened_through};
+pub use rights::{Rights, lacks_linux_immutable, mounter_capabilities, rights};
+
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -36,31 +41,6 @@ pub fn parse_has_selinux(filesystems: &str) -> bool {
 #[must_use]
 pub fn has_selinux() -> bool {
     std::fs::read_to_string("/proc/filesystems").map_or(true, |text| parse_has_selinux(&text))
-}
-
-/// A thread's rights beyond those of its user and group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rights {
-    /// The supplementary groups.
-    pub groups: Vec<u32>,
-    /// It reads and searches whatever it likes.
-    pub reads_all: bool,
-}
-
-/// Whether a thread has the capability to read and search everything, by the text of `/proc/TID/status`.
-#[must_use]
-pub fn parse_reads_all(status: &str) -> bool {
-    /// CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH of linux/capability.h.
-    const READS_ALL: u64 = 1 << 1 | 1 << 2;
-    let capabilities = field(status, "CapEff:").and_then(|mask| u64::from_str_radix(mask, 16).ok());
-    capabilities.is_some_and(|mask| mask & READS_ALL != 0)
-}
-
-/// The supplementary groups in the text of `/proc/TID/status`.
-#[must_use]
-pub fn parse_groups(status: &str) -> Vec<u32> {
-    let groups = field(status, "Groups:").unwrap_or_default();
-    groups.split_ascii_whitespace().filter_map(|group| group.parse().ok()).take(limits::GROUPS_MAX).collect()
 }
 
 /// Why a thread closes files without calling close(2). No program sees the result of such a close.
@@ -232,24 +212,6 @@ pub fn in_call(thread: u32, calls: &[libc::c_long]) -> Option<bool> {
         .map_or(Some(false), |text| parse_in_call(&text, calls))
 }
 
-/// The rights of a thread, as they are now; none when it is gone or of another pid namespace.
-#[must_use]
-pub fn rights(thread: u32) -> Rights {
-    if thread == 0 {
-        return Rights::default();
-    }
-    let Some(status) = status(thread) else {
-        return Rights::default();
-    };
-    Rights { groups: parse_groups(&status), reads_all: parse_reads_all(&status) && shares_users(thread) }
-}
-
-/// Whether a thread is in this process's user namespace. Any user can have all capabilities in a new one.
-fn shares_users(thread: u32) -> bool {
-    let users = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/user")).ok();
-    users("self").is_some_and(|own| users(&thread.to_string()) == Some(own))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -263,21 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn groups_and_signals_are_read_from_status() {
+    fn signals_are_read_from_status() {
         let text = status(1 << 8, 1 << 1, 3, 4);
-        assert_eq!(parse_groups(&text), [4, 24, 1000]);
         assert!(parse_killed(&text) && parse_killed(&status(0, 1 << 8, 0, 0)));
         assert!(!parse_killed(&status(1 << 1, 1 << 14, 1 << 8, 1 << 8)));
-        assert_eq!(parse_groups("Groups:\t\n"), Vec::<u32>::new());
         assert!(!parse_killed("Name: x\n"));
-    }
-
-    #[test]
-    fn capabilities_show_whether_a_thread_may_read_everything() {
-        let may = |mask: u64| parse_reads_all(&format!("CapPrm:\t{:016x}\nCapEff:\t{mask:016x}\n", u64::MAX));
-        assert!(may(1 << 1) && may(1 << 2) && !may(1) && !may(0));
-        assert!(!parse_reads_all("Name:\tx\n"));
-        assert!(shares_users(std::process::id()) && !shares_users(u32::MAX));
     }
 
     #[test]
@@ -355,6 +307,5 @@ mod tests {
         assert!(user(own).is_some() && !is_killed(own));
         assert!(!dying(own));
         assert!(!is_killed(u32::MAX));
-        assert_eq!(rights(0), Rights::default());
     }
 }

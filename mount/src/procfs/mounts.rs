@@ -1,0 +1,170 @@
+//! The mount table: the kernel's mounts of this file system, with their flags (proc_pid_mountinfo(5)).
+//!
+//! One FUSE connection serves all bind mounts, and a request does not name its mount. The mount namespace of the calling
+//! thread and its open descriptors narrow that down.
+
+use super::field;
+use std::fs::File;
+use std::io::{Read, Seek};
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long the table of another mount namespace is cached. An open file would report changes, but would also keep that
+/// namespace and its mounts alive.
+const FOREIGN_TTL: Duration = Duration::from_millis(20);
+/// The most namespaces whose tables are cached.
+const FOREIGN_MAX: usize = 64;
+/// The most descriptors of a thread that are searched for a file.
+const DESCRIPTORS_MAX: usize = 256;
+
+/// One mount of this file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MountFlags {
+    pub id: u64,
+    /// `noatime`, or `ro`, which implies it.
+    pub noatime: bool,
+    pub nodiratime: bool,
+    pub idmapped: bool,
+}
+
+type Mounts = Arc<[MountFlags]>;
+
+/// The mounts of this file system in each mount namespace.
+#[derive(Default)]
+pub struct MountTable {
+    /// `MAJOR:MINOR`, once the file system is mounted.
+    device: OnceLock<String>,
+    own_namespace: OnceLock<Option<PathBuf>>,
+    /// This process's `mountinfo`, and what it said last.
+    own: Mutex<Option<(File, Mounts)>>,
+    /// Other namespaces, with the time at which each was read.
+    foreign: Mutex<Vec<(PathBuf, Instant, Mounts)>>,
+}
+
+// Every change under a lock is a single step, so a poisoned cache is consistent.
+impl MountTable {
+    /// Sets the device number of the file system. Until then the table is empty.
+    pub fn set_device(&self, major: u32, minor: u32) {
+        self.device.get_or_init(|| format!("{major}:{minor}"));
+    }
+
+    /// The mounts in a thread's namespace. If it is unknown or has none, those in this process's.
+    pub fn seen_by(&self, thread: u32) -> Mounts {
+        let foreign = self.foreign_namespace(thread).and_then(|namespace| self.foreign(thread, namespace));
+        foreign.filter(|mounts| !mounts.is_empty()).or_else(|| self.own()).unwrap_or_default()
+    }
+
+    /// Whether a thread's namespace has an idmapped mount of this file system. This uses no outdated table.
+    pub fn has_idmapped(&self, thread: u32) -> bool {
+        let mounts = if self.foreign_namespace(thread).is_some() { self.read_of(thread) } else { self.own() };
+        mounts.is_some_and(|mounts| mounts.iter().any(|mount| mount.idmapped))
+    }
+
+    fn foreign_namespace(&self, thread: u32) -> Option<PathBuf> {
+        let own = self.own_namespace.get_or_init(|| std::fs::read_link("/proc/self/ns/mnt").ok());
+        std::fs::read_link(format!("/proc/{thread}/ns/mnt")).ok().filter(|other| Some(other) != own.as_ref())
+    }
+
+    fn own(&self) -> Option<Mounts> {
+        let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut file = match own.take() {
+            Some((file, mounts)) if !has_changed(&file) => {
+                return Some(Arc::clone(&own.insert((file, mounts)).1));
+            }
+            Some((file, _)) => file,
+            None => File::open("/proc/self/mountinfo").ok()?,
+        };
+        let mounts = self.read(&mut file)?;
+        *own = Some((file, Arc::clone(&mounts)));
+        Some(mounts)
+    }
+
+    fn foreign(&self, thread: u32, namespace: PathBuf) -> Option<Mounts> {
+        let mut cached = self.foreign.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.retain(|(_, read_at, _)| read_at.elapsed() < FOREIGN_TTL);
+        if let Some((_, _, mounts)) = cached.iter().find(|(of, _, _)| *of == namespace) {
+            return Some(Arc::clone(mounts));
+        }
+        let mounts = self.read_of(thread)?;
+        if cached.len() < FOREIGN_MAX {
+            cached.push((namespace, Instant::now(), Arc::clone(&mounts)));
+        }
+        Some(mounts)
+    }
+
+    fn read_of(&self, thread: u32) -> Option<Mounts> {
+        self.read(&mut File::open(format!("/proc/{thread}/mountinfo")).ok()?)
+    }
+
+    fn read(&self, file: &mut File) -> Option<Mounts> {
+        let (device, mut text) = (self.device.get()?, Vec::new());
+        file.rewind().and_then(|()| file.read_to_end(&mut text)).ok()?;
+        Some(String::from_utf8_lossy(&text).lines().filter_map(|line| parse_mount(line, device)).collect())
+    }
+}
+
+/// Whether the namespace of an open `mountinfo` has changed since the last call.
+fn has_changed(mountinfo: &File) -> bool {
+    let mut watched = libc::pollfd { fd: mountinfo.as_raw_fd(), events: libc::POLLPRI, revents: 0 };
+    // SAFETY: it points to one entry, which outlives the call.
+    unsafe { libc::poll(&raw mut watched, 1, 0) != 0 }
+}
+
+fn parse_mount(line: &str, device: &str) -> Option<MountFlags> {
+    let mut fields = line.split(' ');
+    let id = fields.next()?.parse().ok()?;
+    fields.nth(1).filter(|found| *found == device)?;
+    // The options of the mount, and after the optional fields those of the superblock.
+    let (options, shared) = (fields.nth(2)?, fields.skip_while(|field| *field != "-").nth(3)?);
+    let has = |options: &str, name| options.split(',').any(|option| option == name);
+    Some(MountFlags {
+        id,
+        noatime: has(options, "noatime") || has(options, "ro") || has(shared, "ro"),
+        nodiratime: has(options, "nodiratime"),
+        idmapped: has(options, "idmapped"),
+    })
+}
+
+/// The one of `mounts` through which a thread has opened the inode with this `st_ino`. Needs Linux 5.14.
+#[must_use]
+pub fn opened_through(thread: u32, st_ino: u64, mounts: &[MountFlags]) -> Option<MountFlags> {
+    let mount_of = |descriptor: u32| {
+        let info = std::fs::read_to_string(format!("/proc/{thread}/fdinfo/{descriptor}")).ok()?;
+        let number = |key| field(&info, key)?.parse::<u64>().ok();
+        let id = number("mnt_id:").filter(|_| number("ino:") == Some(st_ino))?;
+        mounts.iter().find(|mount| mount.id == id).copied()
+    };
+    first_argument(thread).and_then(mount_of).or_else(|| {
+        let entries = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).ok()?.take(DESCRIPTORS_MAX);
+        entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).find_map(mount_of)
+    })
+}
+
+/// The first argument of the system call in which a thread waits. For a read, that is the descriptor.
+fn first_argument(thread: u32) -> Option<u32> {
+    let call = std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
+    u32::from_str_radix(call.split(' ').nth(1)?.strip_prefix("0x")?, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_come_from_the_mount_and_its_superblock() {
+        let parse = |options: &str, shared: &str| {
+            let line =
+                format!("41 29 0:52 /a /mnt\\040b {options} shared:7 - fuse.dfs dfs#c {shared},user_id=0");
+            assert_eq!(parse_mount(&line, "0:5"), None);
+            let mount = parse_mount(&line, "0:52").expect("of this device");
+            (mount.id, mount.noatime, mount.nodiratime, mount.idmapped)
+        };
+        assert_eq!(parse("rw,relatime", "rw"), (41, false, false, false));
+        assert_eq!(parse("rw,nodiratime,relatime,idmapped", "rw"), (41, false, true, true));
+        for (options, shared) in [("rw,noatime", "rw"), ("ro,relatime", "rw"), ("rw,relatime", "ro")] {
+            assert_eq!(parse(options, shared), (41, true, false, false));
+        }
+    }
+}
