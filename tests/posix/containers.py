@@ -229,6 +229,20 @@ class IdmappedMounts(Mounts):
         self.addCleanup(run, "umount", place)
         return place
 
+    def test_a_former_owner_cannot_make_an_open_file_setuid(self):
+        there = self.idmapped(self.second_mount("idmap"))
+        make("taken", 7, 7, 0o755)
+
+        def former_owner():
+            with open(f"{there}/taken", "rb") as file:
+                os.fstat(file.fileno())
+                os.chown("taken", 0, 0)
+                os.setresuid(BASE + 7, BASE + 7, BASE + 7)
+                os.fchmod(file.fileno(), 0o4755)
+
+        self.assertEqual(as_user(0, former_owner), errno.EPERM)
+        self.assertEqual(owner_and_mode("taken"), (0, 0, "0o755"))
+
     def test_users_work_under_their_mapped_ids(self):
         there = self.idmapped(self.second_mount("idmap"))
         make("private", 8, 8, 0o600)

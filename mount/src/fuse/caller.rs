@@ -9,6 +9,7 @@
 
 use super::state::MountState;
 use crate::procfs::{self, Rights};
+use dfs_proto::attr::POLICY_PREFIX;
 use dfs_proto::posix::capabilities::{Capabilities, Capability};
 use dfs_proto::v1::Cred;
 use fuser::{Owner, Request};
@@ -50,6 +51,12 @@ impl Caller {
     /// With the supplementary groups and capabilities as they are at this moment. Root's change nothing.
     pub fn cred(self, fs: &MountState) -> Cred {
         self.cred_with(fs, self.rights())
+    }
+
+    /// The credentials for a change of an extended attribute. Only the masters check who sets a storage policy.
+    pub fn xattr_cred(self, fs: &MountState, name: &[u8]) -> Cred {
+        let cred = self.cred(fs);
+        if !self.has_ids() && name.starts_with(POLICY_PREFIX) { cred.without_capabilities() } else { cred }
     }
 
     /// The credentials for a read-only request. The kernel has already admitted a caller that may read everything, such

@@ -47,6 +47,8 @@ struct InodeEntry {
     attr: u32,
     /// A directory: a reply has made its attributes cacheable since they were last invalidated.
     has_attr: bool,
+    /// The owner last reported to the kernel, and when the kernel has certainly stored it, in seconds since the mount.
+    owner: Option<(u32, u32)>,
     /// The size last reported to the kernel.
     size: u64,
     /// The threads that received the attributes since their last local change.
@@ -60,6 +62,14 @@ struct InodeEntry {
 }
 
 impl InodeEntry {
+    fn report_owner(&mut self, uid: u32, now: u32) {
+        match self.owner {
+            None => self.owner = Some((uid, 0)),
+            Some((before, _)) if before != uid => self.owner = Some((uid, now.saturating_add(2))),
+            Some(_) => {}
+        }
+    }
+
     fn add_recipient(&mut self, thread: u32, now: Duration) {
         self.recipients = self.recipients.and(thread);
         self.replied_at = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
@@ -243,6 +253,7 @@ impl InodeTable {
         let (name, attr) = (seconds(passed + name), seconds(passed + attr));
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
             known.gives_rights |= gives_rights(what);
+            known.report_owner(what.uid, self.now());
             // Another name of the inode may be cached for longer.
             (known.name, known.attr) = (name.max(known.name), attr);
             known.size = what.size;
@@ -254,6 +265,7 @@ impl InodeTable {
         let attr = self.until(attr);
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
             known.gives_rights |= gives_rights(what);
+            known.report_owner(what.uid, self.now());
             (known.attr, known.size) = (attr, what.size);
         }
     }
@@ -266,11 +278,23 @@ impl InodeTable {
 
     /// Records attributes that the kernel must not cache. It still uses them to execute the file.
     pub fn attr_shown(&self, what: &Attr) {
-        if gives_rights(what)
-            && let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino))
-        {
-            known.gives_rights = true;
+        if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
+            known.gives_rights |= gives_rights(what);
+            known.report_owner(what.uid, self.now());
         }
+    }
+
+    /// Records a change of owner through this mount, which the kernel stores under the inode's lock.
+    pub fn chowned(&self, what: &Attr) {
+        if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
+            known.owner = Some((what.uid, 0));
+        }
+    }
+
+    /// The owner last reported to the kernel, and whether the kernel has certainly stored it.
+    #[must_use]
+    pub fn owner(&self, ino: InodeNo) -> Option<(u32, bool)> {
+        self.shard(ino).get(&ino)?.owner.map(|(uid, settled_at)| (uid, settled_at <= self.now()))
     }
 
     /// When this time will have passed, in seconds since the mount.

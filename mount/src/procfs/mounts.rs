@@ -136,16 +136,9 @@ pub fn opened_through(thread: u32, st_ino: u64, mounts: &[MountFlags]) -> Option
         let id = number("mnt_id:").filter(|_| number("ino:") == Some(st_ino))?;
         mounts.iter().find(|mount| mount.id == id).copied()
     };
-    first_argument(thread).and_then(mount_of).or_else(|| {
-        let entries = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).ok()?.take(DESCRIPTORS_MAX);
-        entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).find_map(mount_of)
-    })
-}
-
-/// The first argument of the system call in which a thread waits. For a read, that is the descriptor.
-fn first_argument(thread: u32) -> Option<u32> {
-    let call = std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
-    u32::from_str_radix(call.split(' ').nth(1)?.strip_prefix("0x")?, 16).ok()
+    // Not `/proc/TID/syscall`: reading it waits for a thread in execve(2), which may be waiting for this mount.
+    let entries = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).ok()?.take(DESCRIPTORS_MAX);
+    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).find_map(mount_of)
 }
 
 #[cfg(test)]

@@ -258,6 +258,8 @@ impl Client {
         new_name: &[u8],
     ) -> FsResult<Attr> {
         check_name(new_name)?;
+        // A nameless file may get its name even if the caller gives up, so its last close must no longer drop its data.
+        self.inner.files.linked(ino);
         self.inner.session.before_change(&[new_parent], false).await?;
         let mut made = self.inner.link_async(cred, ino, new_parent, new_name);
         if made.is_none() && self.inner.flush_for_names(ino).await? {

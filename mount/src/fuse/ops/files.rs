@@ -102,14 +102,15 @@ impl MountState {
         flags: i32,
         answer: Responder<ReplyOpen>,
     ) {
+        let wanted = open_flags(flags);
+        let looks = !wanted.write && !wanted.truncate && !wanted.exec;
+        // Before any wait: the thread id of a killed caller can pass to another program.
+        let cred = if looks { caller.reader(self) } else { caller.cred(self) };
         if flags & libc::O_TRUNC != 0 {
             // Else the kernel could bring them back into the emptied file.
             self.bring_mapped(ino).await;
         }
         let ends_privileges = flags & libc::O_TRUNC != 0 && self.may_end_privileges(caller, ino);
-        let wanted = open_flags(flags);
-        let looks = !wanted.write && !wanted.truncate && !wanted.exec;
-        let cred = if looks { caller.reader(self) } else { caller.cred(self) };
         match self.client.open(&cred, ino, wanted).await {
             Ok(open) => {
                 if ends_privileges {

@@ -9,7 +9,7 @@ use crate::procfs;
 use dfs_client::OpenFlags;
 use dfs_proto::attr::CAPABILITY;
 use dfs_proto::cred::PRIVILEGED;
-use dfs_proto::posix::capabilities::Capability;
+use dfs_proto::posix::capabilities::{Capabilities, Capability};
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
@@ -58,6 +58,9 @@ impl MountState {
         change: v1::SetAttr,
         file: Option<&File>,
     ) -> FsResult<Attr> {
+        // Before any wait: the thread id of a killed caller can pass to another program.
+        let cred = self.setattr_cred(caller, &change)?;
+        let _locked = self.inodes.names.request_in(InodeNo(change.ino));
         if let (Some(file), Some(size)) = (file, change.size)
             && let Some(attr) = self.spare(caller, file, size).await?
         {
@@ -71,11 +74,6 @@ impl MountState {
             // Else the kernel could bring them later: the file would have the time of that, or be immutable by then.
             self.bring_mapped(InodeNo(change.ino)).await;
         }
-        let mut cred = caller.cred(self);
-        if change.kill_priv && !caller.has_ids() {
-            // The kernel does not check who clears privileges by chown(2) with -1 twice.
-            cred = cred.without_capabilities();
-        }
         if let Some(privileged) = self.is_copied_up(caller, &cred, &change).await {
             return self.chown_copied_up(&cred, change, &privileged).await;
         }
@@ -85,8 +83,39 @@ impl MountState {
             {
                 self.resize_opened(&cred, change).await
             }
+            Ok(attr) if change.uid.is_some() => {
+                self.inodes.chowned(&attr);
+                Ok(attr)
+            }
             done => done,
         }
+    }
+
+    /// The credentials for a change. If only the kernel knows the caller (`idmap`), a chmod goes to the masters in the
+    /// name of the owner that the kernel has checked, so that it fails after a chown on another mount.
+    fn setattr_cred(&self, caller: Caller, change: &v1::SetAttr) -> FsResult<Cred> {
+        let cred = caller.cred(self);
+        if caller.has_ids() {
+            return Ok(cred);
+        }
+        if change.kill_priv {
+            // The kernel does not check who clears privileges by chown(2) with -1 twice.
+            return Ok(cred.without_capabilities());
+        }
+        let is_chmod = change.uid.is_none() && change.gid.is_none() && change.size.is_none();
+        let Some(mode) = change.mode.filter(|_| is_chmod && cred.uid == Cred::NOBODY) else {
+            return Ok(cred);
+        };
+        let ino = InodeNo(change.ino);
+        let checked = self.inodes.owner(ino);
+        if mode & PRIVILEGED != 0 && !checked.is_some_and(|(_, is_settled)| is_settled) {
+            // The kernel may have checked the previous owner.
+            return Err(ErrorCode::ErrorNotPermitted.into());
+        }
+        let Some((uid, _)) = checked else { return Ok(cred) };
+        let owner = Cred { uid, ..cred.without_capabilities() };
+        let keeps_setgid = Capabilities::for_all_ids(Capability::Fsetid.bit());
+        Ok(if self.client.accepts_capabilities() { owner.with_capabilities(&keeps_setgid) } else { owner })
     }
 
     /// Detects a copy-up by overlayfs, which sets a file's capability, its mode and then its owner. The request looks
@@ -146,7 +175,8 @@ impl MountState {
 
     /// Removes an extended attribute.
     pub async fn removexattr(&self, caller: Caller, ino: InodeNo, name: &[u8]) -> FsResult<()> {
-        let removed = self.client.removexattr(&caller.cred(self), ino, name).await;
+        let _locked = self.inodes.names.request_in(ino);
+        let removed = self.client.removexattr(&caller.xattr_cred(self, name), ino, name).await;
         self.xattr_changed(caller.thread, ino, name);
         // The kernel sends this before a write that only the open handle authorizes. The write itself removes the
         // capability.

@@ -27,7 +27,9 @@ impl Dfs {
         let (ino, key, value) = (self.inode(node), name(key), bytes::Bytes::copy_from_slice(value));
         let (create, replace) = (flags & libc::XATTR_CREATE != 0, flags & libc::XATTR_REPLACE != 0);
         self.change(request, reply, move |fs, caller| async move {
-            let set = fs.client.setxattr(&caller.cred(&fs), ino, &key, &value, create, replace).await;
+            let _locked = fs.inodes.names.request_in(ino);
+            let set =
+                fs.client.setxattr(&caller.xattr_cred(&fs, &key), ino, &key, &value, create, replace).await;
             fs.xattr_changed(caller.thread, ino, &key);
             set
         });
