@@ -13,6 +13,7 @@ NEED_PREVIOUS_RELEASE = {"cluster/feature_level", "cluster/rolling_upgrade", "cl
 FULL_ONLY = {
     "cluster/kill_chunkd_mid_dd": "cluster/chunk_size_8",
     "cluster/lagging_masters": "cluster/wiped_master",
+    "cluster/old_kernel": "cluster/two_mounts",
     "cluster/quickstart_tree": "posix/programs",
     "cluster/rolling_restart": "cluster/masters",
     "cluster/set": "cluster/repair",
@@ -24,6 +25,7 @@ FULL_ONLY = {
 
 # The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
 LOADS = {
+    "cluster/old_kernel": 1,
     "cluster/power_cuts": 0.5,
     "cluster/dead_cluster": 0.25,
     "cluster/two_mounts": 0.5,
@@ -38,6 +40,7 @@ LOADS = {
     "posix/programs": 1,
     "posix/fsx": 1,
     "posix/model": 1,
+    "cluster/takeover": 1,
     "cluster/quickstart_tree": 1,
 }
 USUAL_LOAD = 0.5
@@ -57,7 +60,17 @@ PACKAGES = {
     "xz": "xz-utils",
     "/usr/lib/postgresql/15/bin/postgres": "postgresql-15",
 }
-CRATES = {"posix/pjdfstest": "pjdfstest", "posix/fsx": "fsx", "cluster/chaos": "fsx"}
+# Installed only for the scenario that needs them.
+EXTRA_PACKAGES = {
+    "cluster/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
+}
+CRATES = {
+    "posix/pjdfstest": "pjdfstest",
+    "posix/fsx": "fsx",
+    "cluster/chaos": "fsx",
+    "cluster/old_kernel": "pjdfstest",
+    "cluster/takeover": "fsx",
+}
 
 
 def names(*, full: bool) -> list[str]:
@@ -71,6 +84,8 @@ def names(*, full: bool) -> list[str]:
 def install(selected: list[str]) -> None:
     """A scenario checks by itself that its programs are there."""
     tools.debian(PACKAGES)
+    for scenario in selected:
+        tools.debian(EXTRA_PACKAGES.get(scenario, {}), recommends=False)
     for name in sorted({CRATES[scenario] for scenario in selected if scenario in CRATES}):
         tools.crate(name)
 

@@ -41,16 +41,17 @@ def _install(what: str, *commands: list[str]) -> bool:
     return True
 
 
-def _apt(packages: list[str]) -> None:
+def _apt(packages: list[str], *options: str) -> None:
     if packages and os.geteuid() == 0 and shutil.which("apt-get"):
         # A failed update is no reason to give up: the lists that are there may do.
         install = 'apt-get update -qq; exec apt-get install -y -qq -o DPkg::Lock::Timeout=300 "$@"'
-        _install(" ".join(packages), ["sh", "-c", install, "sh", *packages])
+        _install(" ".join(packages), ["sh", "-c", install, "sh", *options, *packages])
 
 
-def debian(programs: dict[str, str]) -> None:
+def debian(programs: dict[str, str], *, recommends: bool = True) -> None:
     """Installs the package of each program that is missing."""
-    _apt(sorted({package for program, package in programs.items() if not shutil.which(program)}))
+    options = [] if recommends else ["--no-install-recommends"]
+    _apt(sorted({package for program, package in programs.items() if not shutil.which(program)}), *options)
 
 
 def _add_to_path(directory: Path) -> None:

@@ -1,0 +1,74 @@
+#!/usr/bin/env bash
+# Runs in the guest of ../old_kernel.sh: starts a cluster with two mounts, and prints a RESULT line for each step. The host judges them.
+. "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+. "$ROOT/settings"
+STEP_SECONDS=600
+SECOND=$WORK/second
+LOG=$WORK/step.log
+at_end() { umount "$SECOND" 2>/dev/null || umount -l "$SECOND" 2>/dev/null || true; }
+
+# The number in the first match in $LOG, or 0.
+count() { # PATTERN
+    grep -aoE -m 1 "$1" "$LOG" | grep -oE '[0-9]+' || echo 0
+}
+
+report() { # STEP PASSED FAILED SKIPPED STATUS
+    printf '\nRESULT %s: %s passed, %s failed, %s skipped, status %s\n' "$@"
+    (($5 == 0)) || failed=1
+}
+
+run_pjdfstest() {
+    local status=0
+    mkdir "$WORK/other" "$MNT/pjdfstest"
+    # Its tests act as other users, who must reach the directory.
+    chmod 755 "$WORK" "$MNT" "$MNT/pjdfstest"
+    cat >"$WORK/pjdfstest.toml" <<TOML
+[features]
+secondary_fs = "$WORK/other"
+posix_fallocate = {}
+utimensat = {}
+rename_ctime = {}
+utime_now = {}
+
+[settings]
+naptime = 0.001
+allow_remount = false
+
+[dummy_auth]
+entries = [["nobody", "nogroup"], ["daemon", "daemon"], ["bin", "bin"]]
+TOML
+    timeout --kill-after=10 "$STEP_SECONDS" pjdfstest -c "$WORK/pjdfstest.toml" -p "$MNT/pjdfstest" >"$LOG" 2>&1 || status=$?
+    ((status == 0)) || { grep -a -m 20 -A 6 FAILED "$LOG" || tail -n 20 "$LOG"; }
+    sed -i '/^Summary: /!d' "$LOG"
+    report pjdfstest "$(count '[0-9]+ passed')" "$(count '[0-9]+ failed')" "$(count '[0-9]+ skipped')" "$status"
+}
+
+run_unittest() { # STEP FILE TEST…
+    local status=0 failures skipped
+    timeout --kill-after=10 "$STEP_SECONDS" python3 -B "$ROOT/tests/cluster/$2" "$MNT" "$SECOND" "${@:3}" 2>&1 | tee "$LOG" || status=$?
+    sed -i -E '/^(Ran [0-9]+ test|OK|FAILED \()/!d' "$LOG"
+    failures=$(($(count 'failures=[0-9]+') + $(count 'errors=[0-9]+')))
+    skipped=$(count 'skipped=[0-9]+')
+    report "$1" $(($(count '^Ran [0-9]+') - failures - skipped)) "$failures" "$skipped" "$status"
+}
+
+step "guest: Linux $(uname -r), mount options: ${DFS_MOUNT_OPTIONS:-none}"
+options=(${DFS_MOUNT_OPTIONS:+-o "$DFS_MOUNT_OPTIONS"})
+up --chunkds 1 "${options[@]}"
+. "$HOME_DIR/cluster.env"
+mkdir "$SECOND"
+timeout 120 dfs-mount --log-file "$HOME_DIR/log/second.log" "${options[@]}" "$SECOND" || fail "no second mount"
+
+failed=0
+read -ra coherence_tests <<<"$DFS_COHERENCE_TESTS"
+for name in $DFS_GUEST_STEPS; do
+    step "guest: $name"
+    case $name in
+        pjdfstest) run_pjdfstest ;;
+        coherence) run_unittest "$name" coherence.py "${coherence_tests[@]}" ;;
+        handoff) run_unittest "$name" old_kernel/invalidation.py Handoff ;;
+        mount_points) run_unittest "$name" old_kernel/invalidation.py MountPoints ;;
+    esac
+done
+step "guest: stopping the cluster"
+((failed == 0))
