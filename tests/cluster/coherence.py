@@ -217,6 +217,9 @@ class Truth(Base):
         with open(self.at(0, "f"), "wb") as file:
             file.write(b"\0" * 4096)
         fd = os.open(self.at(1, "f"), os.O_RDWR | os.O_APPEND)
+        if tuple(int(part) for part in os.uname().release.split(".")[:2]) < (6, 6):
+            self.fails(errno.ENODEV, mmap.mmap, fd, 4096, mmap.MAP_SHARED, mmap.PROT_READ)
+            return os.close(fd)
         page = mmap.mmap(fd, 4096, mmap.MAP_SHARED, mmap.PROT_READ)
         with open(self.at(0, "f"), "r+b", buffering=0) as file:
             for turn in range(min(ROUNDS, 300)):
