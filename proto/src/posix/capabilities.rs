@@ -80,7 +80,7 @@ impl Cred {
     /// These credentials as a master of feature level 1 reads them: every number is a group.
     #[must_use]
     pub fn at_level_1(mut self) -> Self {
-        self.groups.retain(|group| *group != SEPARATOR);
+        self.groups.sort_by_key(|group| *group == SEPARATOR);
         self
     }
 

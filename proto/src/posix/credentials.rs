@@ -37,7 +37,9 @@ impl Cred {
 
     #[must_use]
     pub fn in_group(&self, gid: u32) -> bool {
-        self.gid == gid || self.supplementary_groups().contains(&gid)
+        // At feature level 1 the separator of the capabilities is a group like any other.
+        let groups = if gid == u32::MAX { &self.groups[..] } else { self.supplementary_groups() };
+        self.gid == gid || groups.contains(&gid)
     }
 
     /// Whether the caller may keep or set the set-group-id bit of an inode (`in_group_or_capable` of the kernel).
