@@ -30,3 +30,9 @@ pub mod v1 {
     #![allow(clippy::all, clippy::pedantic, missing_docs)]
     tonic::include_proto!("dfs.v1");
 }
+
+/// The generated messages of a mount takeover, which pass between processes of one machine.
+pub mod takeover {
+    #![allow(clippy::all, clippy::pedantic, missing_docs)]
+    tonic::include_proto!("dfs.takeover");
+}

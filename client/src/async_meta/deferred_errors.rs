@@ -5,6 +5,7 @@
 //! something that does not exist. The next sync reports it too, even if a change already has: a successful sync
 //! must mean that every acknowledged operation took effect.
 
+use dfs_proto::takeover::{self, InodeError};
 use dfs_proto::{FsError, FsResult};
 use lru::LruCache;
 use std::num::NonZeroUsize;
@@ -98,6 +99,33 @@ impl DeferredErrors {
         into_result(error)
     }
 
+    /// The unreported errors, for another process that takes the session over.
+    pub fn snapshot(&self) -> takeover::DeferredErrors {
+        let save = |inos: Vec<u64>, error: &FsError| InodeError { inos, error: Some(error.clone().into()) };
+        let [changes, syncs] = [&self.changes, &self.syncs]
+            .map(|errors| errors.iter().rev().map(|(ino, error)| save(vec![*ino], error)).collect());
+        let unreported = self.unreported.iter().map(|(inos, error)| save(inos.clone(), error)).collect();
+        let sync_of_all = self.sync_of_all.clone().map(FsError::into);
+        takeover::DeferredErrors { changes, syncs, sync_of_all, unreported }
+    }
+
+    pub fn restore(saved: takeover::DeferredErrors) -> Self {
+        let load = |saved: InodeError| (saved.inos, FsError::from(saved.error.unwrap_or_default()));
+        let mut restored = Self {
+            sync_of_all: saved.sync_of_all.map(FsError::from),
+            unreported: saved.unreported.into_iter().map(load).collect(),
+            ..Self::default()
+        };
+        for (errors, saved) in [(&mut restored.changes, saved.changes), (&mut restored.syncs, saved.syncs)] {
+            for (inos, error) in saved.into_iter().map(load) {
+                for ino in inos {
+                    errors.put(ino, error.clone());
+                }
+            }
+        }
+        restored
+    }
+
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -135,6 +163,20 @@ mod tests {
             [Some(3), Some(3), Some(4), None, None].map(|ino| deferred_errors.report_to_sync(ino).is_err());
         assert_eq!(synced, [true, false, true, true, false]);
         assert!(deferred_errors.report_to_mutation(4).is_ok(), "its sync has told");
+    }
+
+    #[test]
+    fn a_snapshot_keeps_exactly_the_unreported_errors() {
+        let mut old = DeferredErrors::default();
+        old.add(&[3, 4], &ErrorCode::ErrorNoSpace.into());
+        old.add(&[5], &ErrorCode::ErrorIo.into());
+        assert!(old.report_to_mutation(3).is_err());
+        let mut new = DeferredErrors::restore(old.snapshot());
+        assert_eq!(new.snapshot(), old.snapshot());
+        assert!(new.lets_change(3) && !new.lets_change(4));
+        assert_eq!(new.report_to_sync(Some(3)), Err(ErrorCode::ErrorNoSpace.into()));
+        assert_eq!(new.report_at_shutdown(), Err(ErrorCode::ErrorIo.into()));
+        assert!(new.report_to_sync(None).is_err());
     }
 
     #[test]

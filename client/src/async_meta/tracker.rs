@@ -72,6 +72,11 @@ impl OpTracker {
         self.last_frame_at.is_some_and(|at| now < at + RECENT_FRAME)
     }
 
+    /// Whether an operation failed recently.
+    pub fn has_recent_refusal(&self, now: Instant) -> bool {
+        self.refused.is_some_and(|at| now < at + RECENT_FRAME)
+    }
+
     /// Whether the client may acknowledge an operation before the master applies it.
     pub fn is_allowed(&self, now: Instant) -> bool {
         let careful = self.refused.is_some_and(|at| now < at + CAREFUL);

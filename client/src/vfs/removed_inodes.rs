@@ -39,6 +39,11 @@ impl RemovedInodes {
         self.lock().get(&ino).copied()
     }
 
+    /// All attributes, the least recently used first.
+    pub fn all(&self) -> Vec<Attr> {
+        self.lock().iter().rev().map(|(_, attr)| *attr).collect()
+    }
+
     /// Changes the attributes of a removed inode. The kernel has checked the permission.
     pub fn change(&self, cred: &Cred, change: &SetAttr, now: Timestamp) -> Option<Attr> {
         let mut inodes = self.lock();

@@ -38,6 +38,10 @@ impl AtimePolicy {
         }
     }
 
+    pub fn is_noatime_dir(&self, handle: FileHandle) -> bool {
+        self.noatime_dirs().contains(&handle.0)
+    }
+
     pub fn dir_closed(&self, handle: FileHandle) {
         self.noatime_dirs().remove(&handle.0);
     }

@@ -69,6 +69,12 @@ pub struct DirCache {
 }
 
 impl DirReader {
+    /// For a handle that another process opened, in any mode.
+    #[must_use]
+    pub fn inherited() -> Self {
+        Self { mode: DirCacheMode::Keep, ..Self::default() }
+    }
+
     /// Whether what it is answered may come into the kernel's cache.
     #[must_use]
     pub fn caches(&self) -> bool {

@@ -121,6 +121,8 @@ pub struct SavedInode {
     pub has_pages: bool,
     pub gives_rights: bool,
     pub size: u64,
+    /// As [`InodeTable::owner`].
+    pub owner: Option<(u32, bool)>,
     pub names: Vec<SavedName>,
 }
 
@@ -394,7 +396,7 @@ impl InodeTable {
     /// All inodes that the kernel references. No request may be in progress.
     #[must_use]
     pub fn save(&self) -> Vec<SavedInode> {
-        let mut saved = Vec::new();
+        let (mut saved, now) = (Vec::new(), self.now());
         for shard in &self.shards {
             let shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
             saved.extend(shard.iter().map(|(ino, known)| {
@@ -403,7 +405,8 @@ impl InodeTable {
                 let names = names
                     .map(|(parent, name, left)| SavedName { parent: parent.get(), name, left })
                     .collect();
-                SavedInode { ino: ino.get(), lookups, is_dir, has_pages, gives_rights, size, names }
+                let owner = known.owner.map(|(uid, settled_at)| (uid, settled_at <= now));
+                SavedInode { ino: ino.get(), lookups, is_dir, has_pages, gives_rights, size, owner, names }
             }));
         }
         saved
@@ -411,8 +414,8 @@ impl InodeTable {
 
     /// Adds the inodes that the previous process saved.
     pub fn restore(&self, saved: Vec<SavedInode>) {
-        let reply = NameReply::to(0);
-        for SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, names } in saved {
+        let (reply, soon) = (NameReply::to(0), self.now().saturating_add(2));
+        for SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, names } in saved {
             // A directory's pages hold its listing.
             let (ino, has_pages) = (InodeNo(ino), has_pages || is_dir);
             let rights = if gives_rights { u32::MAX } else { 0 };
@@ -425,6 +428,7 @@ impl InodeTable {
                 gives_rights,
                 size,
                 rights,
+                owner: owner.map(|(uid, is_settled)| (uid, if is_settled { 0 } else { soon })),
                 ..InodeEntry::default()
             };
             self.shard(ino).insert(ino, known);

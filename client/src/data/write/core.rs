@@ -47,7 +47,7 @@ pub struct Core<P = PoolPolicy> {
     pub(super) settings: Settings,
     pub(super) default_policy: P,
     /// Policies that differ from the default. The cache is bounded, and an evicted inode uses the default.
-    policies: lru::LruCache<InodeNo, P>,
+    pub(super) policies: lru::LruCache<InodeNo, P>,
     /// Inodes with uncommitted changes or unreported errors. Ordered, so that a test run is reproducible from its seed.
     pub(super) inodes: BTreeMap<InodeNo, Inode<P>>,
     pub(super) chunks: HashMap<ChunkId, OpenChunk<P>>,

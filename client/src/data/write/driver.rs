@@ -150,7 +150,7 @@ impl Writer {
     }
 
     /// Feeds an event to the core and executes the resulting actions.
-    fn with<T>(&self, event: impl FnOnce(&mut Core, Duration) -> T) -> T {
+    pub(super) fn with<T>(&self, event: impl FnOnce(&mut Core, Duration) -> T) -> T {
         let (mut state, now) = self.enter();
         let before = state.core.used();
         let result = event(&mut state.core, now);
@@ -426,7 +426,7 @@ impl Writer {
         settled.inspect_err(|error| self.with(|core, now| core.write_was_told(ino, error, now)))
     }
 
-    async fn wait_for(
+    pub(super) async fn wait_for(
         &self,
         ino: InodeNo,
         register: impl FnOnce(&mut Core, Duration) -> FsResult<Option<Waiter>>,

@@ -37,6 +37,7 @@ mod fan_out;
 pub mod inode;
 mod pack;
 mod running_clock;
+mod takeover;
 #[cfg(test)]
 mod tests;
 

@@ -21,5 +21,6 @@ impl Dfs {
                 reply.statfs(total, free, free, files, free, STATFS_BLOCK, name_max, STATFS_BLOCK);
             });
         });
+        self.0.readers.pass();
     }
 }
