@@ -17,7 +17,7 @@ use process::cli::{Action, MountRequest};
 use process::daemonize::{Role, StartupNotifier};
 use process::failure::Failure;
 use process::namespace::MountNamespace;
-use process::{cli, daemonize, lifecycle, logging, mountpoint, remount, syscall_helper, unmount};
+use process::{cli, daemonize, lifecycle, logging, mountpoint, remount, syscall_helper, takeover, unmount};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -35,6 +35,10 @@ fn main() -> ExitCode {
             Action::Assist { task, place, namespace } => {
                 MountNamespace::open(namespace.as_deref())?.run(|| Ok(syscall_helper::run(task, &place)))
             }
+            Action::Takeover { place, namespace } => {
+                takeover::command::run(&place, &MountNamespace::open(namespace.as_deref())?).map(|()| 0)
+            }
+            Action::Succeed(request) => takeover::successor::run(*request),
             Action::Mount(request) => mount(&request),
         });
     match result {

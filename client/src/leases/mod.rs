@@ -13,6 +13,8 @@
 //!
 //! This module does no I/O. The session reports grants and recalls in the order in which they arrived.
 
+mod takeover;
+
 #[doc(hidden)]
 pub use crate::compat::leases::*;
 use dfs_env::Clock;

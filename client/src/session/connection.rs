@@ -55,9 +55,17 @@ impl fmt::Display for End {
 /// Keeps the session connected until it is closed or permanently refused.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut route = LeaderDiscovery::new(shared.masters.clone());
+    let (mut closed, mut suspended) = (shared.closed.subscribe(), shared.suspended.subscribe());
     loop {
+        if *suspended.borrow() {
+            route.prefer(&shared.state().connection.leader);
+        }
+        tokio::select! {
+            biased;
+            _ = closed.wait_for(|closed| *closed) => return shared.finish(),
+            _ = suspended.wait_for(|suspended| !suspended) => {}
+        }
         let (address, pause) = route.next(shared.env.random());
-        let mut closed = shared.closed.subscribe();
         let attempt = async {
             tokio::time::sleep(pause).await;
             match dial(&shared, address, &mut route).await {
@@ -71,6 +79,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let (address, end) = tokio::select! {
             biased;
             _ = closed.wait_for(|closed| *closed) => return shared.finish(),
+            _ = suspended.changed() => continue,
             end = attempt => end,
         };
         match end {
@@ -162,7 +171,7 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
     let began = Instant::now();
     tracing::info!(%address, "connected to the leading master");
     let end = serve(shared, stream, route).await;
-    if !matches!(end, End::Closed) {
+    if !matches!(end, End::Closed) && !*shared.suspended.borrow() {
         tracing::warn!(%address, %end, "the connection to the master broke; looking for the leader");
     }
     route.lost(began.elapsed() < SHORT);

@@ -98,6 +98,12 @@ impl LeaderDiscovery {
         (address, self.pause(random))
     }
 
+    /// Tries the last leader of a resumed session next.
+    pub fn prefer(&mut self, leader: &str) {
+        self.lost(false);
+        self.redirect = Some(leader.to_owned());
+    }
+
     /// The other masters, in the order in which they would be tried.
     pub fn others(&self, address: &str) -> Vec<String> {
         let count = self.masters.len();

@@ -20,6 +20,7 @@ mod reconnect;
 mod requests;
 mod shared;
 mod state;
+mod takeover;
 
 pub use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
@@ -66,11 +67,7 @@ impl Session {
         }
         let (wanted, wants) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared::new(env, config, wanted));
-        let (connected, swept) = (Arc::clone(&shared), Arc::downgrade(&shared));
-        tokio::spawn(runtime::lasting(move || connection::run(Arc::clone(&connected))));
-        tokio::spawn(runtime::lasting(move || shared::sweep(swept.clone())));
-        // From here dropping the session stops both tasks.
-        let session = Arc::new(Self { shared: Arc::clone(&shared) });
+        let session = Self::start(&shared);
         let mut connected = shared.session.subscribe();
         let mut finished = shared.finished.subscribe();
         let waiting = async {
@@ -91,6 +88,14 @@ impl Session {
                 ),
             )),
         }
+    }
+
+    /// Starts the connection task and the sweeper. Dropping the session stops both.
+    fn start(shared: &Arc<Shared>) -> Arc<Self> {
+        let (connected, swept) = (Arc::clone(shared), Arc::downgrade(shared));
+        tokio::spawn(runtime::lasting(move || connection::run(Arc::clone(&connected))));
+        tokio::spawn(runtime::lasting(move || shared::sweep(swept.clone())));
+        Arc::new(Self { shared: Arc::clone(shared) })
     }
 
     /// Ends the session cleanly, which releases its locks and opens at once. Later calls fail.

@@ -216,6 +216,14 @@ impl ReclaimSet {
         steps
     }
 
+    /// Adds what [`Self::opens`] and [`Self::locks`] returned in another process.
+    pub fn load(&mut self, opens: Vec<OpenFile>, locks: &[HeldLock]) {
+        self.opens.extend(opens.into_iter().map(|open| (open.ino, open)));
+        for &HeldLock { ino, owner, start, end, r#type: kind, pid } in locks {
+            self.locks.entry((ino, owner)).or_default().push(Range { start, end, kind, pid });
+        }
+    }
+
     pub fn opens(&self) -> Vec<OpenFile> {
         self.opens.values().cloned().collect()
     }

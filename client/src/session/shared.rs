@@ -45,6 +45,8 @@ pub struct Shared {
     time: Mutex<MasterClock>,
     pub session: watch::Sender<SessionId>,
     pub closed: watch::Sender<bool>,
+    /// The session must not connect, because it is being handed over (`takeover.rs`).
+    pub suspended: watch::Sender<bool>,
     /// The run task has ended.
     pub finished: watch::Sender<bool>,
     /// The master maps root to the user `nobody`.
@@ -55,7 +57,7 @@ pub struct Shared {
     /// The cluster's key for hashing names into cookies, if the master shares it with this client.
     pub hash_key: OnceLock<[u8; 16]>,
     /// The greatest Raft term whose leader welcomed this client.
-    newest_term: AtomicU64,
+    pub newest_term: AtomicU64,
     pub leases: Arc<Leases>,
     /// Events for the VFS layer, which owns the data cached and buffered under leases.
     wanted: mpsc::UnboundedSender<SessionEvent>,
@@ -92,6 +94,7 @@ impl Shared {
             time: Mutex::new(MasterClock::at(Timestamp::from_system(env.clock.system()), env.clock.boot())),
             session: watch::Sender::new(SessionId(0)),
             closed: watch::Sender::new(false),
+            suspended: watch::Sender::new(false),
             finished: watch::Sender::new(false),
             root_squash: AtomicBool::new(false),
             level: AtomicU32::new(0),
@@ -372,7 +375,7 @@ impl Shared {
     }
 
     /// Takes the master's time. The estimate never goes back before a time that it has already returned.
-    fn set_time(&self, now: Timestamp) {
+    pub fn set_time(&self, now: Timestamp) {
         let connected = self.session.borrow().get() != 0;
         let boot = self.env.clock.boot();
         let mut time = lock(&self.time);
@@ -383,12 +386,18 @@ impl Shared {
         }
     }
 
-    /// Handles a frame. True: the master no longer leads.
+    /// Handles a frame. True: the stream is over, because the master no longer leads or the session was suspended.
     pub fn received(&self, frame: MasterFrame) -> bool {
         if let Some(now) = frame.now {
             self.set_time(now);
         }
-        let outcome = self.state().received(frame);
+        let outcome = {
+            let mut state = self.state();
+            if !state.connection.welcomed {
+                return true;
+            }
+            state.received(frame)
+        };
         let not_leader = outcome.not_leader;
         self.settle(outcome);
         not_leader

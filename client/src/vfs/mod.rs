@@ -16,6 +16,7 @@ mod ops;
 mod removed_inodes;
 mod statahead;
 mod sync_mutation;
+mod takeover;
 mod task_tracker;
 
 pub use lease_recall::Kernel;
@@ -28,7 +29,7 @@ pub(crate) use ops::resolve::process_cred;
 use crate::async_meta::xattrs::KnownXattrs;
 use crate::cache::Cache;
 use crate::data::{DataConfig, DataPlane};
-use crate::session::Session;
+use crate::session::{Session, SessionEvent};
 use crate::{ClientConfig, Master, settings};
 use async_meta::AsyncMeta;
 use atime::Atimes;
@@ -45,6 +46,7 @@ use statahead::Statahead;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use task_tracker::Background;
+use tokio::sync::mpsc;
 
 /// How often access times go to the master, in one batch.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(3);
@@ -92,9 +94,17 @@ impl Client {
     }
 
     async fn begin(env: Env, config: ClientConfig) -> FsResult<Self> {
-        let env =
-            config.secured(env).map_err(|error| FsError::new(ErrorCode::ErrorInvalid, error.to_string()))?;
-        let (session, wanted) = Session::connect(env.clone(), &config).await?;
+        let env = secured(&config, env)?;
+        let (session, events) = Session::connect(env.clone(), &config).await?;
+        Ok(Self::assemble(env, config, session, events))
+    }
+
+    fn assemble(
+        env: Env,
+        config: ClientConfig,
+        session: Arc<Session>,
+        events: mpsc::UnboundedReceiver<SessionEvent>,
+    ) -> Self {
         let leases = session.leases();
         let cache = Arc::new(Cache::new(Arc::clone(leases), limits::ATTR_CACHE_ENTRIES, session.hash_key()));
         let master: Arc<dyn Master> = Arc::new(CommitObserver::new(Arc::clone(&session), Arc::clone(&cache)));
@@ -132,9 +142,9 @@ impl Client {
                 kernel: OnceLock::new(),
             }),
         };
-        tokio::spawn(lease_recall::run(Arc::downgrade(&client.inner), wanted));
+        tokio::spawn(lease_recall::run(Arc::downgrade(&client.inner), events));
         client.start_touching();
-        Ok(client)
+        client
     }
 
     /// Flushes everything and ends the session. Later calls fail.
@@ -243,6 +253,10 @@ impl Client {
             }
         });
     }
+}
+
+fn secured(config: &ClientConfig, env: Env) -> FsResult<Env> {
+    config.secured(env).map_err(|error| FsError::new(ErrorCode::ErrorInvalid, error.to_string()))
 }
 
 /// The credential for the client's own requests. Keeping its caches coherent is not done on behalf of any user.

@@ -93,6 +93,10 @@ impl FileState {
         self.opening.fetch_sub(1, Ordering::Relaxed);
     }
 
+    pub fn is_unlinked(&self) -> bool {
+        self.unlinked.load(Ordering::Relaxed)
+    }
+
     pub fn made_in(&self, dir: InodeNo) {
         // A file is created only once.
         let _known = self.home.set(dir);
@@ -178,6 +182,11 @@ impl OpenFiles {
         if let Some((state, _)) = self.lock().get(&ino) {
             state.unlinked.store(false, Ordering::Relaxed);
         }
+    }
+
+    /// How often an inode is open.
+    pub fn opens_of(&self, ino: InodeNo) -> usize {
+        self.lock().get(&ino).map_or(0, |(_, count)| *count)
     }
 
     /// Whether an inode is open.

@@ -46,6 +46,19 @@ impl<T> Handles<T> {
         self.open.read().unwrap_or_else(PoisonError::into_inner).values().for_each(|thing| what(thing));
     }
 
+    /// Converts every open object, given its number. Also returns the next number.
+    pub fn save<S>(&self, save: impl Fn(u64, &T) -> S) -> (Vec<S>, u64) {
+        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        (open.iter().map(|(number, thing)| save(*number, thing)).collect(), self.next.load(Ordering::Relaxed))
+    }
+
+    /// Adds objects under the numbers that another process gave them.
+    pub fn restore(&self, saved: impl Iterator<Item = (u64, T)>, next: u64) {
+        self.next.store(next, Ordering::Relaxed);
+        let saved = saved.map(|(number, thing)| (number, Arc::new(thing)));
+        self.open.write().unwrap_or_else(PoisonError::into_inner).extend(saved);
+    }
+
     pub fn remove(&self, handle: fuser::FileHandle) -> Option<Arc<T>> {
         self.open.write().unwrap_or_else(PoisonError::into_inner).remove(&handle.0)
     }

@@ -15,7 +15,8 @@ mod invalidation;
 mod ops;
 mod reply;
 mod state;
+pub mod takeover;
 
 pub use atime::AtimePolicy;
 pub use ops::ioctl::SERVER_PID;
-pub use state::Dfs;
+pub use state::{Dfs, MountState};

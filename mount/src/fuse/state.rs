@@ -10,12 +10,15 @@ use super::invalidation::shared_dirs::SharedDirs;
 use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::ops::rename_race::RenameRetries;
+use super::takeover::lock_waits::LockWaits;
+use super::takeover::reader_gate::ReaderGate;
 use crate::kernel_cache::dir_cache::DirCache;
 use crate::kernel_cache::inflight_io::InflightIo;
 use crate::kernel_cache::inodes::InodeTable;
 use crate::kernel_cache::notify::KernelNotifier;
 use crate::procfs;
 use dfs_client::Client;
+use dfs_proto::takeover::Connection;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{InitFlags, KernelConfig, ReplyEmpty, Request};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +52,8 @@ const WANTED: [InitFlags; 16] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
-/// The state of one mount, shared by all request handlers.
+/// The state of one mount, shared by all request handlers. A takeover waits until no task holds a reference to it, so a
+/// task that lasts as long as the mount must hold a weak one.
 pub struct MountState {
     pub client: Client,
     pub inodes: InodeTable,
@@ -73,6 +77,10 @@ pub struct MountState {
     pub atime: AtimePolicy,
     /// The `idmap` option.
     pub idmap: bool,
+    pub readers: ReaderGate,
+    pub lock_waits: LockWaits,
+    /// Set by FUSE_INIT.
+    pub connection: OnceLock<Connection>,
     /// Set once the mount is there.
     pub kernel: OnceLock<KernelNotifier>,
 }
@@ -109,6 +117,9 @@ impl Dfs {
             mounts: procfs::MountTable::default(),
             atime,
             idmap,
+            readers: ReaderGate::default(),
+            lock_waits: LockWaits::default(),
+            connection: OnceLock::new(),
             kernel: OnceLock::new(),
         }))
     }
@@ -146,6 +157,10 @@ impl MountState {
     }
 }
 
+pub fn wanted_capabilities(fs: &MountState) -> InitFlags {
+    WANTED.into_iter().chain(fs.idmap.then_some(InitFlags::FUSE_ALLOW_IDMAP)).collect()
+}
+
 /// Negotiates capabilities and limits with the kernel.
 pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
     fs.has_expire_only
@@ -155,9 +170,13 @@ pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
             tracing::info!(?flag, "this kernel lacks a FUSE capability");
         }
     }
+    let (fuser::Version(major, minor), offered) = (config.kernel_abi(), config.capabilities().bits());
+    let mut enabled = offered & wanted_capabilities(fs).bits();
     if fs.idmap && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_err() {
         tracing::warn!("option 'idmap' has no effect: it needs Linux 6.12 and allow_other");
+        enabled &= !InitFlags::FUSE_ALLOW_IDMAP.bits();
     }
+    fs.connection.get_or_init(|| Connection { major, minor, offered, enabled });
     // Each answers an error with the nearest value that will do, and that is taken.
     if let Err(most) = config.set_max_write(REQUEST_MAX) {
         let _ = config.set_max_write(most);

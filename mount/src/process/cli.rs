@@ -11,7 +11,11 @@ use std::path::{Path, PathBuf};
 
 const USAGE: &str = "\
 dfs-mount [OPTIONS] [SOURCE] <MOUNTPOINT>
-       dfs-mount --unmount [--lazy] [--force] <MOUNTPOINT>";
+       dfs-mount --unmount [--lazy] [--force] <MOUNTPOINT>
+       dfs-mount --takeover <MOUNTPOINT>";
+
+/// Precedes the original arguments in the new process of a takeover.
+pub const SUCCESSOR_FLAG: &str = "--successor";
 
 const AFTER_HELP: &str = "\
 Options of -o (separated by commas):
@@ -83,10 +87,18 @@ struct Cli {
     /// With --unmount: unmount at once; calls in progress fail, and unflushed data is lost
     #[arg(long)]
     force: bool,
+    /// Replace the mount's process with this program, keeping its options, open files and locks
+    #[arg(long, conflicts_with_all = [
+        "options", "masters", "foreground", "log_file", "pid_file", "log", "unmount", "lazy", "force", "fake",
+    ])]
+    takeover: bool,
+    /// Runs as the new process of a takeover.
+    #[arg(long, hide = true)]
+    successor: bool,
     /// Ignore unknown and unsupported mount options instead of failing
     #[arg(short = 's')]
     sloppy: bool,
-    /// Mount, remount or unmount in this mount namespace: a process id or a namespace file
+    /// Mount, remount, take over or unmount in this mount namespace: a process id or a namespace file
     #[arg(short = 'N', value_name = "NAMESPACE")]
     namespace: Option<PathBuf>,
     /// Runs as the helper process of a mount.
@@ -121,6 +133,12 @@ pub enum Action {
         how: UnmountMode,
         namespace: Option<PathBuf>,
     },
+    Takeover {
+        place: PathBuf,
+        namespace: Option<PathBuf>,
+    },
+    /// Continue a mount that was made with this request.
+    Succeed(Box<MountRequest>),
     /// A call that dfs-mount cannot make itself.
     Assist {
         task: HelperTask,
@@ -174,6 +192,12 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     if let Some(task) = cli.assist {
         return Ok(Action::Assist { task, place, namespace: cli.namespace });
     }
+    if cli.takeover {
+        if source.is_some() {
+            return Err(Failure::usage("--takeover takes one mount point"));
+        }
+        return Ok(Action::Takeover { place, namespace: cli.namespace });
+    }
     if umount || cli.unmount {
         if source.is_some() {
             return Err(Failure::usage("--unmount takes one mount point"));
@@ -202,7 +226,8 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
         std::path::absolute(&path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
     };
     options.config = options.config.map(absolute).transpose()?;
-    Ok(Action::Mount(Box::new(MountRequest {
+    let action = if cli.successor { Action::Succeed } else { Action::Mount };
+    Ok(action(Box::new(MountRequest {
         place,
         namespace: cli.namespace,
         is_mount_helper,
@@ -277,6 +302,9 @@ mod tests {
             ("dfs-mount -o colour m", "unknown option 'colour'"),
             ("dfs-mount :/a m", "':/a' is not a source"),
             ("dfs-mount --unmount a b", "one mount point"),
+            ("dfs-mount --takeover a b", "one mount point"),
+            ("dfs-mount --takeover -o ro m", "cannot be used with"),
+            ("dfs-mount --takeover --unmount m", "cannot be used with"),
             ("dfs-mount --lazy m", "--unmount"),
             ("dfs-mount --force m", "--unmount"),
         ] {

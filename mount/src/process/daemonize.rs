@@ -4,7 +4,7 @@ use super::failure::Failure;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Reports the result of the startup, once, to the process that started dfs-mount.
 pub enum StartupNotifier {
@@ -126,8 +126,19 @@ impl PidFile {
     /// # Errors
     /// When the file cannot be written.
     pub fn create(path: PathBuf) -> io::Result<Self> {
-        std::fs::write(&path, format!("{}\n", std::process::id()))?;
+        Self::write(&path, std::process::id())?;
         Ok(Self(path))
+    }
+
+    /// Takes ownership of a file that the old process of a takeover writes.
+    pub fn adopt(path: PathBuf) -> Self {
+        Self(path)
+    }
+
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn write(path: &Path, pid: u32) -> io::Result<()> {
+        std::fs::write(path, format!("{pid}\n"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Mount lifecycle: connect, mount, serve, flush, unmount.
+//! Mount lifecycle: connect and mount, or take a mount over; serve; then flush and unmount, or hand the mount over.
 
 use super::cli::MountRequest;
 use super::daemonize::{PidFile, StartupNotifier};
@@ -8,15 +8,23 @@ use super::mountpoint::{self, Mount};
 use super::namespace::MountNamespace;
 use super::options::Options;
 use super::syscall_helper::{HelperTask, assist};
+use super::takeover::control_socket::ControlSocket;
+use super::takeover::predecessor::Predecessor;
+use super::takeover::successor::Successor;
 use crate::fuse::interrupt::PendingRequests;
-use crate::fuse::{AtimePolicy, Dfs};
+use crate::fuse::takeover::reader_gate::READERS;
+use crate::fuse::takeover::replay::Replay;
+use crate::fuse::{AtimePolicy, Dfs, MountState};
 use crate::kernel_cache::notify::{CacheOptions, KernelNotifier};
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Env;
 use dfs_proto::v1::{ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use fuser::{Config, MountOption, Session, SessionACL};
+use futures::FutureExt;
+use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +32,6 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-/// Threads that read requests: two nearly double small operations, more cost more than they bring.
-const FUSE_THREADS: usize = 2;
 /// How far the kernel reads ahead, in KiB; the client reads further ahead by itself.
 const READ_AHEAD_KIB: u32 = 1024;
 /// How long programs that still use the mount are served once it is being taken away.
@@ -77,47 +83,85 @@ pub fn serve(
         Ok(runtime) => runtime,
         Err(error) => return fail(startup, &Failure::operation(error)),
     };
-    let limit =
-        config.operation_timeout.map(|limit| limit + Duration::from_millis(limits::OPERATION_SLACK_MS));
-    let bound = config.operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
-    let client = match runtime.block_on(Client::connect(Env::real(), config)) {
+    let client = match runtime.block_on(Client::connect(Env::real(), config.clone())) {
         Ok(client) => client,
         Err(error) => return fail(startup, &Failure::operation(error)),
     };
-    let served = Served { namespace, place, client, runtime, bound, limit };
+    let served = Served::new(namespace, place, client, runtime, config);
     // Install the handlers before mounting, so that a signal cannot leave a dead mount.
-    let listening = {
-        let _runtime = served.runtime.enter();
-        ShutdownRequests::listen()
-    };
-    let mut shutdown_requests = match listening {
+    let mut shutdown_requests = match ShutdownRequests::listen(&served.runtime) {
         Ok(shutdown_requests) => shutdown_requests,
         Err(error) => {
             return fail(startup, &Failure::operation(format!("cannot install a signal handler: {error}")));
         }
     };
-    let (status, flush_timeout) = match served.start(request) {
-        Ok(running) => served.run(running, request, startup, &mut shutdown_requests),
+    let outcome = match served.start(request) {
+        Ok(running) => {
+            tracing::info!(place = %served.place.display(), cluster = %served.client.cluster_id(), "mounted");
+            if let Err(error) = startup.ready(request.log_file.as_ref()) {
+                tracing::warn!(%error, "cannot notify the parent process that the mount is usable");
+            }
+            served.run(running, request, &mut shutdown_requests)
+        }
         Err(failure) => {
             // The FUSE library does not remove a mount that it did not make.
             let dfs_mount =
                 served.topmost_mount().ok().flatten().filter(|mount| mount.fs_type == mountpoint::FS_TYPE);
             served.remove_dead_mount(dfs_mount.as_ref(), true);
-            (fail(startup, &failure), Duration::MAX)
+            Outcome::Ended { status: fail(startup, &failure), flush_timeout: Duration::MAX }
         }
     };
-    let flushed = served.runtime.block_on(served.leave(flush_timeout, &mut shutdown_requests));
-    served.runtime.shutdown_timeout(Duration::from_secs(1));
-    match flushed {
-        Ok(()) => {
-            tracing::info!("ended");
-            status
-        }
-        Err(error) => {
-            tracing::error!(%error, "not everything could be written");
-            1
-        }
-    }
+    served.finish(outcome, &mut shutdown_requests)
+}
+
+/// Takes a mount over from its old process, and then serves it as [`serve`] does.
+///
+/// # Errors
+/// The takeover failed. The mount and its session are untouched.
+pub fn take_over(
+    request: &MountRequest,
+    namespace: MountNamespace,
+    config: ClientConfig,
+    device: File,
+    successor: Successor<'_>,
+) -> io::Result<u8> {
+    let runtime = dfs_env::runtime::build("dfs")?;
+    let mount = namespace.enter(|| mountpoint::mounted_on(&request.place))?;
+    let (major, minor) = successor.device_number();
+    let mount = mount.filter(|mount| (mount.major, mount.minor) == (major, minor));
+    let mut snapshot = successor.prepare(&runtime, &config)?;
+    let mut shutdown_requests = ShutdownRequests::listen(&runtime)?;
+    let client = Client::restore(Env::real(), config.clone(), snapshot.client.take().unwrap_or_default());
+    let client = runtime.block_on(client).map_err(io::Error::other)?;
+    let served = Served::new(namespace, request.place.clone(), client, runtime, config);
+
+    let fs = served.file_system(InodeNo(snapshot.root), &request.options);
+    let (state, config) =
+        (fs.shared(), kernel_config(&request.options, &served.client.cluster_id(), is_root()));
+    let (connection, lock_waits) = (snapshot.connection, std::mem::take(&mut snapshot.lock_waits));
+    state.restore(snapshot);
+    state.mounts.set_device(major, minor);
+    let (replay, session) = Replay::begin(fs, config, connection.unwrap_or_default(), lock_waits)?;
+    let mut running = ActiveMount::launch(session, state, device, &request.options)?;
+    replay.feed(&running.state)?;
+
+    running.control = Some(successor.commit()?);
+    replay.finish(&running.state, &running.device)?;
+    (running.mount, running.pid_file) = (mount, request.pid_file.clone().map(PidFile::adopt));
+    tracing::info!(place = %served.place.display(), version = env!("CARGO_PKG_VERSION"), "took the mount over");
+    let outcome = served.run(running, request, &mut shutdown_requests);
+    Ok(served.finish(outcome, &mut shutdown_requests))
+}
+
+/// How serving a mount ended.
+#[derive(Clone, Copy)]
+enum Outcome {
+    Ended {
+        status: u8,
+        flush_timeout: Duration,
+    },
+    /// Another process serves the mount.
+    HandedOver,
 }
 
 /// The sources of requests to end the mount. A second request forces a quick shutdown.
@@ -129,7 +173,8 @@ struct ShutdownRequests {
 }
 
 impl ShutdownRequests {
-    fn listen() -> io::Result<Self> {
+    fn listen(runtime: &Runtime) -> io::Result<Self> {
+        let _runtime = runtime.enter();
         let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         Ok(Self { terminate, interrupt, requested: false })
     }
@@ -141,6 +186,14 @@ impl ShutdownRequests {
         }
         self.requested = true;
     }
+
+    /// Passes on a request that arrived during a takeover.
+    fn forward_to(&mut self, child: u32) {
+        if self.next().now_or_never().is_some() {
+            // SAFETY: touches no memory. The id cannot have been reused, because the child has not been reaped.
+            unsafe { libc::kill(child.cast_signed(), libc::SIGTERM) };
+        }
+    }
 }
 
 fn fail(startup: StartupNotifier, failure: &Failure) -> u8 {
@@ -150,9 +203,11 @@ fn fail(startup: StartupNotifier, failure: &Failure) -> u8 {
 }
 
 struct Served {
-    namespace: MountNamespace,
+    namespace: Arc<MountNamespace>,
     place: PathBuf,
     client: Client,
+    /// The absolute path of the CA certificate.
+    authority_file: Option<PathBuf>,
     runtime: Runtime,
     /// How long flushing may take at the end.
     bound: Duration,
@@ -162,14 +217,61 @@ struct Served {
 
 /// An established mount.
 struct ActiveMount {
-    session: Session<Dfs>,
-    registry: Arc<PendingRequests>,
+    state: Arc<MountState>,
+    device: File,
+    /// The result of the FUSE session.
+    end: oneshot::Receiver<io::Result<()>>,
     /// As the kernel lists it.
     mount: Option<Mount>,
-    _pid_file: Option<PidFile>,
+    pid_file: Option<PidFile>,
+    control: Option<ControlSocket>,
+}
+
+impl ActiveMount {
+    /// Starts the threads of a FUSE session.
+    fn launch(
+        session: Session<Dfs>,
+        state: Arc<MountState>,
+        device: File,
+        options: &Options,
+    ) -> io::Result<Self> {
+        let Options { overlay, noexpire, .. } = *options;
+        state.mounted(KernelNotifier::new(&device, CacheOptions { overlay, noexpire })?);
+        // It ends by itself when the registry is stopped.
+        drop(state.registry.watch()?);
+        let (ended, end) = oneshot::channel();
+        std::thread::Builder::new().name("fuse".to_owned()).spawn(move || {
+            // The receiver is gone when the process is about to exit.
+            let _ = ended.send(session.run());
+        })?;
+        Ok(Self { state, device, end, mount: None, pid_file: None, control: None })
+    }
 }
 
 impl Served {
+    fn new(
+        namespace: MountNamespace,
+        place: PathBuf,
+        client: Client,
+        runtime: Runtime,
+        config: ClientConfig,
+    ) -> Self {
+        let ClientConfig { operation_timeout, authority_file, .. } = config;
+        let limit = operation_timeout.map(|limit| limit + Duration::from_millis(limits::OPERATION_SLACK_MS));
+        let bound = operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
+        Self { namespace: Arc::new(namespace), place, client, authority_file, runtime, bound, limit }
+    }
+
+    fn file_system(&self, root: InodeNo, options: &Options) -> Dfs {
+        let registry = Arc::new(PendingRequests::new(self.limit));
+        // fusermount3 3.14 cannot set `nodiratime` in the kernel.
+        let atime = AtimePolicy::new(
+            options.noatime == Some(true) || options.read_only,
+            options.nodiratime && !is_root(),
+        );
+        Dfs::new(self.client.clone(), root, registry, self.runtime.handle().clone(), atime, options.idmap)
+    }
+
     fn start(&self, request: &MountRequest) -> Result<ActiveMount, Failure> {
         let root = self.root(&request.options)?;
         let pid_file = match &request.pid_file {
@@ -179,26 +281,12 @@ impl Served {
             ),
             None => None,
         };
-        let registry = Arc::new(PendingRequests::new(self.limit));
-        let options = &request.options;
-        if options.idmap && !self.client.accepts_capabilities() {
+        if request.options.idmap && !self.client.accepts_capabilities() {
             return Err(Failure::operation(
                 "option 'idmap' needs feature level 2, and a client without root_squash",
             ));
         }
-        // fusermount3 3.14 cannot set `nodiratime` in the kernel.
-        let atime = AtimePolicy::new(
-            options.noatime == Some(true) || options.read_only,
-            options.nodiratime && !is_root(),
-        );
-        let fs = Dfs::new(
-            self.client.clone(),
-            root,
-            Arc::clone(&registry),
-            self.runtime.handle().clone(),
-            atime,
-            options.idmap,
-        );
+        let fs = self.file_system(root, &request.options);
         let shared = fs.shared();
         let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
         let session = self.mount(fs, &request.options, config).map_err(|error| {
@@ -209,22 +297,21 @@ impl Served {
             };
             Failure::operation(format!("cannot mount on {}: {error}{hint}", self.place.display()))
         })?;
-        let Options { overlay, noexpire, .. } = request.options;
-        let kernel = KernelNotifier::new(&session, CacheOptions { overlay, noexpire }).map_err(|error| {
-            Failure::operation(format!("cannot duplicate the FUSE device descriptor: {error}"))
-        })?;
-        shared.mounted(kernel);
-        let watching = registry
-            .watch()
-            .map_err(|error| Failure::operation(format!("cannot start a thread: {error}")))?;
-        // It ends by itself when the registry is stopped.
-        drop(watching);
         let mount = self.topmost_mount().map_err(|error| Failure::operation(format!("/proc: {error}")))?;
+        let mut control = None;
         if let Some(mount) = &mount {
             mountpoint::set_read_ahead(mount, READ_AHEAD_KIB);
             shared.mounts.set_device(mount.major, mount.minor);
+            match ControlSocket::bind(mount) {
+                Ok(socket) => control = Some(socket),
+                Err(error) => tracing::warn!(%error, "no control socket: this mount cannot be taken over"),
+            }
         }
-        Ok(ActiveMount { session, registry, mount, _pid_file: pid_file })
+        let device = session.as_fd().try_clone_to_owned();
+        let running = device
+            .and_then(|device| ActiveMount::launch(session, shared, device.into(), &request.options))
+            .map_err(|error| Failure::operation(format!("cannot start the FUSE session: {error}")))?;
+        Ok(ActiveMount { mount, pid_file, control, ..running })
     }
 
     /// Root mounts directly. Other users, and a root without the capability, need the FUSE library's call of fusermount3.
@@ -271,45 +358,73 @@ impl Served {
         Ok(InodeNo(attr.ino))
     }
 
-    /// Returns the exit status and the timeout for the final flush.
     fn run(
         &self,
-        running: ActiveMount,
+        mut running: ActiveMount,
         request: &MountRequest,
-        startup: StartupNotifier,
         shutdown_requests: &mut ShutdownRequests,
-    ) -> (u8, Duration) {
-        let ActiveMount { session, registry, mount, _pid_file } = running;
-        let (ended, mut end) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("fuse".to_owned()).spawn(move || {
-            // The receiver is gone when the process is about to exit.
-            let _ = ended.send(session.run());
-        });
-        if let Err(error) = thread {
-            self.remove_dead_mount(mount.as_ref(), true);
-            let failure = Failure::operation(format!("cannot start a thread: {error}"));
-            return (fail(startup, &failure), Duration::MAX);
-        }
-        let mut unmounted = false;
-        let ended = self.runtime.block_on(async {
-            tracing::info!(place = %self.place.display(), cluster = %self.client.cluster_id(), "mounted");
-            if let Err(error) = startup.ready(request.log_file.as_ref()) {
-                tracing::warn!(%error, "cannot notify the parent process that the mount is usable");
-            }
-            tokio::select! {
-                result = &mut end => {
-                    unmounted = report_end(result);
-                    (0, Duration::MAX)
+    ) -> Outcome {
+        let (mut unmounted, mut ended) = (false, (0, Duration::MAX));
+        loop {
+            let takeover = self.runtime.block_on(async {
+                let accepted = async {
+                    let control = running.control.as_ref()?;
+                    Some((control, control.accept().await))
+                };
+                tokio::select! {
+                    result = &mut running.end => unmounted = report_end(result),
+                    () = shutdown_requests.next() => {
+                        ended = self.stop(&mut running.end, shutdown_requests, &mut unmounted).await;
+                    }
+                    Some(accepted) = accepted => return Some(accepted),
                 }
-                () = shutdown_requests.next() => self.stop(&mut end, shutdown_requests, &mut unmounted).await,
+                None
+            });
+            let Some((control, command)) = takeover else { break };
+            let predecessor = Predecessor {
+                request,
+                place: &self.place,
+                namespace: &self.namespace,
+                authority_file: self.authority_file.as_deref(),
+                fs: &running.state,
+                device: &running.device,
+                control,
+            };
+            if let Some(pid) = predecessor.serve(command) {
+                shutdown_requests.forward_to(pid);
+                // The pid file and the control socket are the new process's now.
+                std::mem::forget(running);
+                return Outcome::HandedOver;
             }
-        });
-        registry.stop();
-        self.remove_dead_mount(mount.as_ref(), unmounted);
-        ended
+        }
+        running.control = None;
+        running.state.registry.stop();
+        self.remove_dead_mount(running.mount.as_ref(), unmounted);
+        Outcome::Ended { status: ended.0, flush_timeout: ended.1 }
     }
 
-    /// Flushes and unmounts, as far as programs that use the mount allow. Returns as [`Served::run`]; `unmounted`: as [`report_end`].
+    /// Ends the session unless another process continues it. Returns the exit status.
+    fn finish(self, outcome: Outcome, shutdown_requests: &mut ShutdownRequests) -> u8 {
+        let Outcome::Ended { status, flush_timeout } = outcome else {
+            // Dropping the runtime would answer the blocked lock requests with EIO.
+            std::mem::forget(self);
+            return 0;
+        };
+        let flushed = self.runtime.block_on(self.leave(flush_timeout, shutdown_requests));
+        self.runtime.shutdown_timeout(Duration::from_secs(1));
+        match flushed {
+            Ok(()) => {
+                tracing::info!("ended");
+                status
+            }
+            Err(error) => {
+                tracing::error!(%error, "not everything could be written");
+                1
+            }
+        }
+    }
+
+    /// Flushes and unmounts, as far as programs that use the mount allow. Returns the exit status and the timeout for the final flush. `unmounted`: as [`report_end`].
     async fn stop(
         &self,
         end: &mut oneshot::Receiver<io::Result<()>>,
@@ -344,7 +459,7 @@ impl Served {
         outcome
     }
 
-    /// Flushes dirty pages of shared mappings, then the client's buffers. Returns as [`Served::run`].
+    /// Flushes dirty pages of shared mappings, then the client's buffers. Returns as [`Served::stop`].
     async fn flush_all(&self) -> (u8, Duration) {
         let all = async {
             match self.assist(HelperTask::Write, KERNEL_FLUSH.min(self.bound)).await {
@@ -470,8 +585,8 @@ fn kernel_config(options: &Options, cluster: &str, root: bool) -> Config {
     ];
     config.mount_options.extend(chosen.into_iter().filter_map(|(wanted, option)| wanted.then_some(option)));
     config.acl = if options.allow_other.unwrap_or(root) { SessionACL::All } else { SessionACL::Owner };
-    config.n_threads = Some(FUSE_THREADS);
-    config.clone_fd = true;
+    // No `clone_fd`: a request must be answered on the descriptor that read it, and a takeover passes on only one.
+    config.n_threads = Some(READERS);
     config
 }
 

@@ -34,8 +34,7 @@ pub fn filter(request: &MountRequest) -> Result<EnvFilter, Failure> {
         Some(text) => text.clone(),
         None => std::env::var("RUST_LOG").unwrap_or_else(|_| "info".to_owned()),
     };
-    // The FUSE library logs a harmless error when it declines an interrupt: the kernel does not find the request, because
-    // the reply uses another descriptor.
+    // The FUSE library logs an error for each reply whose request the kernel does not know, as after a takeover.
     let text =
         if matches!(text.as_str(), "error" | "warn" | "info") { format!("{text},fuser=off") } else { text };
     EnvFilter::try_new(&text).map_err(|error| Failure::usage(format!("--log '{text}': {error}")))

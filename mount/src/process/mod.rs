@@ -1,4 +1,4 @@
-//! The dfs-mount process: command line, daemonizing, mounting, remounting and unmounting.
+//! The dfs-mount process: command line, daemonizing, mounting, remounting, takeover and unmounting.
 
 pub mod cli;
 pub mod daemonize;
@@ -11,4 +11,5 @@ pub mod namespace;
 pub mod options;
 pub mod remount;
 pub mod syscall_helper;
+pub mod takeover;
 pub mod unmount;

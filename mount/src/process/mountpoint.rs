@@ -36,6 +36,8 @@ pub struct Mount {
     pub minor: u32,
     pub place: PathBuf,
     pub fs_type: String,
+    /// The user who mounted a FUSE file system.
+    pub owner: Option<u32>,
 }
 
 /// The mounts in the text of `/proc/self/mountinfo` (proc(5)), oldest first.
@@ -50,12 +52,15 @@ fn parse_mount(line: &[u8]) -> Option<Mount> {
     let (major, minor) = device.split_once(':')?;
     let place = unescape(fields.nth(1)?);
     // Optional fields end with a lone dash.
-    let fs_type = fields.skip_while(|field| *field != b"-").nth(1)?;
+    let mut fields = fields.skip_while(|field| *field != b"-");
+    let fs_type = fields.nth(1)?;
+    let options = String::from_utf8_lossy(fields.nth(1).unwrap_or_default());
     Some(Mount {
         major: major.parse().ok()?,
         minor: minor.parse().ok()?,
         place: PathBuf::from(std::ffi::OsString::from_vec(place)),
         fs_type: String::from_utf8_lossy(fs_type).into_owned(),
+        owner: options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok()),
     })
 }
 
@@ -89,6 +94,18 @@ fn unescape(field: &[u8]) -> Vec<u8> {
 pub fn mounted_on(place: &Path) -> io::Result<Option<Mount>> {
     let mounts = parse_mounts(&read_mountinfo()?);
     Ok(mounts.into_iter().rev().find(|mount| mount.place == place))
+}
+
+/// A mount point at which the file system with this device number is the topmost.
+///
+/// # Errors
+/// When `/proc` cannot be read.
+pub fn reachable_place(device: (u32, u32)) -> io::Result<Option<PathBuf>> {
+    let mounts = parse_mounts(&read_mountinfo()?);
+    let is_topmost = |at: usize| mounts[at + 1..].iter().all(|later| later.place != mounts[at].place);
+    let found =
+        (0..mounts.len()).find(|at| (mounts[*at].major, mounts[*at].minor) == device && is_topmost(*at));
+    Ok(found.map(|at| mounts[at].place.clone()))
 }
 
 /// How often the file system of a mount is mounted: more than once with bind mounts.
@@ -181,7 +198,7 @@ pub fn is_dead(place: &Path) -> bool {
 }
 
 /// statfs(2), which always reaches the FUSE process. The kernel may serve stat(2) from its cache after that process has died.
-fn statfs(place: &Path) -> io::Result<()> {
+pub fn statfs(place: &Path) -> io::Result<()> {
     let path = CString::new(place.as_os_str().as_bytes())?;
     let mut space = std::mem::MaybeUninit::<libc::statfs>::uninit();
     // SAFETY: `path` ends with a zero byte, `space` is large enough for the result, and both outlive the call.
@@ -265,7 +282,13 @@ mod tests {
     fn mounts_are_read_with_blanks_in_their_names() {
         let mounts = parse_mounts(TEXT);
         assert_eq!(mounts.len(), 3);
-        let wanted = Mount { major: 0, minor: 33, place: "/mnt/a b".into(), fs_type: "fuse.dfs".to_owned() };
+        let wanted = Mount {
+            major: 0,
+            minor: 33,
+            place: "/mnt/a b".into(),
+            fs_type: "fuse.dfs".to_owned(),
+            owner: Some(0),
+        };
         assert_eq!(mounts[1], wanted);
         assert_eq!(mounts[2].fs_type, "fuse.sshfs");
         assert_eq!(unescape(b"a\\0"), b"a\\0");

@@ -7,7 +7,7 @@
 use super::failure::Failure;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -52,6 +52,20 @@ impl MountNamespace {
         let namespace = Self(Some(file));
         namespace.enter(|| Ok(())).map_err(failure)?;
         Ok(namespace)
+    }
+
+    /// The namespace of another process's [`Self::descriptor`].
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn adopt(descriptor: Option<&OwnedFd>) -> Result<Self, Failure> {
+        let path = descriptor.map(|open| PathBuf::from(format!("/proc/self/fd/{}", open.as_raw_fd())));
+        Self::open(path.as_deref())
+    }
+
+    /// `None`: this is the namespace of the process.
+    pub fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.0.as_ref().map(File::as_fd)
     }
 
     /// Whether this is not the namespace of the process.

@@ -5,6 +5,7 @@
 
 use super::mountpoint::{self, UnmountMode};
 use super::namespace::MountNamespace;
+use crate::fuse::takeover::reader_gate::READERS;
 use clap::ValueEnum;
 use std::io;
 use std::path::Path;
@@ -28,6 +29,8 @@ pub enum HelperTask {
     Abort,
     /// The same, if what is mounted there is dead.
     Clear,
+    /// Calls statfs(2) once for each thread that reads requests, which parks them for a takeover.
+    Statfs,
 }
 
 /// A helper process that is killed when this is dropped.
@@ -78,6 +81,7 @@ pub fn run(task: HelperTask, place: &Path) -> u8 {
     let done = match task {
         HelperTask::Write => write_pages(place),
         HelperTask::Unmount => mountpoint::unmount(place, UnmountMode::Now),
+        HelperTask::Statfs => (0..READERS).try_for_each(|_| mountpoint::statfs(place)),
         HelperTask::Clear if !mountpoint::is_dead(place) => Ok(()),
         HelperTask::Abort | HelperTask::Clear => mountpoint::unmount(place, UnmountMode::Abort),
     };

@@ -1,5 +1,6 @@
 //! Per-handle state that a close needs: deferred write-back errors and lock owners.
 
+use dfs_proto::v1::Failure;
 use dfs_proto::{FsError, FsResult};
 use fuser::LockOwner;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,6 +22,17 @@ impl CloseError {
     // Every change is a single step: a poisoned one is whole.
     fn deferred(&self) -> MutexGuard<'_, DeferredError> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The errors for the next close and for the next fsync.
+    pub fn save(&self) -> [Option<Failure>; 2] {
+        let deferred = self.deferred();
+        [&deferred.by_close, &deferred.by_fsync].map(|error| error.clone().map(Failure::from))
+    }
+
+    pub fn restore(saved: [Option<Failure>; 2]) -> Self {
+        let [by_close, by_fsync] = saved.map(|error| error.map(FsError::from));
+        Self(Mutex::new(DeferredError { by_close, by_fsync }))
     }
 
     pub fn note(&self, error: &FsError) {
@@ -62,6 +74,14 @@ impl LockOwners {
     // Every change is a single step: a poisoned list is whole.
     fn owners(&self) -> MutexGuard<'_, Vec<u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn save(&self) -> Vec<u64> {
+        self.owners().clone()
+    }
+
+    pub fn restore(owners: Vec<u64>) -> Self {
+        Self(Mutex::new(owners))
     }
 
     pub fn add(&self, owner: LockOwner) {

@@ -27,6 +27,7 @@ use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::ErrorReply;
 use crate::fuse::state::MountState;
 use dfs_proto::FsResult;
+use dfs_proto::takeover::FailedWrite;
 use dfs_proto::v1::{Attr, ErrorCode};
 use fuser::{Errno, ReplyWrite, WriteFlags};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -49,6 +50,15 @@ impl FailedDirectWrite {
     // Every change is a single step: a poisoned one is whole.
     fn replace(&self, refused: Option<(u64, Errno)>) -> Option<(u64, Errno)> {
         std::mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), refused)
+    }
+
+    pub fn save(&self) -> Option<FailedWrite> {
+        let (offset, errno) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        Some(FailedWrite { offset, errno: errno.code() })
+    }
+
+    pub fn restore(saved: Option<FailedWrite>) -> Self {
+        Self(Mutex::new(saved.map(|failed| (failed.offset, Errno::from_i32(failed.errno)))))
     }
 
     /// A write begins. Answers the error of the last one if that began in the same place.

@@ -8,6 +8,7 @@ use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::{Dfs, MountState};
 use crate::procfs;
+use dfs_proto::takeover::LockWait;
 use dfs_proto::v1::{self, ErrorCode, lock};
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{FileHandle, LockOwner, ReplyEmpty, ReplyLock, Request};
@@ -43,8 +44,20 @@ impl Dfs {
         }
         let lock = v1::Lock { wait: lock.wait && acquires, ..lock };
         let policy = if lock.wait { InterruptPolicy::AnySignal } else { InterruptPolicy::Killed };
+        let wait = lock.wait.then(|| LockWait {
+            unique: request.request_id().0,
+            node: node.0,
+            handle: handle.0,
+            lock: Some(lock),
+            flock: kind == LockKind::Flock,
+        });
         self.0.serve(request, reply, policy, move |fs, answer| async move {
-            fs.setlk(ino, lock, kind, answer).await;
+            let acquire = fs.take_unless_interrupted(ino, lock, kind, &answer);
+            let taken = match wait {
+                Some(wait) => fs.lock_waits.run(wait, acquire).await,
+                None => acquire.await,
+            };
+            fs.reply_to_setlk(ino, lock, taken, &answer).await;
         });
     }
 }
@@ -67,14 +80,29 @@ impl MountState {
 
     /// Takes or gives up a lock, waiting for it when `lock.wait` says so, until a signal comes or the masters have been silent
     /// for too long.
-    async fn setlk(&self, ino: InodeNo, lock: v1::Lock, kind: LockKind, answer: Responder<ReplyEmpty>) {
-        let taken = tokio::select! {
+    async fn take_unless_interrupted(
+        &self,
+        ino: InodeNo,
+        lock: v1::Lock,
+        kind: LockKind,
+        answer: &Responder<ReplyEmpty>,
+    ) -> FsResult<()> {
+        tokio::select! {
             biased;
             taken = self.take(ino, lock, kind) => taken,
             // Dropping the wait cancels it at the master, even if the lock is being granted: the owner keeps what it had.
             // The reply follows the drop, so a restarted call cannot overtake the cancellation.
             () = answer.interrupted(), if lock.wait => Err(ErrorCode::ErrorInterrupted.into()),
-        };
+        }
+    }
+
+    async fn reply_to_setlk(
+        &self,
+        ino: InodeNo,
+        lock: v1::Lock,
+        taken: FsResult<()>,
+        answer: &Responder<ReplyEmpty>,
+    ) {
         match taken {
             Ok(()) => {
                 if !answer.send(ReplyEmpty::ok) && lock.r#type() != lock::Type::Unlock {

@@ -1,0 +1,119 @@
+//! Client takeover: moves a client's session, open files, locks, leases and unreported errors to another process on the
+//! same machine. Caches and buffered data do not move. `docs/design/takeover.md` describes the whole procedure.
+
+use super::{Client, OpenFile, OpenFlags, own_cred, secured};
+use crate::ClientConfig;
+use crate::session::Session;
+use dfs_env::Env;
+use dfs_proto::v1::{self, ErrorCode, hold};
+use dfs_proto::{FsError, FsResult, InodeNo, takeover};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Client {
+    /// Whether the session has a stream to the leader.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.inner.session.is_connected()
+    }
+
+    /// Commits buffered data, asynchronous metadata operations and access times. Errors stay pending for the programs
+    /// that they concern. The caller bounds the wait.
+    pub async fn write_back_all(&self) {
+        self.inner.data.write_back().await;
+        if self.inner.session.caught_up().await.is_ok() {
+            self.inner.send_touches().await;
+        }
+    }
+
+    /// Disconnects the session without ending it, and returns a snapshot for [`Client::restore`]. No call may be in
+    /// progress, except waits for locks. Afterwards either this client or the restored one may resume, never both.
+    ///
+    /// # Errors
+    /// What the client is busy with. It is then unchanged; [`Client::write_back_all`] helps it to become idle.
+    pub fn suspend(&self) -> Result<takeover::ClientSnapshot, &'static str> {
+        let inner = &self.inner;
+        let (open_chunks, write_back_errors) =
+            inner.data.snapshot().ok_or("written data is not committed")?;
+        if !inner.background.is_idle() {
+            return Err("files are being closed");
+        }
+        let mut session = inner.session.suspend()?;
+        // The session still counts the opens whose close is unanswered.
+        session.opens.retain_mut(|open| {
+            open.count = u32::try_from(inner.files.opens_of(InodeNo(open.ino))).unwrap_or(u32::MAX);
+            open.count > 0
+        });
+        session.locks.retain(|lock| inner.files.is_open(InodeNo(lock.ino)));
+        let removed = inner.removed.all();
+        Ok(takeover::ClientSnapshot { session: Some(session), open_chunks, write_back_errors, removed })
+    }
+
+    /// Lets a suspended or restored client reconnect and reclaim its session.
+    pub fn resume(&self) {
+        self.inner.session.resume();
+    }
+
+    /// A suspended client with the state of a snapshot. It sends nothing before [`Client::resume`]. The caller restores
+    /// each open file with [`Client::restore_open`].
+    ///
+    /// # Errors
+    /// The snapshot has no session, or the CA certificate cannot be read.
+    pub async fn restore(env: Env, config: ClientConfig, saved: takeover::ClientSnapshot) -> FsResult<Self> {
+        let env = secured(&config, env)?;
+        let session = saved
+            .session
+            .ok_or_else(|| FsError::new(ErrorCode::ErrorInvalid, "the snapshot has no session"))?;
+        let (session, events) = Session::restore(env.clone(), &config, session);
+        let client = Self::assemble(env, config, session, events);
+        client.inner.data.restore_errors(saved.write_back_errors);
+        saved.removed.iter().for_each(|attr| client.inner.removed.keep(attr));
+        // Otherwise they would stay open for as long as the session lasts.
+        for chunk in saved.open_chunks {
+            let seal = hold::Op::SealChunk(v1::SealChunk { chunk, ..v1::SealChunk::default() });
+            client.inner.session.hold_later(&own_cred(), seal).await?;
+        }
+        Ok(client)
+    }
+
+    /// The snapshot of an open file of a suspended client.
+    #[must_use]
+    pub fn save_open(&self, file: &OpenFile) -> takeover::OpenFile {
+        let OpenFlags { read, write, append, exec, sync, truncate: _ } = file.flags;
+        takeover::OpenFile {
+            ino: file.ino.get(),
+            read,
+            write,
+            append,
+            exec,
+            sync,
+            noatime: file.noatime.load(Ordering::Relaxed),
+            unlinked: file.state.is_unlinked(),
+            attr: self.inner.cache.last_attr(file.ino),
+            policy: self.inner.data.saved_policy(file.ino),
+        }
+    }
+
+    /// Recreates an open file that the restored session already holds.
+    #[must_use]
+    pub fn restore_open(&self, saved: &takeover::OpenFile) -> Arc<OpenFile> {
+        let (inner, ino) = (&self.inner, InodeNo(saved.ino));
+        let takeover::OpenFile { read, write, append, exec, sync, .. } = *saved;
+        let flags = OpenFlags { read, write, append, exec, sync, truncate: false };
+        let file = OpenFile::new(inner.files.opened(ino), flags);
+        if saved.noatime {
+            file.leave_atime();
+        }
+        if saved.unlinked {
+            inner.files.unlinked(ino);
+        }
+        if let Some(attr) = &saved.attr {
+            // Cached as stale. A write consults it for the set-user-id bit and the immutable flag.
+            inner.cache.put_attr(&inner.cache.ticket(), attr);
+        }
+        if let Some(policy) = saved.policy {
+            inner.data.restore_policy(ino, policy);
+        }
+        file
+    }
+}

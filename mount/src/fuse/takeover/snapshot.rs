@@ -1,0 +1,151 @@
+//! Mount snapshots: the state that the kernel relies on, saved by the old process and restored by the new one.
+
+use crate::fuse::ops::close_state::{CloseError, LockOwners};
+use crate::fuse::ops::direct_io::FailedDirectWrite;
+use crate::fuse::ops::dirs::Dir;
+use crate::fuse::ops::files::File;
+use crate::fuse::state::MountState;
+use crate::kernel_cache::dir_cache::DirReader;
+use crate::kernel_cache::inodes::{SavedInode, SavedName};
+use dfs_proto::InodeNo;
+use dfs_proto::takeover::{self, ClientSnapshot, LockWait, MountSnapshot};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The references to the state of an idle mount: the FUSE session's and the process's.
+const IDLE_REFERENCES: usize = 2;
+
+impl MountState {
+    /// Suspends the mount and its client, and returns their snapshot. All readers must be parked. To undo it, call
+    /// [`dfs_client::Client::resume`] and [`MountState::unpause`].
+    ///
+    /// # Errors
+    /// What the mount is busy with. It is then unchanged.
+    pub fn suspend(self: &Arc<Self>) -> Result<MountSnapshot, &'static str> {
+        let lock_waits = self.lock_waits.freeze();
+        let client = self.suspend_client(lock_waits.len()).inspect_err(|_| self.lock_waits.thaw())?;
+        Ok(self.snapshot(client, lock_waits))
+    }
+
+    /// Lets the readers and the blocked lock requests continue.
+    pub fn unpause(&self) {
+        self.lock_waits.thaw();
+        self.readers.open();
+    }
+
+    fn suspend_client(self: &Arc<Self>, lock_waits: usize) -> Result<ClientSnapshot, &'static str> {
+        self.check_idle(lock_waits)?;
+        let snapshot = self.client.suspend()?;
+        // A lease may have been returned just now, with its names still to be invalidated.
+        self.check_idle(lock_waits).inspect_err(|_| self.client.resume())?;
+        Ok(snapshot)
+    }
+
+    /// Every request and every background task holds a reference until it ends, also after its reply.
+    fn check_idle(self: &Arc<Self>, lock_waits: usize) -> Result<(), &'static str> {
+        if self.is_invalidating() {
+            Err("names are being invalidated")
+        } else if Arc::strong_count(self) > IDLE_REFERENCES + lock_waits {
+            Err("requests are in progress")
+        } else {
+            Ok(())
+        }
+    }
+
+    fn snapshot(&self, client: ClientSnapshot, lock_waits: Vec<LockWait>) -> MountSnapshot {
+        let (files, next_file_handle) = self.files.save(|handle, file| self.save_file(handle, file));
+        let (dirs, next_dir_handle) = self.dirs.save(|handle, dir| takeover::DirHandle {
+            handle,
+            ino: dir.ino.get(),
+            cred: Some(dir.cred.clone()),
+            noatime: self.atime.is_noatime_dir(fuser::FileHandle(handle)),
+        });
+        MountSnapshot {
+            client: Some(client),
+            connection: self.connection.get().copied(),
+            root: self.inodes.root().get(),
+            inodes: self.inodes.save().into_iter().map(encode_inode).collect(),
+            files,
+            next_file_handle,
+            dirs,
+            next_dir_handle,
+            lock_waits,
+        }
+    }
+
+    fn save_file(&self, handle: u64, file: &File) -> takeover::FileHandle {
+        let [close_error, fsync_error] = file.closed_with.save();
+        takeover::FileHandle {
+            handle,
+            open: Some(self.client.save_open(&file.open)),
+            append: file.append,
+            writes_directly: file.writes_directly,
+            lock_owners: file.lockers.save(),
+            close_error,
+            fsync_error,
+            failed_write: file.refusal.save(),
+        }
+    }
+
+    /// Fills the tables of a new mount state, whose client was restored from the same snapshot.
+    pub fn restore(&self, saved: MountSnapshot) {
+        self.inodes.restore(saved.inodes.into_iter().map(decode_inode).collect());
+        let files = saved.files.into_iter().map(|file| (file.handle, self.restore_file(file)));
+        self.files.restore(files, saved.next_file_handle);
+        let dirs = saved.dirs.into_iter().map(|dir| (dir.handle, self.restore_dir(dir)));
+        self.dirs.restore(dirs, saved.next_dir_handle);
+    }
+
+    fn restore_file(&self, saved: takeover::FileHandle) -> File {
+        File {
+            open: self.client.restore_open(&saved.open.unwrap_or_default()),
+            append: saved.append,
+            writes_directly: saved.writes_directly,
+            lockers: LockOwners::restore(saved.lock_owners),
+            refusal: FailedDirectWrite::restore(saved.failed_write),
+            closed_with: CloseError::restore([saved.close_error, saved.fsync_error]),
+        }
+    }
+
+    fn restore_dir(&self, saved: takeover::DirHandle) -> Dir {
+        let (ino, mut reader) = (InodeNo(saved.ino), DirReader::inherited());
+        // The kernel may still add entries of the old process's last reply to its cache.
+        self.listings.answers(ino, &mut reader, None);
+        self.atime
+            .dir_opened(fuser::FileHandle(saved.handle), if saved.noatime { libc::O_NOATIME } else { 0 });
+        Dir::new(ino, saved.cred.unwrap_or_default(), reader)
+    }
+}
+
+fn encode_inode(inode: SavedInode) -> takeover::Inode {
+    let SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, names } = inode;
+    let names = names.into_iter().map(|SavedName { parent, name, left }| {
+        // Rounded up: the record must not expire before the kernel's entry.
+        let left_ms = u64::try_from(left.as_millis() + 1).unwrap_or(u64::MAX);
+        takeover::Name { parent, name, left_ms }
+    });
+    let (owner, owner_in_flight) = (owner.map(|(uid, _)| uid), matches!(owner, Some((_, false))));
+    let names = names.collect();
+    takeover::Inode { ino, lookups, is_dir, has_pages, gives_rights, size, names, owner, owner_in_flight }
+}
+
+fn decode_inode(inode: takeover::Inode) -> SavedInode {
+    let takeover::Inode {
+        ino,
+        lookups,
+        is_dir,
+        has_pages,
+        gives_rights,
+        size,
+        names,
+        owner,
+        owner_in_flight,
+    } = inode;
+    let owner = owner.map(|uid| (uid, !owner_in_flight));
+    let names = names.into_iter().map(|takeover::Name { parent, name, left_ms }| SavedName {
+        parent,
+        name,
+        left: Duration::from_millis(left_ms),
+    });
+    SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, names: names.collect() }
+}
