@@ -4,12 +4,12 @@
 #
 # DFS_TEST_KERNEL      a Debian kernel package (linux-image-*-amd64, not the cloud flavour, which lacks 9p) to boot instead
 # DFS_MOUNT_OPTIONS    further options for both mounts, as for dfs-mount -o
-# DFS_GUEST_STEPS      some of: pjdfstest coherence handoff mount_points (all)
+# DFS_GUEST_STEPS      some of: pjdfstest coherence handoff mount_points takeover (all)
 # DFS_COHERENCE_TESTS  some classes or tests of coherence.py, as in Truth.test_random_rounds (all)
 # DFS_ROUNDS, DFS_SECONDS, DFS_SEED  for coherence.py (100, 2, 1)
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-ALL_STEPS="pjdfstest coherence handoff mount_points"
+ALL_STEPS="pjdfstest coherence handoff mount_points takeover"
 GUEST_SECONDS=900
 KERNELS=${XDG_CACHE_HOME:-$HOME/.cache}/dfs/kernels
 # In load order. A kernel may have some of them built in, or not need them.

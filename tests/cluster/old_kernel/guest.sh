@@ -44,8 +44,10 @@ TOML
 }
 
 run_unittest() { # STEP FILE TEST…
-    local status=0 failures skipped
-    timeout --kill-after=10 "$STEP_SECONDS" python3 -B "$ROOT/tests/cluster/$2" "$MNT" "$SECOND" "${@:3}" 2>&1 | tee "$LOG" || status=$?
+    local status=0 failures skipped mounts=("$MNT" "$SECOND")
+    # It makes its own mounts.
+    [[ $1 != takeover ]] || mounts=()
+    WORK=$WORK timeout --kill-after=10 "$STEP_SECONDS" python3 -B "$ROOT/tests/cluster/$2" "${mounts[@]}" "${@:3}" 2>&1 | tee "$LOG" || status=$?
     sed -i -E '/^(Ran [0-9]+ test|OK|FAILED \()/!d' "$LOG"
     failures=$(($(count 'failures=[0-9]+') + $(count 'errors=[0-9]+')))
     skipped=$(count 'skipped=[0-9]+')
@@ -68,6 +70,7 @@ for name in $DFS_GUEST_STEPS; do
         coherence) run_unittest "$name" coherence.py "${coherence_tests[@]}" ;;
         handoff) run_unittest "$name" old_kernel/invalidation.py Handoff ;;
         mount_points) run_unittest "$name" old_kernel/invalidation.py MountPoints ;;
+        takeover) run_unittest "$name" takeover.py -k lock_waiters -k caches_stay_coherent -k open_files ;;
     esac
 done
 step "guest: stopping the cluster"
