@@ -9,7 +9,7 @@
 //! A suspended session has no stream. Only one of the two processes may resume it.
 
 use super::Session;
-use super::classify::change_in;
+use super::classify::{change_in, gives_up_locks};
 use super::delegation::opens::Opens;
 use super::requests::SessionEvent;
 use super::shared::Shared;
@@ -41,6 +41,13 @@ impl SessionState {
             || self.requests.pending.values().any(|pending| change_in(&pending.request).is_some())
         {
             Err("metadata operations are in flight")
+        } else if self
+            .requests
+            .pending
+            .values()
+            .any(|pending| pending.request.op.as_ref().is_some_and(gives_up_locks))
+        {
+            Err("locks are being released")
         } else {
             Ok(())
         }

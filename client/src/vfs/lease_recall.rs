@@ -85,7 +85,8 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                 if was_valid && !is_valid {
                     inner.drop_pages_of_all();
                 }
-                was_valid = is_valid;
+                // After a takeover, the kernel has cached pages before it is registered here.
+                was_valid = is_valid || inner.kernel.get().is_none();
                 continue;
             }
         };
@@ -179,6 +180,7 @@ impl ClientState {
         if self.data.dirty(ino).is_none() {
             return;
         }
+        let _running = Arc::clone(&self.recall_flushes);
         self.session.flush_first(ino);
         match tokio::time::timeout(WRITE_BACK, self.data.flush(ino)).await {
             Ok(Ok(_)) => {}
@@ -192,6 +194,7 @@ impl ClientState {
     /// Commits an inode's buffered writes. Data that cannot be committed is dropped, and the writer gets a write-back
     /// error: a later commit would overwrite another client's writes.
     async fn flush_for_good(&self, ino: InodeNo) {
+        let _running = Arc::clone(&self.recall_flushes);
         let mut unreported = WriterErrorGuard { data: &self.data, ino, error: None };
         let mut flushed = false;
         for _ in 0..FLUSHES {

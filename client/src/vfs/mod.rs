@@ -78,6 +78,8 @@ struct ClientState {
     pub statahead: Statahead,
     pub removed: RemovedInodes,
     pub closings: Arc<Closings>,
+    /// Has one more reference for each flush that may hold a write-back error outside the data plane.
+    pub recall_flushes: Arc<()>,
     /// The cache above this client, if any.
     pub kernel: OnceLock<Arc<dyn Kernel>>,
 }
@@ -139,6 +141,7 @@ impl Client {
                 statahead: Statahead::default(),
                 removed: RemovedInodes::default(),
                 closings: Arc::default(),
+                recall_flushes: Arc::default(),
                 kernel: OnceLock::new(),
             }),
         };

@@ -33,12 +33,17 @@ impl Client {
     /// What the client is busy with. It is then unchanged; [`Client::write_back_all`] helps it to become idle.
     pub fn suspend(&self) -> Result<takeover::ClientSnapshot, &'static str> {
         let inner = &self.inner;
-        let (open_chunks, write_back_errors) =
-            inner.data.snapshot().ok_or("written data is not committed")?;
+        let committed = || {
+            let snapshot = inner.data.snapshot().filter(|_| Arc::strong_count(&inner.recall_flushes) == 1);
+            snapshot.ok_or("written data is not committed")
+        };
+        committed()?;
         if !inner.background.is_idle() {
             return Err("files are being closed");
         }
         let mut session = inner.session.suspend()?;
+        // Again: a recall may have ended with a write-back error since.
+        let (open_chunks, write_back_errors) = committed().inspect_err(|_| inner.session.resume())?;
         // The session still counts the opens whose close is unanswered.
         session.opens.retain_mut(|open| {
             open.count = u32::try_from(inner.files.opens_of(InodeNo(open.ino))).unwrap_or(u32::MAX);

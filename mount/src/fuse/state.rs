@@ -143,7 +143,8 @@ impl Dfs {
     ) {
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            answer.empty(change(fs, caller).await);
+            // A takeover counts the references, so one must outlive the reply.
+            answer.empty(change(Arc::clone(&fs), caller).await);
         });
     }
 }

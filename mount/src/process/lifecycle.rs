@@ -168,6 +168,8 @@ enum Outcome {
 struct ShutdownRequests {
     terminate: Signal,
     interrupt: Signal,
+    /// SIGUSR1: the previous process received a request during the takeover, which this one may have received too.
+    forwarded: Signal,
     /// A shutdown has been requested before.
     requested: bool,
 }
@@ -176,13 +178,15 @@ impl ShutdownRequests {
     fn listen(runtime: &Runtime) -> io::Result<Self> {
         let _runtime = runtime.enter();
         let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        Ok(Self { terminate, interrupt, requested: false })
+        Ok(Self { terminate, interrupt, forwarded: signal(SignalKind::user_defined1())?, requested: false })
     }
 
     async fn next(&mut self) {
         tokio::select! {
+            biased;
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}
+            _ = self.forwarded.recv(), if !self.requested => {}
         }
         self.requested = true;
     }
@@ -191,7 +195,7 @@ impl ShutdownRequests {
     fn forward_to(&mut self, child: u32) {
         if self.next().now_or_never().is_some() {
             // SAFETY: touches no memory. The id cannot have been reused, because the child has not been reaped.
-            unsafe { libc::kill(child.cast_signed(), libc::SIGTERM) };
+            unsafe { libc::kill(child.cast_signed(), libc::SIGUSR1) };
         }
     }
 }

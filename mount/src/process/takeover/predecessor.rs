@@ -44,6 +44,8 @@ const PAUSES_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the new process may take to restore the snapshot: a base, and a share for each inode and handle.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 const RESTORE_TIMEOUT_PER_ITEM: Duration = Duration::from_micros(20);
+/// The session has no stream meanwhile, and the leader ends it if a recall stays unanswered for 10 s.
+const RESTORE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// How long a failed new process may take to exit.
 const REAP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(1);
@@ -126,8 +128,8 @@ impl Predecessor<'_> {
         let leases =
             snapshot.client.iter().flat_map(|client| &client.session).flat_map(|saved| &saved.leases);
         let items = items + leases.map(|leases| leases.inos.len()).sum::<usize>();
-        let deadline =
-            after(RESTORE_TIMEOUT + RESTORE_TIMEOUT_PER_ITEM * u32::try_from(items).unwrap_or(u32::MAX));
+        let timeout = RESTORE_TIMEOUT + RESTORE_TIMEOUT_PER_ITEM * u32::try_from(items).unwrap_or(u32::MAX);
+        let deadline = after(timeout.min(RESTORE_TIMEOUT_MAX));
         let sent = successor.send(Body::Snapshot(snapshot), deadline);
         let error = match (successor.receive_last(deadline), sent) {
             (Ok(Body::Serving(_)), _) => {
@@ -155,6 +157,7 @@ impl Predecessor<'_> {
             leader: self.fs.client.leader(),
             major: self.control.device.0,
             minor: self.control.device.1,
+            has_namespace: self.namespace.is_foreign(),
         };
         let mut descriptors = vec![self.device.as_fd(), self.control.as_fd()];
         descriptors.extend(self.namespace.descriptor());

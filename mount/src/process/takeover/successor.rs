@@ -55,7 +55,7 @@ fn take_over(mut request: MountRequest, predecessor: &Channel) -> Result<u8, Fai
     else {
         return Err(Failure::operation(unexpected()));
     };
-    let namespace = MountNamespace::adopt(descriptors.next().as_ref())?;
+    let namespace = MountNamespace::adopt(descriptors.next().as_ref().filter(|_| setup.has_namespace))?;
     request.place = decode_path(&setup.mount_point);
     request.log_file = setup.log_file.as_ref().map(decode_path);
     request.pid_file = setup.pid_file.as_ref().map(decode_path);
