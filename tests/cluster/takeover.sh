@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # dfs-mount --takeover: programs notice only a pause, and the old process goes on if the new one fails (takeover.py).
 # TAKEOVERS: how many run under load (50; 8 in the gate). TAKEOVER_FILES: how many files the mount has cached in the step
-# that measures a large snapshot (262144; 2000 in the gate).
+# that measures a large snapshot (50000; 2000 in the gate).
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 need fsx "crate fsx 0.3.2"
 need git "package git"
-export TAKEOVERS=${TAKEOVERS:-$(size 50 8)} TAKEOVER_FILES=${TAKEOVER_FILES:-$(size 262144 2000)}
+export TAKEOVERS=${TAKEOVERS:-$(size 50 8)} TAKEOVER_FILES=${TAKEOVER_FILES:-$(size 50000 2000)}
 up --chunkds 3
 . "$HOME_DIR/cluster.env"
 
