@@ -5,7 +5,7 @@
 //! barrier invalidates them, lets no reply make them cacheable, and delays each GETATTR until the stale names have
 //! been invalidated or found unchanged.
 
-use super::syscall::Syscall;
+use super::syscall::{Syscall, is_walking};
 use crate::fuse::caller::Caller;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::names::{Progress, StaleName};
@@ -69,7 +69,8 @@ impl MountState {
             // The kernel also checks permissions while it holds the lock. If no request holds it, this caller may.
             if state == Progress::Blocked && names.requests_in(dir).is_none() {
                 let may_hold_lock =
-                    matches!(Syscall::of(caller.thread), Some(Syscall::ChangesNames | Syscall::Unknown));
+                    matches!(Syscall::of(caller.thread), Some(Syscall::ChangesNames | Syscall::Unknown))
+                        && !is_walking(caller.thread);
                 if may_hold_lock || blocked_since.get_or_insert_with(Instant::now).elapsed() > BLOCKED_MAX {
                     return;
                 }

@@ -70,6 +70,14 @@ impl Syscall {
     }
 }
 
+/// Whether a waiting thread is resolving a path, and so has not locked a directory yet. False if that is unknown: only
+/// root can read a kernel stack.
+#[must_use]
+pub fn is_walking(thread: u32) -> bool {
+    std::fs::read_to_string(format!("/proc/{thread}/stack"))
+        .is_ok_and(|stack| stack.contains(" link_path_walk"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
