@@ -18,6 +18,8 @@ from .report import Report
 # Settings of the simulator that would change what the gate tests.
 SIMULATOR_SETTINGS = ["DFS_SIM_SEED", "DFS_SIM_SEEDS", "DFS_SIM_FIRST_SEED"]
 SIMULATOR = "tests/sim"
+# Random cases for each property test in the gate. Most have 256 or more of their own.
+GATE_PROPERTY_CASES = 32
 
 
 def select(known: list[str], wanted: list[str]) -> list[str]:
@@ -108,6 +110,7 @@ def main() -> int:
     os.environ["DFS_TEST_SIZE"] = "full" if full else "short"
     os.environ["PATH"] += f":{os.environ.get('CARGO_HOME') or Path.home() / '.cargo'}/bin:/usr/sbin:/sbin"
     if not full:
+        os.environ["PROPTEST_CASES"] = str(GATE_PROPERTY_CASES)
         for name in SIMULATOR_SETTINGS:
             if os.environ.pop(name, None) is not None:
                 print(f"the gate ignores {name}: use scripts/test full sim")

@@ -11,8 +11,11 @@ NEED_PREVIOUS_RELEASE = {"cluster/feature_level", "cluster/rolling_upgrade", "cl
 
 # The gate has no time for these. Each maps to a scenario of the same family that it runs.
 FULL_ONLY = {
-    "cluster/backup_retention": "cluster/backup",
+    "cluster/backup": "cluster/backup_retention",
+    "cluster/chaos": "cluster/power_cuts",
     "cluster/garbage": "cluster/bad_input",
+    "cluster/homes": "cluster/deploy",
+    "cluster/kill9_after_fsync": "cluster/power_cuts",
     "cluster/kill_chunkd_mid_dd": "cluster/chunk_size_8",
     "cluster/lagging_masters": "cluster/wiped_master",
     "cluster/old_kernel": "cluster/two_mounts",

@@ -33,7 +33,7 @@ use seeds::{Count, Report};
 use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 use workload::Violation;
 
-const SEEDS: Count = Count { full: 200, short: 8 };
+const SEEDS: Count = Count { full: 200, short: 12 };
 const HISTORIES: Count = Count { full: 100, short: 3 };
 /// Each is eight power cuts.
 const POWER_SEEDS: Count = Count { full: 25, short: 5 };
