@@ -48,6 +48,8 @@ const SLOW_LINK_SEEDS: Count = Count { full: 48, short: 8 };
 const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
 /// In seed 5 a file is due for defragmentation while one daemon is left.
 const MISHAP_FIRST_SEED: u64 = 4;
+/// Too rare for the gate's seeds of `World`, so the gate requires it of the power cuts.
+const LOST_NAME: &str = "crash lost a name";
 /// How many seeds a deliberate defect may take to be noticed.
 const DEFECT_SEEDS: u64 = 200;
 
@@ -164,7 +166,7 @@ fn no_seed_breaks_an_invariant() {
         world::SENT_AGAIN,
         world::READ_HERE,
     ]);
-    seeds::assert_fired(&report, must);
+    seeds::assert_fired(&report, must.filter(|what| *what != LOST_NAME || !seeds::is_short()));
 }
 
 #[test]
@@ -173,7 +175,7 @@ fn what_was_synced_survives_power_cuts() {
     println!("{report:?}");
     println!("{} power cuts were survived", report["power cuts survived"]);
     let must = ["crash lost a log entry", "crash lost a state", "crash lost a write", "crash tore a write"];
-    seeds::assert_fired(&report, must.into_iter().chain([world::SENT_AGAIN, world::NOTED]));
+    seeds::assert_fired(&report, must.into_iter().chain([LOST_NAME, world::SENT_AGAIN, world::NOTED]));
 }
 
 #[test]

@@ -35,6 +35,11 @@ pub struct Count {
     pub short: u64,
 }
 
+/// Whether this is the gate.
+pub fn is_short() -> bool {
+    std::env::var("DFS_TEST_SIZE").is_ok_and(|size| size == "short")
+}
+
 /// The seeds to run: those that the environment names, or the first so many.
 pub fn chosen(count: Count) -> Range<u64> {
     chosen_from(1, count)
@@ -45,9 +50,8 @@ pub fn chosen_from(first: u64, count: Count) -> Range<u64> {
     if let Some(seed) = number("DFS_SIM_SEED") {
         return seed..seed + 1;
     }
-    let short = std::env::var("DFS_TEST_SIZE").is_ok_and(|size| size == "short");
     let first = number("DFS_SIM_FIRST_SEED").unwrap_or(first);
-    first..first + number("DFS_SIM_SEEDS").unwrap_or(if short { count.short } else { count.full })
+    first..first + number("DFS_SIM_SEEDS").unwrap_or(if is_short() { count.short } else { count.full })
 }
 
 /// Asserts that each of these faults and events occurred: one that never did was not tested. The repetition of one seed is exempt.
