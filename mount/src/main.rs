@@ -17,7 +17,9 @@ use process::cli::{Action, MountRequest};
 use process::daemonize::{Role, StartupNotifier};
 use process::failure::Failure;
 use process::namespace::MountNamespace;
-use process::{cli, daemonize, lifecycle, logging, mountpoint, remount, syscall_helper, takeover, unmount};
+use process::{
+    cli, daemonize, lifecycle, logging, mountpoint, remount, syscall_helper, takeover, unmount, watchdog,
+};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -38,6 +40,7 @@ fn main() -> ExitCode {
             Action::Takeover { place, namespace } => {
                 takeover::command::run(&place, &MountNamespace::open(namespace.as_deref())?).map(|()| 0)
             }
+            Action::Watchdog => watchdog::run().map(|()| 0).map_err(Failure::operation),
             Action::Succeed(request) => takeover::successor::run(*request),
             Action::Mount(request) => mount(&request),
         });

@@ -3,7 +3,7 @@
 dead_cluster.py prepare MOUNT                           files for one round
 dead_cluster.py soft MOUNT FILE BOUND COMMAND           COMMAND kills the cluster; every operation ends within BOUND seconds
 dead_cluster.py hard MOUNT FILE SECONDS COMMAND COMMAND … dead for SECONDS, then the second command brings it back: nothing fails
-dead_cluster.py hold MOUNT FILE                         once FILE is there, keeps what an unmount has to deal with
+dead_cluster.py hold MOUNT FILE [NAME]                  once FILE is there, keeps what an unmount has to deal with; blocks a notification for NAME
 dead_cluster.py after MOUNT FILE                        what the operations of a round said is true once the cluster is back
 
 Each operation is a process of its own; FILE is where it is kept what each of them said.
@@ -19,6 +19,7 @@ import select
 import signal
 import subprocess
 import sys
+import threading
 import time
 
 BLOCK = 128 * 1024
@@ -372,7 +373,20 @@ def hard(top, file, seconds, kill, revive):
     print(f"{len(operations)} operations succeeded, {waited} of them waited; a process that waited was killed in {killed:.1f} s")
 
 
-def hold(top, go):
+def block_notification(fd, path):
+    """Makes a thread of dfs-mount wait in the kernel. A read keeps the first page locked, and an open invalidates that
+    page because the access time is old. `fd` has O_NOATIME."""
+    reader = threading.Thread(target=os.pread, args=(fd, 1, 0), daemon=True)
+    reader.start()
+    for _ in range(100):
+        with open(f"/proc/self/task/{reader.native_id}/wchan") as wchan:
+            if wchan.read().startswith(("folio_wait_bit", "wait_on_page_bit", "__lock_page")):
+                break
+        time.sleep(0.01)
+    threading.Thread(target=os.open, args=(path, os.O_RDONLY), daemon=True).start()
+
+
+def hold(top, go, unread=None):
     """Keeps written bytes, a changed page of a shared mapping and, once the cluster is dead, a request on its way."""
     fd = os.open(f"{top}/held", os.O_RDWR | os.O_CREAT)
     write(f"{top}/held-map", block("was"))
@@ -382,11 +396,15 @@ def hold(top, go):
     assert mapped[:BLOCK] == block("was")
     mapped[:BLOCK] = block("now")
     mapped.flush()
+    if unread:
+        unread_fd = os.open(f"{top}/{unread}", os.O_RDONLY | os.O_NOATIME)
     print("ready", flush=True)
     while not os.path.exists(go):
         time.sleep(0.02)
     os.pwrite(fd, block("held"), 0)
     mapped[:BLOCK] = block("later")
+    if unread:
+        block_notification(unread_fd, f"{top}/{unread}")
     print("holds", flush=True)
     try:
         os.stat(f"{top}/never-looked-up")

@@ -19,7 +19,7 @@ not_mounted() { ! is_mounted; }
 daemons() { local name; for name in master-{1..3} chunkd-{1..3}; do pid "$name"; done; }
 at_end() {
     kill -CONT $(daemons) 2>/dev/null || true
-    umount -l "$SECOND" 2>/dev/null || true
+    umount -f -l "$SECOND" 2>/dev/null || true
     [[ -z $SECOND_PID ]] || kill -KILL "$(second)" 2>/dev/null || true
 }
 short_sessions
@@ -74,15 +74,19 @@ wait_for 20 gone "$(second)" || fail "dfs-mount does not end"
 # Ends a mount while the cluster stands still and a program keeps changes, and sees how long that takes.
 holder=
 holds=0
-hold() { # OPTIONS
+hold() { # OPTIONS [NAME]: with NAME, a notification for that file blocks in the kernel
     rm -f "$WORK/go"
     # What the last one said must not be taken for this one's word: the program opens its log when it gets to run.
     : >"$WORK/hold.log"
     # What a mount held that could not say goodbye is not to be had before its session's life is over.
     holds=$((holds + 1))
     mkdir "$MNT/hold$holds"
+    if (($# > 1)); then
+        dd if=/dev/urandom of="$MNT/hold$holds/$2" bs=128K count=1 conv=fsync status=none
+        touch -a -d '2 days ago' "$MNT/hold$holds/$2"
+    fi
     mount_second "$1"
-    python3 "$PY" hold "$SECOND/hold$holds" "$WORK/go" >"$WORK/hold.log" 2>&1 &
+    python3 "$PY" hold "$SECOND/hold$holds" "$WORK/go" "${@:2}" >"$WORK/hold.log" 2>&1 &
     holder=$!
     disown
     wait_for 30 grep -q ready "$WORK/hold.log" || { cat "$WORK/hold.log"; fail "the program that holds is not ready"; }
@@ -137,10 +141,17 @@ ended "hard, umount -f and SIGTERM" 20
 wait_for 60 again || fail "the cluster does not come back"
 
 # Leases have ended meanwhile, and the kernel is told to drop pages that programs are waiting for.
-hold hard
+# A thread that waits for such a page survives SIGKILL until the watchdog aborts the connection.
+waits_for_page() { grep -qsE '^(folio_wait_bit|__folio_lock|wait_on_page_bit|__lock_page)' "/proc/$(second)"/task/*/wchan; }
+if [[ -e /sys/fs/fuse/connections/$(stat -c %Ld "$MNT") ]] || as_root "a watchdog without a mounted fusectl"; then
+    hold hard unread
+    wait_for 10 waits_for_page || { cat "$WORK/hold.log"; fail "no notification is blocked"; }
+else
+    hold hard
+fi
 wait_for 60 grep -q 'no response from the master for too long' "$WORK/second.log" || fail "caches are believed for ever"
 kill -KILL "$(second)"
-wait_for 10 gone "$(second)" || fail "dfs-mount cannot be killed"
+wait_for 10 gone "$(second)" || { cat "/proc/$(second)"/task/*/stack || true; fail "dfs-mount cannot be killed"; }
 refused 2 'Transport endpoint is not connected' ls "$SECOND"
 eval "$CONT"
 wait_for 60 again || fail "the cluster does not come back"

@@ -4,6 +4,7 @@ use super::failure::Failure;
 use super::mountpoint::UnmountMode;
 use super::options::Options;
 use super::syscall_helper::HelperTask;
+use super::watchdog;
 use clap::Parser;
 use clap::error::ErrorKind;
 use std::ffi::OsString;
@@ -145,6 +146,8 @@ pub enum Action {
         place: PathBuf,
         namespace: Option<PathBuf>,
     },
+    /// Run as the watchdog of the parent process.
+    Watchdog,
     /// A text for standard output: help or version.
     Show(String),
 }
@@ -175,6 +178,9 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     // mount(8) and umount(8) call their helpers by these names.
     let program = arguments.first().and_then(|name| Path::new(name).file_name()).unwrap_or_default();
     let (is_mount_helper, umount) = (program == "mount.fuse.dfs", program == "umount.fuse.dfs");
+    if program.as_encoded_bytes() == watchdog::NAME.to_bytes() {
+        return Ok(Action::Watchdog);
+    }
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {

@@ -11,6 +11,7 @@ use super::syscall_helper::{HelperTask, assist};
 use super::takeover::control_socket::ControlSocket;
 use super::takeover::predecessor::Predecessor;
 use super::takeover::successor::Successor;
+use super::watchdog::Watchdog;
 use crate::fuse::interrupt::PendingRequests;
 use crate::fuse::takeover::reader_gate::READERS;
 use crate::fuse::takeover::replay::Replay;
@@ -147,6 +148,7 @@ pub fn take_over(
 
     running.control = Some(successor.commit()?);
     replay.finish(&running.state, &running.device)?;
+    running.watchdog = Watchdog::start(minor);
     (running.mount, running.pid_file) = (mount, request.pid_file.clone().map(PidFile::adopt));
     tracing::info!(place = %served.place.display(), version = env!("CARGO_PKG_VERSION"), "took the mount over");
     let outcome = served.run(running, request, &mut shutdown_requests);
@@ -229,6 +231,7 @@ struct ActiveMount {
     mount: Option<Mount>,
     pid_file: Option<PidFile>,
     control: Option<ControlSocket>,
+    watchdog: Option<Watchdog>,
 }
 
 impl ActiveMount {
@@ -248,7 +251,7 @@ impl ActiveMount {
             // The receiver is gone when the process is about to exit.
             let _ = ended.send(session.run());
         })?;
-        Ok(Self { state, device, end, mount: None, pid_file: None, control: None })
+        Ok(Self { state, device, end, mount: None, pid_file: None, control: None, watchdog: None })
     }
 }
 
@@ -315,7 +318,8 @@ impl Served {
         let running = device
             .and_then(|device| ActiveMount::launch(session, shared, device.into(), &request.options))
             .map_err(|error| Failure::operation(format!("cannot start the FUSE session: {error}")))?;
-        Ok(ActiveMount { mount, pid_file, control, ..running })
+        let watchdog = mount.as_ref().and_then(|mount| Watchdog::start(mount.minor));
+        Ok(ActiveMount { mount, pid_file, control, watchdog, ..running })
     }
 
     /// Root mounts directly. Other users, and a root without the capability, need the FUSE library's call of fusermount3.
@@ -395,6 +399,9 @@ impl Served {
                 control,
             };
             if let Some(pid) = predecessor.serve(command) {
+                if let Some(watchdog) = running.watchdog.take() {
+                    watchdog.stop();
+                }
                 shutdown_requests.forward_to(pid);
                 // The pid file and the control socket are the new process's now.
                 std::mem::forget(running);

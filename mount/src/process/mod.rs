@@ -13,3 +13,4 @@ pub mod remount;
 pub mod syscall_helper;
 pub mod takeover;
 pub mod unmount;
+pub mod watchdog;

@@ -13,14 +13,41 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Threads whose status is kept open, at most.
+/// Threads whose files are kept open, at most.
 const OPEN_MAX: usize = 64;
 /// The initial buffer for a status file, in bytes. It suffices for a thread with few groups.
 const STATUS_BUFFER: usize = 4096;
 
-/// Open status files of recent threads, indexed by thread id. Opening and closing one takes longer than reading it, and
-/// nearly every request of a user other than root reads one.
-static OPEN: [Mutex<Option<(u32, File)>>; OPEN_MAX] = [const { Mutex::new(None) }; OPEN_MAX];
+/// Nearly every request of a user other than root reads this.
+static STATUS: ThreadFiles = ThreadFiles::new("status");
+/// Every permission check in a shared directory reads this.
+static SYSCALL: ThreadFiles = ThreadFiles::new("syscall");
+
+/// One file of `/proc/TID`, kept open for recent threads. Opening and closing it takes longer than reading it.
+struct ThreadFiles {
+    name: &'static str,
+    /// Indexed by thread id.
+    open: [Mutex<Option<(u32, File)>>; OPEN_MAX],
+}
+
+impl ThreadFiles {
+    const fn new(name: &'static str) -> Self {
+        Self { name, open: [const { Mutex::new(None) }; OPEN_MAX] }
+    }
+
+    /// The file's current text; `None` if the thread is gone or cannot be inspected.
+    fn read(&self, thread: u32) -> Option<String> {
+        // Every change is a single step: a poisoned slot is whole. A read can block, so it holds no lock.
+        let slot = || self.open[thread as usize % OPEN_MAX].lock().unwrap_or_else(PoisonError::into_inner);
+        let with_text = |file: File| Some((read(&file).ok()?, file));
+        let kept = slot().take().filter(|(of, _)| *of == thread);
+        // The kept file fails if its thread is gone, but another thread may have that id now.
+        let reopen = || with_text(File::open(format!("/proc/{thread}/{}", self.name)).ok()?);
+        let (text, file) = kept.and_then(|(_, file)| with_text(file)).or_else(reopen)?;
+        *slot() = Some((thread, file));
+        Some(text)
+    }
+}
 
 /// Whether the text of `/proc/TID/status` shows a pending SIGKILL, for the thread or its process.
 fn parse_killed(status: &str) -> bool {
@@ -98,21 +125,13 @@ fn read(file: &File) -> io::Result<String> {
 
 /// The text of `/proc/TID/status`, as it is now; `None` when the thread is gone.
 fn status(thread: u32) -> Option<String> {
-    let place = &OPEN[thread as usize % OPEN_MAX];
-    // Every change is a single step: a poisoned place is whole.
-    let mut kept = place.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((of, file)) = &*kept
-        && *of == thread
-        && let Ok(text) = read(file)
-    {
-        return Some(text);
-    }
-    // There is none, or its thread is gone, and another one may have its number.
-    *kept = None;
-    let file = File::open(format!("/proc/{thread}/status")).ok()?;
-    let text = read(&file).ok()?;
-    *kept = Some((thread, file));
-    Some(text)
+    STATUS.read(thread)
+}
+
+/// The text of `/proc/TID/syscall`; `None` if the thread is gone or cannot be inspected.
+#[must_use]
+pub fn syscall(thread: u32) -> Option<String> {
+    SYSCALL.read(thread)
 }
 
 fn field<'a>(status: &'a str, key: &str) -> Option<&'a str> {
@@ -123,6 +142,15 @@ fn field<'a>(status: &'a str, key: &str) -> Option<&'a str> {
 #[must_use]
 pub fn is_killed(thread: u32) -> bool {
     status(thread).is_some_and(|status| parse_killed(&status))
+}
+
+/// Whether the main thread of this process's parent has exited. Its other threads may still exist.
+#[must_use]
+pub fn is_parent_zombie() -> bool {
+    // Not getppid(2): `/proc` may belong to another pid namespace.
+    let own = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let parent = field(&own, "PPid:").and_then(|parent| status(parent.parse().ok()?));
+    parent.is_some_and(|status| field(&status, "State:").is_some_and(|state| state.starts_with('Z')))
 }
 
 /// As whom a thread works on files, by the text of `/proc/TID/status`.
@@ -208,8 +236,7 @@ pub fn parse_in_call(syscall: &str, calls: &[libc::c_long]) -> Option<bool> {
 /// Whether a thread waits in one of these system calls, as [`parse_in_call`]; no when it is gone, or this process may not know.
 #[must_use]
 pub fn in_call(thread: u32, calls: &[libc::c_long]) -> Option<bool> {
-    std::fs::read_to_string(format!("/proc/{thread}/syscall"))
-        .map_or(Some(false), |text| parse_in_call(&text, calls))
+    syscall(thread).map_or(Some(false), |text| parse_in_call(&text, calls))
 }
 
 #[cfg(test)]
