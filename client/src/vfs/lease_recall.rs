@@ -113,6 +113,10 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                         matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, made).await, Ok((_, Ok(()))));
                     let attr = inner.attr_with_buffered_changes(ino).await;
                     inner.session.tell(v1::Told { ask: callback.ask, attr, settled });
+                    // The other client will probably open the file next, and would then wait for the whole write-back.
+                    if !inner.files.is_open(ino) && inner.data.dirty(ino).is_some() {
+                        inner.data.hurry();
+                    }
                 }
             }
         });
