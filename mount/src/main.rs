@@ -8,6 +8,7 @@
 //! ```
 
 mod fuse;
+mod id_map;
 mod kernel_cache;
 mod process;
 mod procfs;

@@ -1,6 +1,7 @@
 //! Cached attributes: lookups, and updates from responses and from this client's own mutations.
 
 use super::{Cache, CachedAttr, Ticket};
+use crate::leases::LeaseTerm;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Timestamp, TouchItem};
 use std::pin::pin;
@@ -155,6 +156,13 @@ impl Cache {
     pub fn attr_listed(&self, ino: InodeNo) -> Option<Attr> {
         let known = self.attr_shard(ino).peek(&ino.get()).copied()?;
         (self.leases.lasts(ino, known.term?) && !self.is_changing(ino)).then_some(known.attr)
+    }
+
+    /// The same, if they were cached in this lease term.
+    #[must_use]
+    pub fn attr_in(&self, ino: InodeNo, term: LeaseTerm) -> Option<Attr> {
+        let attr = self.attr_shard(ino).peek(&ino.get()).filter(|known| known.term == Some(term))?.attr;
+        (self.leases.lasts(ino, term) && !self.is_changing(ino)).then_some(attr)
     }
 
     /// The last cached attributes of an inode, even if they are no longer valid.

@@ -1,13 +1,13 @@
 //! Handle table: maps the kernel's file handle numbers to open files and directories.
 
-use std::collections::HashMap;
+use crate::id_map::IdMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// Open objects by handle number. Bounded by the kernel's limits on open files.
 pub struct Handles<T> {
     next: AtomicU64,
-    open: RwLock<HashMap<u64, Arc<T>>>,
+    open: RwLock<IdMap<u64, Arc<T>>>,
 }
 
 impl<T> Default for Handles<T> {

@@ -14,9 +14,9 @@
 //! the watcher replies ETIMEDOUT to older requests in the same way. Lock waits are exempt: the client ends them itself
 //! when no master has responded for that long.
 
+use crate::id_map::IdMap;
 use crate::procfs;
 use fuser::Errno;
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -150,7 +150,7 @@ struct PendingRequest {
 
 #[derive(Default)]
 struct PendingTable {
-    waiting: HashMap<u64, PendingRequest>,
+    waiting: IdMap<u64, PendingRequest>,
     stopped: bool,
 }
 
@@ -255,7 +255,7 @@ impl PendingRequests {
         let old: Vec<_> =
             self.lock().waiting.values().filter(|waiting| age(waiting) >= AGE).cloned().collect();
         // One thread may have many requests in flight (readahead): it is looked up once.
-        let mut seen: HashMap<u32, bool> = HashMap::new();
+        let mut seen: IdMap<u32, bool> = IdMap::default();
         let mut killed = |thread| *seen.entry(thread).or_insert_with(|| is_killed(thread));
         for waiting in old {
             let (age, PendingRequest { thread, policy, signalled, request, .. }) = (age(&waiting), waiting);

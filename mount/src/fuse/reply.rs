@@ -6,6 +6,7 @@
 use super::convert::file_attr;
 use super::errno::{errno, is_fault};
 use super::interrupt::{ErrorReply, Interrupt, InterruptPolicy, ReplySlot};
+use super::invalidation::LeasedName;
 use super::state::MountState;
 use crate::kernel_cache::names::NameReply;
 use crate::procfs;
@@ -119,9 +120,8 @@ impl Responder<ReplyXattr> {
 }
 
 impl Responder<ReplyEntry> {
-    /// Replies with an inode that was looked up or created. The kernel may cache it under `name`, a directory and a
-    /// name in it.
-    pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, name: Option<(InodeNo, &[u8])>) {
+    /// Replies with an inode that was looked up or created. The kernel may cache it under `name`.
+    pub fn entry(&self, fs: &MountState, found: FsResult<Attr>, name: Option<LeasedName<'_>>) {
         self.send_entry(fs, found, name, |attr| fs.ttl(attr));
     }
 
@@ -134,7 +134,7 @@ impl Responder<ReplyEntry> {
         &self,
         fs: &MountState,
         found: FsResult<Attr>,
-        name: Option<(InodeNo, &[u8])>,
+        name: Option<LeasedName<'_>>,
         attr_ttl: impl Fn(&Attr) -> Duration,
     ) {
         let attr = match found {
@@ -145,7 +145,7 @@ impl Responder<ReplyEntry> {
             Ok(shown) => {
                 let (ino, delivery) = (InodeNo(attr.ino), NameReply::to(self.thread));
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
-                let ttl = name.map_or(Duration::ZERO, |(dir, name)| fs.name_ttl(&delivery, dir, name, &attr));
+                let ttl = name.map_or(Duration::ZERO, |name| fs.name_ttl(&delivery, name, &attr));
                 let attr_ttl = attr_ttl(&attr);
                 fs.record_entry_reply(self.thread, &attr, ttl, attr_ttl);
                 let generation = Generation(attr.generation);

@@ -16,9 +16,9 @@
 //! enter the cache only under a lease held at that moment (`fuse/ops/dirs.rs`), and the recall of that lease
 //! invalidates the cache.
 
+use crate::id_map::IdMap;
 use dfs_client::Edition;
 use dfs_proto::InodeNo;
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -64,7 +64,7 @@ struct CachedListing {
 /// The cache state of all directories.
 #[derive(Default)]
 pub struct DirCache {
-    dirs: Mutex<HashMap<InodeNo, CachedListing>>,
+    dirs: Mutex<IdMap<InodeNo, CachedListing>>,
     fillings: AtomicU64,
 }
 
@@ -83,7 +83,7 @@ impl DirReader {
 }
 
 impl DirCache {
-    fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, CachedListing>> {
+    fn lock(&self) -> MutexGuard<'_, IdMap<InodeNo, CachedListing>> {
         // Every change is a single step: a poisoned map is whole.
         self.dirs.lock().unwrap_or_else(PoisonError::into_inner)
     }

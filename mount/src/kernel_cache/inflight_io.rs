@@ -3,8 +3,9 @@
 //! The kernel copies a program's data into its pages before it sends the write, and fills the pages of a read when the
 //! reply arrives. Page invalidation and size updates must therefore consult this table.
 
+use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -93,7 +94,7 @@ pub struct InflightIo {
 
 #[derive(Default)]
 struct InflightTable {
-    waiting: HashMap<InodeNo, Vec<InflightRequest>>,
+    waiting: IdMap<InodeNo, Vec<InflightRequest>>,
     /// The last reads that have ended: their numbers, inodes and ranges.
     ended: VecDeque<(u64, InodeNo, Range<u64>)>,
     /// Files of which pages were dropped since a program last wrote to them.

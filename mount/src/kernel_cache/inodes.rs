@@ -4,12 +4,12 @@
 //! Cached pages survive an open only if all of them were read under the lease that the client still holds.
 
 use super::names::{NameReply, NameTable};
+use crate::id_map::IdMap;
 use bytes::Bytes;
 use dfs_client::leases::Term;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub struct InodeTable {
     root: InodeNo,
     began: Instant,
     pub names: NameTable,
-    shards: Vec<Mutex<HashMap<InodeNo, InodeEntry>>>,
+    shards: Vec<Mutex<IdMap<InodeNo, InodeEntry>>>,
 }
 
 #[derive(Default)]
@@ -255,7 +255,7 @@ impl InodeTable {
         let (name, attr) = (seconds(passed + name), seconds(passed + attr));
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
             known.gives_rights |= gives_rights(what);
-            known.report_owner(what.uid, self.now());
+            known.report_owner(what.uid, seconds(passed));
             // Another name of the inode may be cached for longer.
             (known.name, known.attr) = (name.max(known.name), attr);
             known.size = what.size;
@@ -264,11 +264,11 @@ impl InodeTable {
 
     /// Records attributes that the kernel may cache for this time.
     pub fn record_attr(&self, what: &Attr, attr: Duration) {
-        let attr = self.until(attr);
+        let passed = self.began.elapsed();
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
             known.gives_rights |= gives_rights(what);
-            known.report_owner(what.uid, self.now());
-            (known.attr, known.size) = (attr, what.size);
+            known.report_owner(what.uid, seconds(passed));
+            (known.attr, known.size) = (seconds(passed + attr), what.size);
         }
     }
 
@@ -439,7 +439,7 @@ impl InodeTable {
         }
     }
 
-    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, HashMap<InodeNo, InodeEntry>> {
+    fn shard(&self, ino: InodeNo) -> MutexGuard<'_, IdMap<InodeNo, InodeEntry>> {
         let index = usize::try_from(ino.get() % SHARDS as u64).expect("below 16");
         // Every change is a single step: a poisoned map is whole.
         self.shards[index].lock().unwrap_or_else(PoisonError::into_inner)

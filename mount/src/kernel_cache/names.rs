@@ -8,6 +8,7 @@
 //!   unknown ────────────────────────▶ cached ─────────▶ stale ────────────────────────────────────▶ unknown
 //! ```
 
+use crate::id_map::IdMap;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use std::collections::{BTreeSet, HashMap};
@@ -114,12 +115,12 @@ struct StaleDir {
 
 #[derive(Default)]
 struct State {
-    cached: HashMap<InodeNo, CachedDir>,
+    cached: IdMap<InodeNo, CachedDir>,
     /// The keys of `cached`, by the named inode.
-    links: HashMap<InodeNo, Vec<(InodeNo, Bytes)>>,
-    stale: HashMap<InodeNo, StaleDir>,
+    links: IdMap<InodeNo, Vec<(InodeNo, Bytes)>>,
+    stale: IdMap<InodeNo, StaleDir>,
     /// Until when each inode counts as contended.
-    contended: HashMap<InodeNo, Instant>,
+    contended: IdMap<InodeNo, Instant>,
     /// Requests for which the kernel may hold a directory's lock, with their ids.
     requests: BTreeSet<(InodeNo, u64)>,
     last_id: u64,
@@ -224,8 +225,10 @@ impl NameTable {
         let now = Instant::now();
         let (until, delivery) = (now + ttl + DELIVERY_MAX, Arc::clone(&reply.0));
         let mut state = self.lock();
+        let mut is_bound = false;
         if let Some(dir) = state.cached.get_mut(&dir)
-            && let Some(cached) = dir.names.get_mut(name).filter(|cached| cached.ino == ino)
+            && let Some(cached) = dir.names.get_mut(name).inspect(|_| is_bound = true)
+            && cached.ino == ino
         {
             cached.deliveries.retain(|old| old.sent.get().is_none_or(|sent| now < *sent + DELIVERY_MAX));
             cached.deliveries.retain(|old| old.thread != delivery.thread || old.sent.get().is_none());
@@ -236,7 +239,9 @@ impl NameTable {
         if !state.has_space(ino, now) {
             return false;
         }
-        state.remove(dir, name);
+        if is_bound {
+            state.remove(dir, name);
+        }
         let cached = CachedName { ino, owner, until, deliveries: vec![delivery] };
         state.insert(dir, Bytes::copy_from_slice(name), cached);
         true
@@ -264,7 +269,10 @@ impl NameTable {
 
     /// The kernel has forgotten an inode, and so its names.
     pub fn forget(&self, ino: InodeNo) {
-        self.lock().take(ino, Instant::now());
+        let mut state = self.lock();
+        for (dir, name) in state.links.remove(&ino).unwrap_or_default() {
+            state.remove(dir, &name);
+        }
     }
 
     /// The kernel is about to rename an entry, or to exchange two. An entry keeps its time-out, so a stale name makes

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// How long the table of another mount namespace is cached. An open file would report changes, but would also keep that
 /// namespace and its mounts alive.
 const FOREIGN_TTL: Duration = Duration::from_millis(20);
-/// The most namespaces whose tables are cached.
+/// The most namespaces whose tables are cached, and the most threads whose namespaces are.
 const FOREIGN_MAX: usize = 64;
 /// The most descriptors of a thread that are searched for a file.
 const DESCRIPTORS_MAX: usize = 256;
@@ -41,6 +41,8 @@ pub struct MountTable {
     own: Mutex<Option<(File, Mounts)>>,
     /// Other namespaces, with the time at which each was read.
     foreign: Mutex<Vec<(PathBuf, Instant, Mounts)>>,
+    /// The result of [`MountTable::foreign_namespace`] for recent threads, with its expiry.
+    threads: Mutex<Vec<(u32, Instant, Option<PathBuf>)>>,
 }
 
 // Every change under a lock is a single step, so a poisoned cache is consistent.
@@ -52,7 +54,7 @@ impl MountTable {
 
     /// The mounts in a thread's namespace. If it is unknown or has none, those in this process's.
     pub fn seen_by(&self, thread: u32) -> Mounts {
-        let foreign = self.foreign_namespace(thread).and_then(|namespace| self.foreign(thread, namespace));
+        let foreign = self.recent_namespace(thread).and_then(|namespace| self.foreign(thread, namespace));
         foreign.filter(|mounts| !mounts.is_empty()).or_else(|| self.own()).unwrap_or_default()
     }
 
@@ -62,9 +64,24 @@ impl MountTable {
         mounts.is_some_and(|mounts| mounts.iter().any(|mount| mount.idmapped))
     }
 
+    /// A thread's mount namespace, unless it is this process's.
     fn foreign_namespace(&self, thread: u32) -> Option<PathBuf> {
         let own = self.own_namespace.get_or_init(|| std::fs::read_link("/proc/self/ns/mnt").ok());
         std::fs::read_link(format!("/proc/{thread}/ns/mnt")).ok().filter(|other| Some(other) != own.as_ref())
+    }
+
+    /// The same, at most [`FOREIGN_TTL`] old. Otherwise the first read of every file would resolve a path in `/proc`.
+    fn recent_namespace(&self, thread: u32) -> Option<PathBuf> {
+        let (mut cached, now) = (self.threads.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        cached.retain(|(_, until, _)| now < *until);
+        if let Some((_, _, namespace)) = cached.iter().find(|(of, _, _)| *of == thread) {
+            return namespace.clone();
+        }
+        let namespace = self.foreign_namespace(thread);
+        if cached.len() < FOREIGN_MAX {
+            cached.push((thread, now + FOREIGN_TTL, namespace.clone()));
+        }
+        namespace
     }
 
     fn own(&self) -> Option<Mounts> {

@@ -83,6 +83,24 @@ impl Client {
         self.cached_attr(ino).map(|(attr, attr_left)| (Some(attr), left.min(attr_left)))
     }
 
+    /// The inode that a cached name refers to, and how long that stays valid.
+    #[must_use]
+    pub fn cached_name(&self, parent: InodeNo, name: &[u8]) -> Option<(InodeNo, Duration)> {
+        let (ino, left) = self.inner.cache.name(parent, name)?;
+        Some((ino?, left))
+    }
+
+    /// Whether a cached name still refers to `attr`'s inode, whose lease still has this term, and no other client has
+    /// changed the owner.
+    #[must_use]
+    pub fn is_name_of(&self, parent: InodeNo, name: &[u8], attr: &Attr, term: LeaseTerm) -> bool {
+        let ino = InodeNo(attr.ino);
+        let has_owner = |known: Attr| known.uid == attr.uid || self.inner.overlaid(known).uid == attr.uid;
+        self.cached_name(parent, name).is_some_and(|(named, _)| named == ino)
+            && self.inner.session.leases().lost_at(ino).is_none()
+            && self.inner.cache.attr_in(ino, term).is_some_and(has_owner)
+    }
+
     /// The last known attributes of the inode that a cached name refers to. They may be stale, so this is only for
     /// root, to whom owner and mode do not matter.
     #[must_use]

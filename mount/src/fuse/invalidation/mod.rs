@@ -14,6 +14,8 @@ mod names;
 pub mod shared_dirs;
 mod syscall;
 
+pub use names::LeasedName;
+
 use super::state::MountState;
 use crate::kernel_cache::inflight_io::{all_pages, page_size, without};
 use crate::kernel_cache::notify::NotifyOutcome;

@@ -38,9 +38,24 @@ const UNANSWERED: Duration = Duration::from_millis(100);
 /// How often the task checks a notification that is known to be blocked.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(20);
 
+/// A name that the client's cache has just resolved, and how long that stays valid.
+#[derive(Clone, Copy)]
+pub struct LeasedName<'n> {
+    pub dir: InodeNo,
+    pub name: &'n [u8],
+    pub left: Duration,
+}
+
 impl MountState {
+    /// The name of an inode that was just created, if the client has cached it.
+    pub fn created_name<'n>(&self, dir: InodeNo, name: &'n [u8], attr: &Attr) -> Option<LeasedName<'n>> {
+        let (ino, left) = self.client.cached_name(dir, name)?;
+        (ino.get() == attr.ino).then_some(LeasedName { dir, name, left })
+    }
+
     /// How long the kernel may cache `name` as the name of `attr`'s inode. Records the name for a recall.
-    pub fn name_ttl(&self, reply: &NameReply, dir: InodeNo, name: &[u8], attr: &Attr) -> Duration {
+    pub fn name_ttl(&self, reply: &NameReply, name: LeasedName<'_>, attr: &Attr) -> Duration {
+        let LeasedName { dir, name, left } = name;
         let (ino, names, can_expire) = (InodeNo(attr.ino), &self.inodes.names, self.can_expire());
         // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy directory.
         let users = [ino, dir];
@@ -48,16 +63,10 @@ impl MountState {
             return Duration::ZERO;
         }
         let Some(term) = self.client.lease_term(ino) else { return Duration::ZERO };
-        let left = || match self.client.looked_up(dir, name) {
-            Some((Some(now), left)) if now.ino == attr.ino && now.uid == attr.uid => Some(left),
-            _ => None,
-        };
-        let Some(left_before) = left() else { return Duration::ZERO };
-        let ttl = if can_expire { left_before } else { left_before.min(TTL_WITHOUT_EXPIRE) };
-        // Checked again after the record: a recall or a rename that begins later finds it.
+        let ttl = if can_expire { left } else { left.min(TTL_WITHOUT_EXPIRE) };
+        // Checked after the record: a recall or a rename that begins later finds it.
         let is_valid = names.record((dir, name), (ino, attr.uid), ttl, reply)
-            && left().is_some()
-            && self.client.lease_term(ino) == Some(term);
+            && self.client.is_name_of(dir, name, attr, term);
         if is_valid { ttl } else { Duration::ZERO }
     }
 
@@ -161,7 +170,7 @@ impl MountState {
                 return;
             };
             stale.retain(|stale| stale.is_changed || self.can_expire());
-            // A thread that waits for the lock cannot be killed, and would keep a killed dfs-mount alive. So the task
+            // A thread that waits for the lock cannot be killed, and delays the exit of dfs-mount. So the task
             // first waits for the requests that may hold the lock now, but not for later ones.
             let is_locked = !stale.is_empty()
                 && names

@@ -6,9 +6,9 @@
 use super::syscall::Syscall;
 use crate::fuse::caller::Caller;
 use crate::fuse::state::MountState;
+use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
-use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,10 @@ const TRACKED_MAX: usize = 1024;
 
 /// The attributes of directories that came without a lease, and when.
 #[derive(Default)]
-pub struct SharedDirs(Mutex<HashMap<InodeNo, (Attr, Instant)>>);
+pub struct SharedDirs(Mutex<IdMap<InodeNo, (Attr, Instant)>>);
 
 impl SharedDirs {
-    fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, (Attr, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, IdMap<InodeNo, (Attr, Instant)>> {
         // Every change is a single step.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -56,7 +56,7 @@ impl MountState {
         if self.idmap || self.client.is_leased(dir) || self.inodes.names.has_names_in(dir) {
             return None;
         }
-        let suffices = match Syscall::of(caller.thread)? {
+        let suffices = match Syscall::of_sender(caller.thread)? {
             Syscall::ChangesNames | Syscall::Opens if caller.uid == 0 => true,
             // If the master refused the lookup of a subdirectory, the kernel would detach what is mounted on it.
             Syscall::ChangesNames => attr.nlink == 2 && attr.surely_lets_change_names(&caller.cred(self)),

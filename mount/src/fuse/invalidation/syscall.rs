@@ -1,7 +1,11 @@
 //! System call classification: why a thread requests a directory's attributes. FUSE sends the same GETATTR for `stat`
 //! and for a permission check.
 
+use crate::procfs;
 use libc::c_long;
+
+/// How often a reader yields its CPU to a caller that has not gone to sleep yet.
+const YIELDS: usize = 3;
 
 const CHANGES_NAMES: &[c_long] = &[
     libc::SYS_mkdirat,
@@ -45,8 +49,17 @@ impl Syscall {
     /// None: the thread has not gone to sleep yet.
     #[must_use]
     pub fn of(thread: u32) -> Option<Self> {
-        std::fs::read_to_string(format!("/proc/{thread}/syscall"))
-            .map_or(Some(Self::Unknown), |text| Self::parse(&text))
+        procfs::syscall(thread).map_or(Some(Self::Unknown), |text| Self::parse(&text))
+    }
+
+    /// The same for a thread that has just sent a request. The reader that it woke has often preempted it.
+    #[must_use]
+    pub fn of_sender(thread: u32) -> Option<Self> {
+        let retry = |_| {
+            std::thread::yield_now();
+            Self::of(thread)
+        };
+        Self::of(thread).or_else(|| (0..YIELDS).find_map(retry))
     }
 
     /// Parses `/proc/TID/syscall`: the number, then the arguments in hexadecimal.

@@ -9,7 +9,7 @@
 
 use crate::fuse::convert::{file_attr, file_type};
 use crate::fuse::interrupt::ErrorReply;
-use crate::fuse::invalidation::LISTING;
+use crate::fuse::invalidation::{LISTING, LeasedName};
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::dir_cache::{DirCache, DirReader};
@@ -393,9 +393,9 @@ impl MountState {
     fn entry_attr(&self, dir: &Dir, entry: &DirEntry, delivery: &NameReply) -> Option<(Attr, Duration)> {
         let thread = delivery.thread();
         match self.client.cached_lookup(dir.ino, &entry.name) {
-            Some(Ok((attr, _))) if attr.ino == entry.ino => {
+            Some(Ok((attr, left))) if attr.ino == entry.ino => {
                 let left = if self.is_cacheable(&attr) {
-                    self.name_ttl(delivery, dir.ino, &entry.name, &attr)
+                    self.name_ttl(delivery, LeasedName { dir: dir.ino, name: &entry.name, left }, &attr)
                 } else {
                     Duration::ZERO
                 };

@@ -2,10 +2,11 @@
 
 use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::InterruptPolicy;
+use crate::fuse::invalidation::LeasedName;
 use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::Dfs;
-use dfs_proto::v1::{Attr, ErrorCode};
-use dfs_proto::{FsResult, InodeNo};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::Attr;
 use fuser::{Errno, ReplyEntry, Request};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -15,19 +16,19 @@ impl Dfs {
         let (parent, child, fs) = (self.inode(parent), child.as_bytes(), &self.0);
         let is_dots = matches!(child, b"." | b"..");
         let known = || {
-            let (found, _) = if is_dots { None } else { fs.client.looked_up(parent, child) }?;
+            let (found, left) = if is_dots { None } else { fs.client.looked_up(parent, child) }?;
             let waits =
                 found.is_some_and(|attr| fs.is_moved(&attr, parent, child) || fs.ends_too_early(&attr));
             if found.is_none() {
                 fs.renames.end(request.pid());
             }
-            (!waits).then_some(found)
+            (!waits).then_some((found, left))
         };
-        let respond = |reply, known: Option<Attr>| {
-            Responder::at_once(request, reply).entry(fs, existing(known), Some((parent, child)));
-            if let Some(attr) = known {
-                fs.inodes.called(InodeNo(attr.ino), parent, child);
-            }
+        let respond = |reply: ReplyEntry, (known, left): (Option<Attr>, _)| {
+            let Some(attr) = known else { return reply.error(Errno::ENOENT) };
+            let name = LeasedName { dir: parent, name: child, left };
+            Responder::at_once(request, reply).entry(fs, Ok(attr), Some(name));
+            fs.inodes.called(InodeNo(attr.ino), parent, child);
         };
         let Some(reply) = at_once(reply, known, respond) else { return };
         let (child, caller) = (bytes::Bytes::copy_from_slice(child), Caller::of(request));
@@ -74,7 +75,10 @@ impl Dfs {
                 .looked_up(parent, &child)
                 .filter(|(attr, _)| attr.as_ref().is_none_or(may_be_reported))
             {
-                Some((known, _)) => answer.entry(&fs, existing(known), Some((parent, &child))),
+                Some((None, _)) => answer.refuse(Errno::ENOENT),
+                Some((Some(attr), left)) => {
+                    answer.entry(&fs, Ok(attr), Some(LeasedName { dir: parent, name: &child, left }));
+                }
                 // A local change overtook the lookup: the result is valid for this request but must not be cached.
                 None => answer.entry(&fs, found, None),
             }
@@ -83,8 +87,4 @@ impl Dfs {
             }
         });
     }
-}
-
-fn existing(known: Option<Attr>) -> FsResult<Attr> {
-    known.ok_or_else(|| ErrorCode::ErrorNotFound.into())
 }

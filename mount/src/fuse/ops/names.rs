@@ -75,8 +75,10 @@ impl Dfs {
             let make = |client: &Client, cred: &Cred| client.create_at_once(cred, what);
             self.change_at_once(request, InodeNo(what.parent), make)
         };
-        let respond = |reply, made| {
-            let name = what.as_ref().ok().map(|what| (InodeNo(what.parent), &what.name[..]));
+        let respond = |reply, made: FsResult<v1::Attr>| {
+            let created = what.as_ref().ok().zip(made.as_ref().ok());
+            let name =
+                created.and_then(|(what, attr)| self.0.created_name(InodeNo(what.parent), &what.name, attr));
             Responder::at_once(request, reply).entry(&self.0, made, name);
         };
         let Some(reply) = at_once(reply, made, respond) else { return };
@@ -90,7 +92,8 @@ impl Dfs {
             let _locked = fs.inodes.names.request_in(parent);
             let made = fs.client.create(&caller.cred(&fs), what).await.map(|made| made.attr);
             fs.changed_by(caller.thread, [parent]);
-            answer.entry(&fs, made, Some((parent, &name)));
+            let name = made.as_ref().ok().and_then(|attr| fs.created_name(parent, &name, attr));
+            answer.entry(&fs, made, name);
         });
     }
 
