@@ -9,19 +9,28 @@ use dfs_proto::v1::{self, ErrorCode, command, system};
 use dfs_proto::{FeatureLevel, FsError, FsResult};
 use std::io;
 
-/// The last batch version of level 1.
+/// The last batch versions of levels 1 and 2.
 const LEVEL_1_BATCH: u32 = 8;
+const LEVEL_2_BATCH: u32 = 9;
 
 /// The version of the batches that a leader writes at a level.
 #[must_use]
 pub fn batch_version(level: FeatureLevel) -> u32 {
-    if level == FeatureLevel::V1 { LEVEL_1_BATCH } else { BATCH_VERSION }
+    match level {
+        FeatureLevel::V1 => LEVEL_1_BATCH,
+        FeatureLevel::V2 => LEVEL_2_BATCH,
+        _ => BATCH_VERSION,
+    }
 }
 
 /// The minimum level of a state after a batch of this version.
 #[must_use]
 pub const fn of_batch(version: u32) -> FeatureLevel {
-    if version <= LEVEL_1_BATCH { FeatureLevel::V1 } else { FeatureLevel::V2 }
+    match version {
+        ..=LEVEL_1_BATCH => FeatureLevel::V1,
+        LEVEL_2_BATCH => FeatureLevel::V2,
+        _ => FeatureLevel::V3,
+    }
 }
 
 /// The level of a cluster row.
