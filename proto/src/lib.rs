@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod checksum;
+pub mod encryption;
 pub mod error;
 pub mod history;
 pub mod ids;

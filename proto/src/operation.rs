@@ -192,7 +192,11 @@ impl mutation::Op {
                     cost: Cost::Bounded,
                     // No other client can read the file until its prepared commit is decided.
                     full_disk: if op.only_decides() { FullDisk::Allowed } else { FullDisk::Refused },
-                    feature: op.set.as_ref().and_then(feature_of),
+                    feature: if op.slices.iter().any(|slice| slice.envelope.is_some()) {
+                        Some(Feature { level: FeatureLevel::V3, name: crate::encryption::FEATURE })
+                    } else {
+                        op.set.as_ref().and_then(feature_of)
+                    },
                 },
             },
             Self::Fallocate(op) => Description {
@@ -305,6 +309,7 @@ impl system::Op {
             Self::Init(v1::Init { level, .. }) | Self::RaiseLevel(v1::RaiseLevel { level }) => {
                 (Cost::Bounded, feature(FeatureLevel::of(*level), "this command"))
             }
+            Self::SetKeyring(_) => (Cost::Bounded, feature(FeatureLevel::V3, crate::encryption::FEATURE)),
             Self::BeginHold(_) | Self::BoundHold(_) | Self::ReleaseHold(_) => {
                 (Cost::Bounded, feature(FeatureLevel::V2, "keeping the chunks of a backup"))
             }

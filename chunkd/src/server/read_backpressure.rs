@@ -5,7 +5,7 @@
 //! may always hold one response of maximum size, so it waits only for its own client. Responses already handed to gRPC
 //! and HTTP/2, up to three per stream, are not counted.
 
-use dfs_proto::limits::{CHECKSUM_UNIT, READ_MAX, READ_MEMORY};
+use dfs_proto::limits::{CHECKSUM_UNIT, READ_MEMORY, STORED_READ_MAX};
 use dfs_proto::v1;
 use futures::StreamExt;
 use futures::stream::Map;
@@ -17,7 +17,7 @@ use tonic::Status;
 
 /// Whole units at both ends may add to what is asked for.
 const SURPLUS: usize = 2 * CHECKSUM_UNIT;
-const LONGEST: usize = READ_MAX + SURPLUS;
+const LONGEST: usize = STORED_READ_MAX + SURPLUS;
 
 /// One stream's share of the response memory.
 pub(crate) struct StreamBudget {
@@ -37,7 +37,7 @@ impl StreamBudget {
 
     /// Waits for memory for the response to a read of `length` bytes.
     pub(super) async fn reserve(self: &Arc<Self>, length: usize) -> ReplyPermit {
-        let bytes = length.min(READ_MAX) + SURPLUS;
+        let bytes = length.min(STORED_READ_MAX) + SURPLUS;
         let _turn = self.turn.lock().await;
         while !self.has_capacity(bytes) {
             // This stream has queued responses, or the reservation would have succeeded. It checks again when one is
@@ -92,12 +92,12 @@ mod tests {
     #[test]
     fn stalled_streams_do_not_block_other_streams() {
         let all = Arc::new(AtomicUsize::new(0));
-        let slow: Vec<_> = (0..1000).map(|_| fill(&StreamBudget::new(&all), READ_MAX)).collect();
+        let slow: Vec<_> = (0..1000).map(|_| fill(&StreamBudget::new(&all), STORED_READ_MAX)).collect();
         assert!(slow[0].len() > 16, "there is much for a few");
         assert!(slow.iter().all(|permits| !permits.is_empty()));
         assert!(all.load(Ordering::Relaxed) <= READ_MEMORY + slow.len() * LONGEST);
         let other = StreamBudget::new(&all);
-        assert_eq!(fill(&other, READ_MAX).len(), 1);
+        assert_eq!(fill(&other, STORED_READ_MAX).len(), 1);
         assert!(fill(&other, 4096).len() > 16, "many short ones");
         drop(slow);
         assert_eq!(all.load(Ordering::Relaxed), 0);
@@ -108,9 +108,9 @@ mod tests {
         let share = StreamBudget::new(&Arc::new(AtomicUsize::new(READ_MEMORY)));
         let (replies, queue) = mpsc::channel(1);
         let mut answers = answers(queue);
-        let permit = share.reserve(READ_MAX).now_or_never().expect("one it may always have");
+        let permit = share.reserve(STORED_READ_MAX).now_or_never().expect("one it may always have");
         assert!(replies.try_send((v1::ReadReply::default(), permit)).is_ok());
-        let mut next = pin!(share.reserve(READ_MAX));
+        let mut next = pin!(share.reserve(STORED_READ_MAX));
         assert!(next.as_mut().now_or_never().is_none());
         assert!(answers.next().now_or_never().flatten().is_some());
         assert!(next.now_or_never().is_some());

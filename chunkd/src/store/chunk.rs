@@ -29,7 +29,7 @@ use dfs_chunkfile::{ChunkFile, Piece};
 use dfs_env::DiskFile;
 use dfs_env::disk::OpenMode;
 use dfs_proto::error::ErrorCode;
-use dfs_proto::limits::READ_MAX;
+use dfs_proto::limits::STORED_READ_MAX;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -343,7 +343,7 @@ impl Chunk {
     /// ERROR_INVALID for an empty or too long range, ERROR_NO_CHUNK, ERROR_RANGE beyond the length, ERROR_CORRUPT when
     /// a header or the footer is damaged; what the disk says.
     pub fn read(&self, offset: u64, length: usize) -> FsResult<Piece> {
-        let end = offset.checked_add(length as u64).filter(|_| (1..=READ_MAX).contains(&length));
+        let end = offset.checked_add(length as u64).filter(|_| (1..=STORED_READ_MAX).contains(&length));
         let Some(end) = end else {
             let text = format!("a read of {length} bytes at {offset}");
             return Err(FsError::new(ErrorCode::ErrorInvalid, text));
