@@ -99,7 +99,10 @@ pub mod write {
         #[doc(hidden)]
         pub fn take_actions(&mut self) -> Vec<Action> {
             let convert = |action| match action {
-                PoolAction::Append { address, request } => Action::Append { address, request },
+                PoolAction::Append { address, request, encryption } => Action::Append {
+                    address,
+                    request: crate::data::encrypt::apply(request, encryption.as_ref()),
+                },
                 PoolAction::Commit { ino, id, cred, commit, last_for, made } => {
                     Action::Commit { ino, id, cred, commit, last_for, made }
                 }

@@ -3,6 +3,7 @@
 //! Writes are buffered in memory and written back to chunks in the background ([`write`](mod@write)). Reads combine
 //! chunks, caches and uncommitted writes ([`read`]).
 
+pub(crate) mod encrypt;
 pub mod read;
 pub(crate) mod streams;
 #[cfg(test)]

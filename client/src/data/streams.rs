@@ -1,5 +1,6 @@
 //! Streams to chunk daemons: for each address, one long-lived stream for appends and a few for reads.
 
+use super::encrypt::{self, Encryption};
 use dfs_env::{Env, rpc};
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
@@ -66,7 +67,7 @@ async fn in_time<T>(address: &str, opening: impl Future<Output = Result<T, tonic
 
 /// The append stream to one daemon. Requests keep their order.
 pub(crate) struct AppendLink {
-    requests: mpsc::Sender<AppendRequest>,
+    requests: mpsc::Sender<(AppendRequest, Option<Encryption>)>,
     _task: Task,
 }
 
@@ -98,20 +99,21 @@ impl AppendLink {
     }
 
     /// Queues a request. False: the stream has ended.
-    pub(crate) fn send(&self, request: AppendRequest) -> bool {
-        self.requests.try_send(request).is_ok()
+    pub(crate) fn send(&self, request: AppendRequest, encryption: Option<Encryption>) -> bool {
+        self.requests.try_send((request, encryption)).is_ok()
     }
 }
 
 async fn run_appends(
     env: &Env,
     address: &str,
-    requests: mpsc::Receiver<AppendRequest>,
+    requests: mpsc::Receiver<(AppendRequest, Option<Encryption>)>,
     each: &(impl Fn(AppendEvent) + Send + Sync),
 ) -> FsResult<()> {
     let mut client = client(env, address).await?;
-    // Compute checksums here, once per record and outside the write path's lock.
-    let requests = ReceiverStream::new(requests).map(|mut request: AppendRequest| {
+    // Encrypt and compute checksums here, once per record and outside the write path's lock.
+    let requests = ReceiverStream::new(requests).map(|(request, encryption)| {
+        let mut request = encrypt::apply(request, encryption.as_ref());
         request.checksums = unit_checksums(&request.payload);
         request
     });

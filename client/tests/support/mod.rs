@@ -70,6 +70,7 @@ impl Cluster {
     pub async fn start_master(&mut self, id: u64) {
         let networks = ["127.0.0.0/8", "::1/128"].into_iter().filter(|_| self.shape.squash);
         let config = dfs_master::Config {
+            encryption: dfs_master::encryption::EncryptionConfig::default(),
             id,
             listen: self.peers[&id].clone(),
             advertise: String::new(),

@@ -183,7 +183,7 @@ impl Fetcher {
         }))
     }
 
-    async fn read_replica(
+    pub(super) async fn read_replica(
         &self,
         peer: Arc<Peer>,
         access: &ChunkAccess,

@@ -64,6 +64,7 @@ impl CachedLayout {
                     chunk: slice.chunk,
                     chunk_offset: slice.chunk_offset + skip,
                     length: slice.length - skip,
+                    envelope: slice.envelope,
                 },
             );
         }
@@ -262,6 +263,7 @@ impl Layouts {
                     chunk: slice.chunk,
                     chunk_offset: slice.chunk_offset,
                     length: slice.length,
+                    envelope: slice.envelope,
                 },
             );
         }
@@ -300,7 +302,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn slice(file_offset: u64, chunk: u64, chunk_offset: u64, length: u64) -> Slice {
-        Slice { file_offset, chunk, chunk_offset, length }
+        Slice { file_offset, chunk, chunk_offset, length, envelope: None }
     }
 
     const INO: InodeNo = InodeNo(5);

@@ -12,6 +12,7 @@
 pub(crate) mod bandwidth;
 pub mod block_cache;
 pub(crate) mod chunk_locations;
+mod decrypt;
 pub(crate) mod fetch;
 mod hot_chunks;
 pub mod layout;
@@ -31,11 +32,12 @@ use crate::master::Master;
 use block_cache::{BlockCache, Run};
 use bytes::{Bytes, BytesMut};
 use chunk_locations::{ChunkLocations, ChunkRef};
+use decrypt::Decryptor;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{CHECKSUM_UNIT, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
 use dfs_proto::v1::answer::Body;
-use dfs_proto::v1::{CommitSlice, Cred, GetSlices, Layout, Slice, query};
+use dfs_proto::v1::{CommitSlice, Cred, Envelope, GetSlices, Layout, Slice, query};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use fetch::Fetcher;
 use futures::StreamExt;
@@ -71,6 +73,7 @@ pub(crate) struct Reader {
     blocks: Arc<BlockCache>,
     accesses: Arc<ChunkLocations>,
     fetcher: Arc<Fetcher>,
+    decryptor: Arc<Decryptor>,
     single_flight: Arc<SingleFlight>,
     small_files: SmallFileReadahead,
     layout_prefetch: LayoutPrefetch,
@@ -90,6 +93,8 @@ struct Part {
     /// The range to fetch on a cache miss.
     fetch_from: u64,
     fetch_len: usize,
+    /// Set in an encrypted chunk. The ranges above are then those of the plaintext.
+    envelope: Option<Envelope>,
 }
 
 fn short(len: u64) -> usize {
@@ -116,6 +121,7 @@ fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl It
             len: short(next - at),
             fetch_from: slice.chunk_offset + (low - slice.file_offset),
             fetch_len: short(high - low),
+            envelope: slice.envelope,
         };
         at = next;
         Some(part)
@@ -131,11 +137,18 @@ impl Reader {
         let blocks = BlockCache::new(config.read_cache);
         // Readahead data must still be in the cache when it is read.
         let ahead = if blocks.keeps(BLOCK) { config.readahead_bytes.min(config.read_cache / 4) } else { 0 };
+        let fetcher = Arc::new(Fetcher::new(peers, Arc::clone(&accesses), config.operation_timeout));
+        let decryptor = Decryptor {
+            fetcher: Arc::clone(&fetcher),
+            accesses: Arc::clone(&accesses),
+            operation_timeout: config.operation_timeout,
+        };
         Self {
             scattered: AtomicU32::new(0),
             layouts: Layouts::new(Some(leases)),
             blocks: Arc::new(blocks),
-            fetcher: Arc::new(Fetcher::new(peers, Arc::clone(&accesses), config.operation_timeout)),
+            fetcher,
+            decryptor: Arc::new(decryptor),
             single_flight: Arc::new(SingleFlight::default()),
             small_files: SmallFileReadahead::default(),
             layout_prefetch: LayoutPrefetch::default(),
@@ -374,11 +387,14 @@ impl Reader {
 
     /// Reads a part from a local chunk file in the page cache. The block cache keeps no second copy.
     fn at_once(&self, part: &Part) -> Option<Bytes> {
+        if let Some(units) = part.units() {
+            return self.decrypt_at_once(&units);
+        }
         self.fetcher.at_once(part.place.chunk, part.from, part.len)?.part(part.from, part.len)
     }
 
     fn cached(&self, part: &Part) -> Option<Bytes> {
-        self.blocks.get(part.place.chunk, part.from, part.len)
+        self.blocks.get(part.place.chunk, part.cache_offset(), part.len)
     }
 
     /// Looks a part up in the block cache. On a miss, joins or starts a fetch.
@@ -388,6 +404,9 @@ impl Reader {
 
     /// Starts a fetch for a part, or joins one in flight.
     fn send_for(&self, part: &Part) -> Ticket {
+        if let Some(units) = part.units() {
+            return self.send_for_units(units);
+        }
         let (place, from, len) = (part.place, part.fetch_from, part.fetch_len);
         let covers = (part.from, part.len);
         // Neighbouring data is useful only if the cache can hold it.
@@ -430,6 +449,9 @@ impl Reader {
             Ticket::Local(bytes) => return Ok(bytes),
             Ticket::Flight(flight) => flight,
         };
+        if let Some(units) = part.units() {
+            return self.finish_units(&units, flight).await;
+        }
         match self.land(part, flight).await {
             Err(error) if error.code == ErrorCode::ErrorCorrupt => self.read_by_units(part).await,
             landed => landed,

@@ -3,6 +3,7 @@
 use super::backpressure::Full;
 use super::fan_out::{FAN_OUT_BYTES, FanOut, ReplicaProgress};
 use super::{Policy, PoolKey, PoolPolicy};
+use dfs_proto::encryption::{RECORD_PLAINTEXT, plain_len, stored_len};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{AppendReply, ChunkAccess, Replica};
 use dfs_proto::{ChunkId, Epoch, FsError, InodeNo};
@@ -111,9 +112,25 @@ impl<P: PoolKey> OpenChunk<P> {
         replicas.iter().all(|one| other.replicas.iter().all(|another| one.node != another.node))
     }
 
+    /// The file bytes that still fit.
     #[must_use]
     pub fn room(&self) -> u64 {
-        self.access.capacity - self.end
+        let free = self.access.capacity - self.end;
+        if self.is_encrypted() { plain_len(free) } else { free }
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.access.key.is_some()
+    }
+
+    /// The most file bytes in the next record.
+    pub(super) fn record_limit(&self) -> u64 {
+        if self.is_encrypted() { self.room().min(RECORD_PLAINTEXT) } else { self.room() }
+    }
+
+    /// The chunk's length after a record with this many file bytes.
+    pub(super) fn end_after(&self, len: u64) -> u64 {
+        self.end + if self.is_encrypted() { stored_len(len) } else { len }
     }
 
     #[must_use]

@@ -9,6 +9,7 @@ use super::commit::prepared::{Fate, Prepared, PreparedSlices};
 use super::inode::{Committing, Inode, Record};
 use super::{Action, CommitId, PoolKey, PoolPolicy, RunNo, Settings, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
+use crate::data::encrypt::PLAINTEXT_BASE;
 use bytes::Bytes;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX};
@@ -20,7 +21,7 @@ use std::time::Duration;
 /// Limit on records per commit. An overlap can split a record into two slices, so this many always fit.
 pub(super) const COMMIT_RECORDS: usize = COMMIT_SLICES_MAX / 2;
 /// Committed records up to this length go into the read cache, because small files are often read soon after.
-const KEEP_MAX: usize = 128 << 10;
+pub(super) const KEEP_MAX: usize = 128 << 10;
 
 /// How many operation time-outs an inode may stall while other data of the same pool makes progress.
 const SLOW: u32 = 10;
@@ -67,6 +68,8 @@ pub struct Core<P = PoolPolicy> {
     pub(super) last_ack_at: HashMap<String, Duration>,
     /// No fan-out starts before this time.
     pub(super) fan_out_from: Duration,
+    /// Whether any chunk so far was encrypted.
+    pub(super) encrypts: bool,
     /// Records that are sent and not acknowledged.
     pub(super) unacked: usize,
     /// Seal requests in flight.
@@ -109,6 +112,7 @@ impl<P: PoolKey> Core<P> {
             sync_wanted: BTreeSet::new(),
             last_ack_at: HashMap::new(),
             fan_out_from: Duration::ZERO,
+            encrypts: false,
             unacked: 0,
             seals: 0,
             health: RecentHealth::default(),
@@ -127,9 +131,13 @@ impl<P: PoolKey> Core<P> {
         let in_fan_out = |chunk: u64| chunks.get(&ChunkId(chunk)).is_some_and(|chunk| chunk.burst.is_some());
         for action in self.actions.drain(..) {
             match action {
-                Action::Append { address, mut request } if in_fan_out(request.chunk) => {
+                Action::Append { address, mut request, encryption } if in_fan_out(request.chunk) => {
                     let others = std::mem::take(&mut request.forward);
-                    let to = |address| Action::Append { address, request: request.clone() };
+                    let to = |address| Action::Append {
+                        address,
+                        request: request.clone(),
+                        encryption: encryption.clone(),
+                    };
                     actions.extend(std::iter::once(address).chain(others).map(to));
                 }
                 other => actions.push(other),
@@ -593,7 +601,9 @@ impl<P: PoolKey> Core<P> {
         let writer = if records.is_empty() && attrs.is_none() { None } else { inode.kill_priv.take() };
         let written = (!records.is_empty()).then_some(inode.mtime);
         let set_at = attrs.as_ref().map(|attrs| attrs.ctime);
-        let slices = commit::slices(&records);
+        let is_encrypted =
+            |chunk| self.encrypts && self.chunks.get(&chunk).is_some_and(OpenChunk::is_encrypted);
+        let slices = commit::slices_in(&records, is_encrypted);
         let confirmed = inode.prepared.as_ref().filter(|before| before.ahead.fate == Fate::Stored);
         let mut made = confirmed.map_or_else(Vec::new, |before| before.ahead.slices.clone());
         let ahead = if ahead > 0 {
@@ -766,11 +776,16 @@ impl<P: PoolKey> Core<P> {
         {
             pool.failures = 0;
         }
+        let cache_base = match self.chunks.get(&record.chunk) {
+            Some(chunk) => Some(if chunk.is_encrypted() { PLAINTEXT_BASE } else { 0 }),
+            // The chunk was abandoned, so its kind is no longer known.
+            None => (!self.encrypts).then_some(0),
+        };
         self.release(&record);
-        if record.bytes.len() <= KEEP_MAX {
+        if let Some(base) = cache_base.filter(|_| record.bytes.len() <= KEEP_MAX) {
             self.actions.push(Action::Keep {
                 chunk: record.chunk,
-                offset: record.chunk_offset,
+                offset: base + record.chunk_offset,
                 bytes: record.bytes,
             });
         }

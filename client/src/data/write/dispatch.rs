@@ -8,6 +8,7 @@ use super::chunk_pool::{
 use super::core::Core;
 use super::inode::Record;
 use super::{Action, PoolKey};
+use crate::data::encrypt::{Encryption, stored_length};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::ALLOC_CHUNKS_MAX;
@@ -73,11 +74,11 @@ impl<P: PoolKey> Core<P> {
         let (Some(inode), Some(chunk)) = (self.inodes.get_mut(&ino), self.chunks.get_mut(&id)) else {
             return false;
         };
-        let Some(run) = inode.take_queued(chunk.room()) else { return false };
+        let Some(run) = inode.take_queued(chunk.record_limit()) else { return false };
         let record = Record {
             run: run.no,
             offset: run.offset,
-            record_end: chunk.end + run.bytes.len() as u64,
+            record_end: chunk.end_after(run.bytes.len() as u64),
             bytes: run.bytes,
             since: run.since,
             chunk: id,
@@ -85,9 +86,9 @@ impl<P: PoolKey> Core<P> {
             chunk_offset: chunk.end,
         };
         chunk.begin(request_id, now);
-        chunk.end = record.chunk_end();
+        chunk.end = record.record_end;
         chunk.unacked.push_back(chunk.end);
-        chunk.records.insert(chunk.end, ino);
+        chunk.records.insert(record.chunk_end(), ino);
         self.unacked += 1;
         self.actions.push(append(chunk, request_id, Some((ino, &record)), false));
         let full = chunk.room() == 0;
@@ -201,6 +202,7 @@ impl<P: PoolKey> Core<P> {
                 continue;
             }
             pool.open.push(id);
+            self.encrypts |= spare.access.key.is_some();
             self.chunks.insert(id, OpenChunk::new(spare, policy, now));
             return Some(id);
         }
@@ -278,9 +280,9 @@ impl<P: PoolKey> Core<P> {
         // For each chunk, the index of its last unsent append and the total bytes of its unsent appends.
         let mut appends: HashMap<u64, (usize, u64)> = HashMap::new();
         for (at, action) in self.actions.iter().enumerate() {
-            if let Action::Append { request, .. } = action {
+            if let Action::Append { request, encryption, .. } = action {
                 let (last, bytes) = appends.entry(request.chunk).or_default();
-                (*last, *bytes) = (at, *bytes + request.payload.len() as u64);
+                (*last, *bytes) = (at, *bytes + stored_length(request, encryption.as_ref()) as u64);
             }
         }
         for id in std::mem::take(&mut self.sync_wanted) {
@@ -475,7 +477,10 @@ impl<P: PoolKey> Core<P> {
         let mut affected = Vec::new();
         for pool in self.pools.values_mut() {
             pool.open.retain(|open| *open != id);
-            let (bad, good) = pool.spares.drain(..).partition(|spare| suspect(&spare.access));
+            // A new data key fences all chunks at once. Trying many spares in turn, with back-off, would exceed the time-out.
+            let all_fenced =
+                error.code == ErrorCode::ErrorStaleEpoch && pool.failures > 1 && pool.spares.len() > OPEN_MAX;
+            let (bad, good) = pool.spares.drain(..).partition(|spare| all_fenced || suspect(&spare.access));
             pool.spares = good;
             unused.push(bad);
             let chunks = &self.chunks;
@@ -520,7 +525,9 @@ impl<P: PoolKey> Core<P> {
 }
 
 fn is_usable(access: &ChunkAccess) -> bool {
-    access.capacity > 0 && !access.replicas.is_empty()
+    access.capacity > 0
+        && !access.replicas.is_empty()
+        && access.key.as_ref().is_none_or(v1::DataKey::has_secret)
 }
 
 /// A request to append a record, or only to sync.
@@ -549,5 +556,7 @@ fn append<P: PoolKey>(
         request.payload = record.bytes.clone();
     }
     let address = chunk.access.replicas.first().map(|replica| replica.address.clone()).unwrap_or_default();
-    Action::Append { address, request }
+    let encryption =
+        chunk.access.key.clone().map(|key| Encryption { key, pieces: vec![request.payload.len()] });
+    Action::Append { address, request, encryption }
 }

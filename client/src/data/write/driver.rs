@@ -8,6 +8,7 @@ use super::errors::{UnreportedErrors, WriteBackError};
 use super::running_clock::RunningClock;
 use super::{Action, CommitId, PoolPolicy, Settings, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
+use crate::data::encrypt::Encryption;
 use crate::data::streams::{AppendEvent, AppendLink, Task};
 use crate::master::{Defaults, Master};
 use bytes::Bytes;
@@ -177,7 +178,9 @@ impl Writer {
             actions.sort_by_key(|action| !matches!(action, Action::Commit { .. }));
             for action in actions {
                 match action {
-                    Action::Append { address, request } => self.append(state, &address, request),
+                    Action::Append { address, request, encryption } => {
+                        self.append(state, &address, request, encryption);
+                    }
                     Action::Commit { ino, id, cred, commit, last_for, made } => {
                         self.commit((ino, id), cred, commit, last_for, made);
                     }
@@ -222,13 +225,19 @@ impl Writer {
         failure
     }
 
-    fn append(&self, state: &mut WriterState, address: &str, request: v1::AppendRequest) {
+    fn append(
+        &self,
+        state: &mut WriterState,
+        address: &str,
+        request: v1::AppendRequest,
+        encryption: Option<Encryption>,
+    ) {
         if !state.links.contains_key(address) {
             state.next_link += 1;
             let link = self.open_link(address, state.next_link);
             state.links.insert(address.to_owned(), (state.next_link, link));
         }
-        if !state.links.get(address).is_some_and(|(_, link)| link.send(request)) {
+        if !state.links.get(address).is_some_and(|(_, link)| link.send(request, encryption)) {
             state.links.remove(address);
             let error = FsError::new(ErrorCode::ErrorUnavailable, format!("{address}: the stream broke"));
             let now = state.now(&self.env);

@@ -45,6 +45,7 @@ impl Record {
         self.offset + self.len()
     }
 
+    /// In an encrypted chunk this lies a little before the end of its stored bytes, and still within its record.
     #[must_use]
     pub fn chunk_end(&self) -> u64 {
         self.chunk_offset + self.len()

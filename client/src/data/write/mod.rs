@@ -42,6 +42,7 @@ mod takeover;
 mod tests;
 
 use crate::async_meta::ordered_queue::QueuePosition;
+use crate::data::encrypt::Encryption;
 use crate::leases::Leases;
 use dfs_proto::v1;
 use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId};
@@ -134,8 +135,8 @@ pub struct Settings {
 /// I/O that the state machine requests from the driver.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action<P = PoolPolicy> {
-    /// Send an append to a replica of its chunk, in action order. The driver fills in the checksums.
-    Append { address: String, request: v1::AppendRequest },
+    /// Send an append to a replica of its chunk, in action order. The driver encrypts it and fills in the checksums.
+    Append { address: String, request: v1::AppendRequest, encryption: Option<Encryption> },
     /// Send a commit to the master as `cred`; answer with [`core::Core::committed`]. `last_for`: name changes that wait
     /// for this commit and for no later one of the inode. `made`: the slices that are part of the file once it
     /// succeeds.

@@ -8,6 +8,7 @@
 use super::Action;
 use super::PoolKey;
 use super::core::Core;
+use crate::data::encrypt::stored_length;
 use dfs_proto::v1::AppendRequest;
 use dfs_proto::{ChunkId, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,11 +37,11 @@ impl<P: PoolKey> Core<P> {
         }
         let mut open: BTreeMap<ChunkId, Pack> = BTreeMap::new();
         for action in self.actions.split_off(first) {
-            let Action::Append { address, request } = action else {
+            let Action::Append { address, request, encryption } = action else {
                 self.actions.push(action);
                 continue;
             };
-            let (chunk, len) = (ChunkId(request.chunk), request.payload.len());
+            let (chunk, len) = (ChunkId(request.chunk), stored_length(&request, encryption.as_ref()));
             let is_packed = len <= PIECE_MAX && self.has_space_for_packs(chunk);
             if let Some(pack) = open.get_mut(&chunk).filter(|pack| is_packed && pack.len + len <= PACK_MAX) {
                 pack.len += len;
@@ -53,7 +54,7 @@ impl<P: PoolKey> Core<P> {
             if is_packed {
                 open.insert(chunk, Pack { at: self.actions.len(), others: Vec::new(), len });
             }
-            self.actions.push(Action::Append { address, request });
+            self.actions.push(Action::Append { address, request, encryption });
         }
         for pack in open.values() {
             self.join(pack);
@@ -71,10 +72,13 @@ impl<P: PoolKey> Core<P> {
         if pack.others.is_empty() {
             return;
         }
-        let Some(Action::Append { request, .. }) = self.actions.get_mut(pack.at) else { return };
+        let Some(Action::Append { request, encryption, .. }) = self.actions.get_mut(pack.at) else { return };
         let pieces = || std::iter::once(&*request).chain(&pack.others);
         let owners: BTreeSet<InodeNo> = pieces().map(|piece| InodeNo(piece.ino)).collect();
         let payload = pieces().map(|piece| &piece.payload[..]).collect::<Vec<_>>().concat();
+        if let Some(encryption) = encryption {
+            encryption.pieces = pieces().map(|piece| piece.payload.len()).collect();
+        }
         // A pack does not correspond to one range of one file.
         (request.ino, request.file_offset, request.payload) = (0, 0, payload.into());
         let (chunk, range) = (ChunkId(request.chunk), request.offset..request.offset + pack.len as u64);

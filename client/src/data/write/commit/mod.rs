@@ -2,8 +2,11 @@
 
 pub(super) mod prepared;
 
+use super::core::KEEP_MAX;
 use super::inode::Record;
-use dfs_proto::v1::CommitSlice;
+use dfs_proto::ChunkId;
+use dfs_proto::encryption::{UNIT, stored_len};
+use dfs_proto::v1::{CommitSlice, Envelope};
 use std::collections::BTreeMap;
 
 /// A piece of a record that a commit will make visible.
@@ -14,6 +17,7 @@ struct Part {
     chunk_offset: u64,
     epoch: u32,
     record_end: u64,
+    envelope: Option<Envelope>,
 }
 
 impl Part {
@@ -29,9 +33,27 @@ impl Part {
 /// both file and chunk are merged. The slices are disjoint and in file order.
 #[must_use]
 pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
+    slices_in(records, |_| false)
+}
+
+/// Whether an encrypted record continues the envelope of the one before. A record that goes into the read cache never does: the cache
+/// addresses it by its own chunk offset.
+fn continues_envelope(before: &Record, record: &Record) -> bool {
+    before.len().is_multiple_of(UNIT)
+        && record.bytes.len() > KEEP_MAX
+        && before.file_end() == record.offset
+        && (before.chunk, before.chunk_offset + stored_len(before.len()))
+            == (record.chunk, record.chunk_offset)
+}
+
+/// As [`slices`], for chunks that may be encrypted.
+pub(super) fn slices_in(records: &[Record], is_encrypted: impl Fn(ChunkId) -> bool) -> Vec<CommitSlice> {
     let mut parts: BTreeMap<u64, Part> = BTreeMap::new();
-    for record in records {
-        let (from, to) = (record.offset, record.file_end());
+    for group in
+        records.chunk_by(|before, record| is_encrypted(record.chunk) && continues_envelope(before, record))
+    {
+        let (record, last) = (&group[0], &group[group.len() - 1]);
+        let (from, to) = (record.offset, last.file_end());
         clear(&mut parts, from, to);
         parts.insert(
             from,
@@ -40,7 +62,9 @@ pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
                 chunk: record.chunk.get(),
                 chunk_offset: record.chunk_offset,
                 epoch: record.epoch.get(),
-                record_end: record.record_end,
+                record_end: last.record_end,
+                envelope: is_encrypted(record.chunk)
+                    .then(|| Envelope::at(record.chunk.get(), record.chunk_offset, to - from)),
             },
         );
     }
@@ -48,7 +72,7 @@ pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
     for (file_offset, part) in parts {
         if let Some(last) = slices.last_mut()
             && last.file_offset + last.length == file_offset
-            && (last.chunk, last.epoch) == (part.chunk, part.epoch)
+            && (last.chunk, last.epoch, last.envelope) == (part.chunk, part.epoch, part.envelope)
             && last.chunk_offset + last.length == part.chunk_offset
         {
             last.length += part.length;
@@ -62,6 +86,7 @@ pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
             length: part.length,
             epoch: part.epoch,
             record_end: part.record_end,
+            envelope: part.envelope,
         });
     }
     slices

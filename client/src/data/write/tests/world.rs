@@ -141,7 +141,7 @@ impl World {
     pub fn act(&mut self) {
         for action in self.core.drain_actions() {
             match action {
-                Action::Append { address, request } => {
+                Action::Append { address, request, .. } => {
                     let chunk = self.chunks.get_mut(&request.chunk).unwrap();
                     chunk.ends.insert(request.offset + request.payload.len() as u64);
                     let forwarded = !request.forward.is_empty();
