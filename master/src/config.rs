@@ -1,5 +1,6 @@
 //! Configuration: the settings in `master.toml`. They are validated before the master touches its data directory.
 
+use crate::encryption::EncryptionConfig;
 use crate::raft::RaftConfig;
 use crate::storage::Storage;
 use dfs_env::Env;
@@ -64,6 +65,8 @@ pub struct Config {
     /// The heartbeat interval, and the minimum election timeout (the maximum is twice that).
     pub raft_heartbeat_ms: u64,
     pub raft_election_ms: u64,
+    /// Encryption at rest.
+    pub encryption: EncryptionConfig,
     /// Real disks, or the simulator's.
     pub storage: Storage,
 }
@@ -114,6 +117,10 @@ struct File {
     #[serde(default)]
     keep_deleted_s: u64,
     min_replicas: Option<u32>,
+    #[serde(default)]
+    encrypt: bool,
+    wrapping_key_file: Option<PathBuf>,
+    wrapping_key_command: Option<String>,
     #[serde(default = "compaction_bandwidth")]
     compaction_bandwidth: ByteSize,
     #[serde(default = "compact_after_s")]
@@ -204,6 +211,7 @@ impl Config {
             compact_after_ms: compact_after_s() * 1000,
             raft_heartbeat_ms: raft_heartbeat_ms(),
             raft_election_ms: raft_election_ms(),
+            encryption: EncryptionConfig::default(),
             storage: Storage::Disk,
         }
     }
@@ -266,6 +274,9 @@ impl Config {
                 format_bytes(limits::CHUNK_SIZE_MIN),
                 format_bytes(limits::CHUNK_SIZE_MAX)
             ));
+        }
+        if self.encryption.encrypt && self.initial_level < FeatureLevel::V3 {
+            return fail("encrypt = true needs an initial_level of 3 or more".to_owned());
         }
         if self.reserve_bytes > 0 {
             within("reserve", self.reserve_bytes, 4 << 20, 1 << 40)?;
@@ -370,6 +381,12 @@ impl File {
                 .ok_or_else(|| ConfigError("compact_after_s is too large".to_owned()))?,
             raft_heartbeat_ms: self.raft_heartbeat_ms,
             raft_election_ms: self.raft_election_ms,
+            encryption: EncryptionConfig::new(
+                self.encrypt,
+                self.wrapping_key_file,
+                self.wrapping_key_command,
+            )
+            .map_err(|text| ConfigError(text.to_owned()))?,
             storage: Storage::Disk,
         };
         config.validate()?;

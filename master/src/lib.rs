@@ -5,6 +5,7 @@
 //! | folder | job |
 //! |---|---|
 //! | `state/` | the deterministic state machine: what a command does, what a query returns |
+//! | `encryption/` | wrapping keys and data keys |
 //! | `storage/` | the state store, checkpoints and the data directory |
 //! | `raft/` | consensus; it sees commands only through `commands.rs` |
 //! | `leader/` | state common to a term of leadership, and the supervisor of background jobs |
@@ -19,6 +20,7 @@ pub mod backup;
 pub mod chunks;
 mod commands;
 pub mod config;
+pub mod encryption;
 mod fsck;
 mod leader;
 pub mod namespace;
@@ -68,12 +70,18 @@ pub fn start(env: Env, config: Config) -> BoxFuture<'static, Result<Master, Star
 
 async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     config.validate().map_err(|error| StartError::Usage(error.to_string()))?;
+    let keys = encryption::KeyStore::open(&env, config.encryption.clone()).await?;
     let listener = listen(&env, &config.listen).await?;
     let bound = listener.address().map_err(|error| {
         StartError::Failed(format!("cannot determine the address of {}: {error}", config.listen))
     })?;
     let address = advertised(&config, &bound);
     let node = raft::Node::start(env.clone(), raft_config(&config, &address)).await?;
+    let unlocked = keys.unlock(&*node.kv());
+    if let Err(error) = unlocked {
+        node.shutdown().await;
+        return Err(error.into());
+    }
     let settings = Settings {
         replicas: config.replicas,
         chunk_size: config.chunk_size,
@@ -88,7 +96,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         compaction_bandwidth: config.compaction_bandwidth,
         compact_after: Duration::from_millis(config.compact_after_ms),
     };
-    let master = MasterContext::new(env, Arc::clone(&node), config.key, address.clone(), settings);
+    let master = MasterContext::new(env, Arc::clone(&node), config.key, keys, address.clone(), settings);
     let supervisor = Supervisor::new(Arc::clone(&master));
     let (stop, stopped) = oneshot::channel();
     let router = grpc_server(Tuning::default())
@@ -163,7 +171,11 @@ impl Master {
 
     /// Waits for a fatal error, such as a failed disk, and returns its cause.
     pub async fn failed(&self) -> String {
-        self.master.node.failed().await
+        tokio::select! {
+            biased;
+            cause = self.master.node.failed() => cause,
+            cause = self.master.keys.failed() => cause,
+        }
     }
 
     /// Transfers leadership if this master leads, stops serving, then stops the log. Abandons tasks that do not end in time.

@@ -123,6 +123,9 @@ fn main() -> ExitCode {
         Err(error) => return fail(USAGE, &error.to_string()),
     };
     if arguments.check_config {
+        if let Err(error) = config.encryption.wrapping_key_file_contents(&env) {
+            return fail(USAGE, &error.0);
+        }
         println!("{}: valid, cluster {}", arguments.config.display(), config.key.cluster_id());
         return ExitCode::SUCCESS;
     }

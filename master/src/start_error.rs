@@ -10,3 +10,9 @@ pub enum StartError {
     #[error("{0}")]
     Failed(String),
 }
+
+impl From<crate::encryption::KeyError> for StartError {
+    fn from(error: crate::encryption::KeyError) -> Self {
+        Self::Usage(error.0)
+    }
+}

@@ -20,7 +20,7 @@ use crate::leader::membership::MembershipKeeper;
 use crate::leader::state::{LeaderState, load_or_init_cluster};
 use crate::leader::supervisor::{JobSet, Term};
 use crate::leader::upgrade::LevelSurvey;
-use crate::leader::{NotLeading, store_failed};
+use crate::leader::{NotLeading, keyring, store_failed};
 use crate::namespace::leases::hint_writer::HintWriter;
 use crate::namespace::orphans::OrphanReaper;
 use crate::namespace::sessions::expiry::SessionExpiry;
@@ -52,6 +52,9 @@ impl Term for Subsystems {
             Ok(cluster) => cluster,
             Err(error) => return Ok(Err(error)),
         };
+        if let Err(error) = keyring::begin_term(master, &cluster).await? {
+            return Ok(Err(error));
+        }
         if let Err(error) = compact::release_all(master).await? {
             return Ok(Err(error.during("abandoning the compactions of the previous leader")));
         }

@@ -10,6 +10,7 @@ mod df;
 mod fsck;
 mod gc;
 mod get;
+mod keys;
 mod ls;
 mod master;
 mod mkdir;
@@ -106,6 +107,9 @@ enum Command {
     Fsck(fsck::Args),
     /// Compact sparse chunks now, or report the reclaimable space
     Gc(gc::Args),
+    /// Enable encryption at rest, rotate its keys, and show the data under each key
+    #[command(subcommand)]
+    Keys(keys::Command),
     /// Manage the clients
     #[command(subcommand)]
     Client(client::Command),
@@ -167,6 +171,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Cluster(command) => cluster::run(&context, command).await,
         Command::Fsck(args) => fsck::run(&context, args).await,
         Command::Gc(args) => gc::run(&context, args).await,
+        Command::Keys(command) => keys::run(&context, command).await,
         Command::Client(command) => client::run(&context, command).await,
         Command::Sync(args) => sync::run(&context, args).await,
     }

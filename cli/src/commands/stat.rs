@@ -134,6 +134,7 @@ fn beyond(slice: Slice, offset: u64) -> Slice {
         chunk: slice.chunk,
         chunk_offset: slice.chunk_offset + skip,
         length: slice.length - skip,
+        envelope: slice.envelope,
     }
 }
 

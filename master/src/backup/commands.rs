@@ -2,11 +2,12 @@
 //!
 //! The backup command fetches the state from the leader over the network and authenticates with the cluster key. It does not read
 //! the data directory: a running master locks it, and only the leader is sure to have every acknowledged change. So any machine
-//! with the key can take a backup.
+//! with the key can take a backup. For an encrypted cluster it also needs the wrapping key, to verify the file.
 
 use super::restore::Restore;
 use super::stream::{PART, part_bytes};
 use super::{file, inventory, quorum_recovery, restore_check};
+use crate::encryption::WrappingKey;
 use crate::storage::identity;
 use crate::{Config, StartError};
 use dfs_env::Env;
@@ -59,6 +60,7 @@ pub async fn backup_and_keep(
     if out.try_exists().map_err(|error| failed(format!("{shown}: {error}")))? {
         return Err(StartError::Usage(format!("{shown} exists already: a backup overwrites nothing")));
     }
+    let keys = config.encryption.source.load(env).await?;
     let draft = Draft::new(env, out)?;
     let begin = async |mut master: AdminClient<Channel>, now_ms, proof| {
         let parts = match keep_s {
@@ -86,7 +88,7 @@ pub async fn backup_and_keep(
         at += part.data.len() as u64;
         if part.last {
             let cluster = config.key.cluster_id();
-            let index = draft.finish(env, out, cluster).await?;
+            let index = draft.finish(env, out, cluster, keys).await?;
             let kept = retention(part.hold, keep_s);
             return Ok(format!("{shown}: {at} bytes, everything up to log entry {index}; {kept}"));
         }
@@ -146,13 +148,19 @@ impl Draft {
     }
 
     /// Syncs and verifies the file, and gives it its final name. Returns the index of the last log entry that it covers.
-    async fn finish(self, env: &Env, out: &Path, cluster: String) -> Result<u64, StartError> {
+    async fn finish(
+        self,
+        env: &Env,
+        out: &Path,
+        cluster: String,
+        keys: Vec<WrappingKey>,
+    ) -> Result<u64, StartError> {
         let wrong = |error: io::Error| failed(format!("{}: {error}", self.path.display()));
         let (file, path) = (self.file.try_clone().map_err(wrong)?, self.path.clone());
         let (out, dir) = (out.to_owned(), directory(out));
         let finish = move || {
             file.sync_all()?;
-            let (found, index) = file::check(&path)?;
+            let (found, index) = file::check(&path, &keys)?;
             if found != cluster {
                 return Err(io::Error::other(format!("it belongs to cluster {found}, not to {cluster}")));
             }
@@ -197,9 +205,11 @@ pub async fn restore(
     file: &Path,
     discard_newer: bool,
 ) -> Result<String, StartError> {
-    let done = restore_of(env, config, file, discard_newer).run(env).await?;
+    let keys = config.encryption.source.load(env).await?;
+    let restore = Restore { wrapping_keys: keys.clone(), ..restore_of(env, config, file, discard_newer) };
+    let done = restore.run(env).await?;
     let path = file.to_owned();
-    let checked = match env.blocking(move || inventory::Inventory::read(&path)).await {
+    let checked = match env.blocking(move || inventory::Inventory::read(&path, &keys)).await {
         Ok(inventory) => restore_check::run(env, &config.key, &inventory).await,
         Err(error) => format!("its chunks were not checked ({error}): run `dfs fsck`"),
     };
@@ -219,6 +229,7 @@ fn restore_of(env: &Env, config: &Config, file: &Path, discard_newer: bool) -> R
         address: config.advertised().to_owned(),
         cluster: config.key.cluster_id(),
         file: file.to_owned(),
+        wrapping_keys: Vec::new(),
         discard_newer,
         now_ms: env.clock.system_ms(),
     }

@@ -1,7 +1,8 @@
 //! The backup file: the state as of one log entry, in the checkpoint format. Entries continue to be applied during the export.
 
+use crate::encryption::{self, WrappingKey};
 use crate::raft::replica::{ReplicaState, StateExport};
-use crate::storage::checkpoint::{CheckpointData, CheckpointWriter, Draft};
+use crate::storage::checkpoint::{CheckpointReader, CheckpointWriter, Draft};
 use crate::storage::files;
 use crate::storage::state_store::export::Piece;
 use bytes::Bytes;
@@ -49,12 +50,17 @@ impl Backup {
     }
 }
 
+/// Opens a backup file, which may be encrypted with one of these keys.
+pub fn open(path: &Path, keys: &[WrappingKey]) -> io::Result<CheckpointReader> {
+    CheckpointReader::new(encryption::backup::decode(std::fs::File::open(path)?, keys)?)
+}
+
 /// Verifies a whole backup file. Returns its cluster id and the index of the last log entry that it covers.
 ///
 /// # Errors
 /// When it cannot be read, or is damaged, cut off or of another format: one line, without the file's name.
-pub fn check(path: &Path) -> io::Result<(String, u64)> {
-    let row = CheckpointData::file(path)?.verify().map_err(|error| match error.kind() {
+pub fn check(path: &Path, keys: &[WrappingKey]) -> io::Result<(String, u64)> {
+    let row = open(path, keys).and_then(CheckpointReader::verify).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => files::invalid("it is truncated, or not a backup"),
         _ => error,
     })?;

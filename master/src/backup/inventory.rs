@@ -1,7 +1,9 @@
 //! The inventory of a backup file: the chunks that its files need, and the chunk daemons that it knows.
 
+use super::file;
+use crate::encryption::WrappingKey;
 use crate::state::keys::tag;
-use crate::storage::checkpoint::{CheckpointData, RowIter};
+use crate::storage::checkpoint::RowIter;
 use dfs_proto::v1::{ChunkState, NodeRow};
 use prost::Message;
 use std::io;
@@ -29,9 +31,9 @@ impl Inventory {
     ///
     /// # Errors
     /// When it cannot be read or is damaged.
-    pub fn read(path: &Path) -> io::Result<Self> {
+    pub fn read(path: &Path, keys: &[WrappingKey]) -> io::Result<Self> {
         let mut inventory = Self::default();
-        for row in RowIter::from(CheckpointData::file(path)?.open()?) {
+        for row in RowIter::from(file::open(path, keys)?) {
             let (key, value) = row?;
             match key.first().copied() {
                 Some(tag::CHUNK) => {

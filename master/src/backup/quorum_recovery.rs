@@ -118,7 +118,7 @@ fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
         file.write_all(&bytes)?;
     }
     file.sync_all()?;
-    file::check(&draft)?;
+    file::check(&draft, &[])?;
     fs::rename(&draft, path)?;
     sync_dir(path.parent().unwrap_or(path))
 }

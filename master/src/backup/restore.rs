@@ -11,11 +11,12 @@
 //! itself.
 
 use super::file;
+use crate::encryption::WrappingKey;
 use crate::raft::log::disk::DiskLog;
 use crate::start_error::StartError;
 use crate::state::restored::{Base, Restoring};
 use crate::state::{feature_level, keys};
-use crate::storage::checkpoint::{CheckpointData, CheckpointWriter, Checkpoints, RowIter, snapshot_id};
+use crate::storage::checkpoint::{CheckpointWriter, Checkpoints, RowIter, snapshot_id};
 use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::files::{self, replace_file, sync_dir};
 use crate::storage::identity::{self, RESTORING};
@@ -44,6 +45,8 @@ pub struct Restore {
     /// The id of the cluster that the key belongs to.
     pub cluster: String,
     pub file: PathBuf,
+    /// The keys that the file may be encrypted with.
+    pub wrapping_keys: Vec<WrappingKey>,
     /// Deletes replicas of chunks created after the backup as soon as their daemons connect.
     pub discard_newer: bool,
     /// Milliseconds since 1970.
@@ -90,8 +93,8 @@ impl Restore {
     /// Validates everything before any change, and locks the directory.
     fn begin(&self) -> Result<(fs::File, u64), StartError> {
         let shown = self.file.display();
-        let (cluster, index) =
-            file::check(&self.file).map_err(|error| StartError::Usage(format!("backup {shown}: {error}")))?;
+        let (cluster, index) = file::check(&self.file, &self.wrapping_keys)
+            .map_err(|error| StartError::Usage(format!("backup {shown}: {error}")))?;
         if cluster != self.cluster {
             let text = format!(
                 "backup {shown}: it is of cluster {cluster}, the cluster key is that of {}",
@@ -142,7 +145,7 @@ impl Restore {
     fn make_snapshot(&self) -> io::Result<ClusterRow> {
         self.write_identity(FeatureLevel::V1)?;
         let snapshots = Checkpoints::open(self.dir.join("snapshots"))?;
-        let reader = CheckpointData::file(&self.file)?.open()?;
+        let reader = file::open(&self.file, &self.wrapping_keys)?;
         let header = self.header(&reader.header);
         let reader_term = reader.header.last().map_or(0, |last| last.leader_id.term);
         let mut writer = CheckpointWriter::new(snapshots.draft("restore")?, &header)?;

@@ -3,6 +3,8 @@
 use super::chunk_holds;
 use super::file::Backup;
 use super::state::Backups;
+use crate::encryption::backup::Encoder;
+use crate::encryption::{WrappingKey, random_key};
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{BackupHold, BackupPart};
@@ -87,14 +89,24 @@ async fn send(
     let env = &backups.leader.master.env;
     let failed = |error: std::io::Error| Status::internal(format!("reading the state: {error}"));
     let node = Arc::clone(&backups.leader.master.node);
+    let wrapping_key = || backups.leader.master.keys.wrapping_key(&*backups.leader.kv());
+    let key = wrapping_key()?;
     let mut backup = env.blocking(move || Backup::begin(node.replica())).await.map_err(failed)?;
+    // One key must open both the file and the keyring in it.
+    if wrapping_key()?.map(|key| key.fingerprint()) != key.as_ref().map(WrappingKey::fingerprint) {
+        return Err(Status::aborted("the wrapping key has just changed: repeat the backup"));
+    }
+    let mut encoder = key.map(|key| Encoder::new(&key, random_key(env)));
     let mut offset = 0;
     loop {
         let step = env.blocking(move || next(backup)).await.map_err(failed)?;
         let (back, bytes) = step;
         backup = back;
         let last = bytes.is_none();
-        let data = bytes.unwrap_or_default();
+        let mut data = bytes.unwrap_or_default();
+        if let Some(encoder) = &mut encoder {
+            data = encoder.encode(&data, last).into();
+        }
         if data.is_empty() && !last {
             continue;
         }
@@ -110,7 +122,7 @@ async fn send(
             }
         }
         if last {
-            return Ok(offset);
+            return Ok(offset + length);
         }
         offset += length;
     }

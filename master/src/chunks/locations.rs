@@ -1,8 +1,9 @@
-//! Chunk locations: adds to a response what the replicated state lacks: daemon addresses, access tokens and free space.
+//! Chunk locations: adds to a response what the replicated state lacks: daemon addresses, access tokens, data keys and free space.
 
 use super::manager::ChunkManager;
 use super::placement::Health;
 use bytes::Bytes;
+use dfs_env::LogRateLimit;
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::token::Rights;
 use dfs_proto::v1::answer::Body;
@@ -47,6 +48,9 @@ impl ChunkManager {
             let rights = if append { Rights::READ.and(Rights::APPEND) } else { Rights::READ };
             let token = self.leader.master.key.issue(session, ChunkId(access.chunk), rights, expiry);
             access.token = Bytes::from(token);
+            if let Some(key) = &mut access.key {
+                self.complete_key(key, append);
+            }
             let mut healths: Vec<(Health, v1::Replica)> = std::mem::take(&mut access.replicas)
                 .into_iter()
                 .map(|mut replica| (self.nodes.locate(&mut replica), replica))
@@ -56,6 +60,20 @@ impl ChunkManager {
                 healths.sort_by_key(|(health, _)| *health);
             }
             access.replicas = healths.into_iter().map(|(_, replica)| replica).collect();
+        }
+    }
+
+    /// A client can neither read nor append with a key that stays incomplete.
+    fn complete_key(&self, key: &mut v1::DataKey, append: bool) {
+        static FAILED: LogRateLimit = LogRateLimit::new();
+        let master = &self.leader.master;
+        match master.keys.data_key(&*self.kv(), key.id) {
+            Ok(found) => *key = v1::DataKey { salt: if append { master.env.random() } else { 0 }, ..found },
+            Err(error) => {
+                if let Some(suppressed) = FAILED.now() {
+                    tracing::error!(%error, suppressed, "cannot give a client a data key");
+                }
+            }
         }
     }
 

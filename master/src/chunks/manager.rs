@@ -17,7 +17,7 @@ use dfs_proto::{ChunkId, InodeNo, SessionId, v1};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 /// What chunk management needs from the namespace. Each call takes and releases the lock of the session tables at most once.
 pub trait SessionView: Send + Sync {
@@ -51,6 +51,8 @@ pub struct ChunkManager {
     pub strays: StrayReplicas,
     pub compactions: Compactions,
     pub coming: PendingSpace,
+    /// One permit: the leader re-encrypts one chunk at a time.
+    pub reencryption: Semaphore,
     /// Files whose layout looked fragmented when a client read it.
     fragmented: Mutex<Fragmented>,
     /// Ends the chunk scanner's pause between two scans.
@@ -79,6 +81,7 @@ impl ChunkManager {
             coming: PendingSpace::new(elected),
             fragmented: Mutex::default(),
             walk: Notify::new(),
+            reencryption: Semaphore::new(1),
             scan_summary: Mutex::default(),
             empty: Mutex::default(),
         }
@@ -99,6 +102,11 @@ impl ChunkManager {
     /// The applied state.
     pub fn kv(&self) -> Arc<dyn state::Kv> {
         self.leader.kv()
+    }
+
+    /// The id of the data key for new chunks. 0: encryption is off, or the store failed; the state machine checks it again.
+    pub fn current_key(&self) -> u32 {
+        self.leader.master.cluster().map_or(0, |cluster| cluster.data_key)
     }
 
     /// Time since boot.

@@ -13,6 +13,7 @@ pub(crate) mod manager;
 pub(crate) mod nodes;
 pub mod placement;
 pub(crate) mod reconcile;
+pub(crate) mod reencrypt;
 pub mod repair;
 pub(crate) mod replicas;
 pub mod replication_factor;

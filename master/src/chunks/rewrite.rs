@@ -53,10 +53,27 @@ impl Drop for RewrittenChunk<'_> {
     }
 }
 
-/// Builds a chunk.
+/// Builds a chunk from the stored bytes of sources that have one data key, or none.
 pub async fn make<'t>(
     manager: &'t ChunkManager,
     what: &Rewrite<'_>,
+) -> Result<Result<RewrittenChunk<'t>, RewriteError>, NotLeading> {
+    let made = match reserve(manager, what, what.sources.first().map_or(0, |chunk| chunk.data_key)).await? {
+        Ok(made) => made,
+        failed => return Ok(failed),
+    };
+    let nodes: Vec<NodeId> = made.nodes().collect();
+    match build_replicas(manager, made.id, what, &nodes).await {
+        Ok(()) => Ok(Ok(made)),
+        Err(unmade) => made.give_up().await.map(|()| Err(unmade)),
+    }
+}
+
+/// Chooses the daemons of a new chunk and reserves its id. The caller builds the replicas.
+pub async fn reserve<'t>(
+    manager: &'t ChunkManager,
+    what: &Rewrite<'_>,
+    data_key: u32,
 ) -> Result<Result<RewrittenChunk<'t>, RewriteError>, NotLeading> {
     let Some(nodes) = choose(manager, what) else {
         tracing::debug!(
@@ -86,12 +103,9 @@ pub async fn make<'t>(
         length: what.length,
         nodes: nodes.iter().map(|node| node.get()).collect(),
         replicas: what.replicas,
+        data_key,
     };
-    let made = RewrittenChunk { manager, id, new };
-    match build_replicas(manager, id, what, &nodes).await {
-        Ok(()) => Ok(Ok(made)),
-        Err(unmade) => made.give_up().await.map(|()| Err(unmade)),
-    }
+    Ok(Ok(RewrittenChunk { manager, id, new }))
 }
 
 impl RewrittenChunk<'_> {
@@ -116,7 +130,7 @@ impl RewrittenChunk<'_> {
         repair::consider(self.manager, self.id);
     }
 
-    fn nodes(&self) -> impl Iterator<Item = NodeId> {
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.new.nodes.iter().copied().map(NodeId)
     }
 }

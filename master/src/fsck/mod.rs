@@ -271,7 +271,8 @@ async fn check_replica(
         let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
         let wait = Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(length.get() / SLOWEST_COPY);
         let verified = manager.nodes.order(manager.leader.number, node, &verify, Instant::now() + wait).await;
-        whole = replicas::confirms_replica(manager, id, node, verified.map(drop));
+        whole = replicas::confirms_replica(manager, id, node, verified.map(drop))
+            && chunks::reencrypt::is_authentic(manager, id, node).await;
     }
     if whole && !manager.repairs.faults(id).contains_key(&node) {
         return Replica::Whole;

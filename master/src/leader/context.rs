@@ -2,6 +2,7 @@
 //! leadership.
 
 use super::{NotLeading, store_failed};
+use crate::encryption::KeyStore;
 use crate::raft;
 use crate::state::{self, Applied};
 use dfs_env::Env;
@@ -26,6 +27,7 @@ pub struct MasterContext {
     pub env: Env,
     pub node: Arc<raft::Node>,
     pub key: ClusterKey,
+    pub keys: KeyStore,
     pub cluster_id: String,
     pub address: String,
     pub settings: Settings,
@@ -64,12 +66,13 @@ impl MasterContext {
         env: Env,
         node: Arc<raft::Node>,
         key: ClusterKey,
+        keys: KeyStore,
         address: String,
         settings: Settings,
     ) -> Arc<Self> {
         let cluster_id = key.cluster_id();
         let stopping = watch::Sender::new(false);
-        Arc::new(Self { env, node, key, cluster_id, address, settings, stopping })
+        Arc::new(Self { env, node, key, keys, cluster_id, address, settings, stopping })
     }
 
     /// Whether root squashing applies to the client at this address.

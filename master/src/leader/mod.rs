@@ -6,6 +6,7 @@
 
 pub(crate) mod clock_skew;
 pub(crate) mod context;
+pub(crate) mod keyring;
 pub(crate) mod membership;
 pub(crate) mod signatures;
 pub(crate) mod state;

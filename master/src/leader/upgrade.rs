@@ -110,6 +110,10 @@ impl BackgroundJob for LevelSurvey {
 /// The level that a new cluster starts at: the newest that the settings allow and all its masters support.
 pub async fn initial_level(master: &MasterContext) -> FeatureLevel {
     let wanted = master.settings.initial_level;
+    if master.keys.config.encrypt {
+        // A lower level would store plain data, and a master that is too old refuses this setting anyway.
+        return wanted;
+    }
     let mut found = survey(master).await;
     for _ in 1..FIRST_SURVEYS {
         if found.values().all(Result::is_ok) {

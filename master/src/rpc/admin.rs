@@ -7,7 +7,7 @@ use crate::leader::context::MasterContext;
 use crate::leader::signatures::Bad;
 use crate::leader::state::LeaderState;
 use crate::leader::supervisor::Supervisor;
-use crate::leader::{NotLeading, redirect_to_leader, upgrade};
+use crate::leader::{NotLeading, keyring, redirect_to_leader, upgrade};
 use crate::raft::ChangeError;
 use crate::subsystems::Subsystems;
 use crate::{config, fsck};
@@ -38,6 +38,7 @@ async fn change_master(
             check_address(address)?;
             let _changing = term.leader.upgrades.changing.lock().await;
             upgrade::check_new_master(&service.master, address).await?;
+            keyring::check_new_master(&service.master, address).await?;
             node.add_master(address).await.map(|(id, done)| ChangeMasterReply { id, done, known: true })
         }
         MasterChange::Remove => {
@@ -192,6 +193,19 @@ impl v1::admin_server::Admin for AdminService {
             tracing::info!("compacting sparse chunks now");
         }
         Ok(Response::new(reply))
+    }
+
+    async fn keys(&self, request: Request<v1::KeysRequest>) -> Result<Response<v1::KeysReply>, Status> {
+        let v1::KeysRequest { action, now_ms, proof } = request.into_inner();
+        let term = self.authorize_admin("keys", action.cast_unsigned().into(), now_ms, proof).await?;
+        super::keys::run(&term, action).await.map(Response::new)
+    }
+
+    async fn check_wrapping_key(
+        &self,
+        request: Request<v1::CheckWrappingKeyRequest>,
+    ) -> Result<Response<v1::CheckWrappingKeyReply>, Status> {
+        keyring::answer_check(&self.master, request.into_inner()).await.map(Response::new)
     }
 
     async fn change_node(

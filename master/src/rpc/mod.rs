@@ -3,6 +3,7 @@
 
 mod admin;
 mod control;
+mod keys;
 mod session;
 mod session_stream;
 mod status;

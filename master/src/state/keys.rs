@@ -28,6 +28,7 @@
 //! 16   session                                 EndedRow: it ended without a goodbye, its answers are kept
 //! 17   seconds since 1970, session             nothing: the session ended then
 //! 18   chunk, ino                              nothing: a commit of bytes of the chunk is prepared in the inode's row
+//! 20                                           KeyringRow: the wrapped data keys
 //! 19   seconds since 1970, id                  BackupHold, from level 2: chunks of the backup taken then are kept
 //! ```
 
@@ -63,6 +64,7 @@ pub mod tag {
     pub const ENDED_AT: u8 = 0x17;
     pub const PREPARED: u8 = 0x18;
     pub const HOLD: u8 = 0x19;
+    pub const KEYRING: u8 = 0x20;
 }
 
 /// A half-open range of keys: the first is included, the second is not.

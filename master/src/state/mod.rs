@@ -11,6 +11,7 @@ mod context;
 mod dedup;
 pub mod feature_level;
 mod footprint;
+pub mod keyring;
 pub mod keys;
 pub mod kv;
 pub mod lease_hints;
@@ -257,6 +258,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         Some(system::Op::Reviewed(op)) => replication_factor::complete(s, op),
         Some(system::Op::Relocate(op)) => compact::relocate(s, op),
         Some(system::Op::Defragment(op)) => defragment::defragment(s, op),
+        Some(system::Op::SetKeyring(op)) => keyring::set(s, op),
         Some(system::Op::BeginHold(op)) => retention::begin(s, op),
         Some(system::Op::BoundHold(op)) => retention::bound(s, op),
         Some(system::Op::ReleaseHold(op)) => retention::release(s, op),

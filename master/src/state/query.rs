@@ -262,6 +262,7 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
         sealed: state.phase() == Phase::Sealed,
         length: state.committed,
         wanted_replicas: state.wanted_replicas,
+        key: (state.data_key != 0).then(|| v1::DataKey { id: state.data_key, ..v1::DataKey::default() }),
     })
 }
 
@@ -377,6 +378,7 @@ fn layout_of(
             chunk: row.chunk,
             chunk_offset: row.chunk_offset,
             length: row.length,
+            envelope: row.envelope,
         });
     }
     Ok(v1::Layout { slices, chunks, complete_to: complete_to.get(), attr: Some(inode.attr) })

@@ -110,7 +110,7 @@ impl CheckpointData {
     /// # Errors
     /// When the header is damaged.
     pub fn open(&self) -> io::Result<CheckpointReader> {
-        CheckpointReader::new(self.clone())
+        CheckpointReader::new(Box::new(Cursor(self.clone(), 0)))
     }
 
     /// Reads everything and checks every checksum.
@@ -118,15 +118,13 @@ impl CheckpointData {
     /// # Errors
     /// When anything is damaged or missing.
     pub fn verify(&self) -> io::Result<AppliedRow> {
-        let mut reader = self.open()?;
-        while reader.block()?.is_some() {}
-        Ok(reader.header)
+        self.open()?.verify()
     }
 }
 
 /// Reads a checkpoint block by block, checking each.
 pub struct CheckpointReader {
-    from: io::BufReader<Cursor>,
+    from: io::BufReader<Box<dyn Read + Send>>,
     pub header: AppliedRow,
     rows: u64,
 }
@@ -149,8 +147,9 @@ fn number(from: &mut impl Read) -> io::Result<u32> {
 }
 
 impl CheckpointReader {
-    fn new(data: CheckpointData) -> io::Result<Self> {
-        let mut from = io::BufReader::with_capacity(BLOCK_BYTES, Cursor(data, 0));
+    /// Reads the header.
+    pub(crate) fn new(data: Box<dyn Read + Send>) -> io::Result<Self> {
+        let mut from = io::BufReader::with_capacity(BLOCK_BYTES, data);
         let mut magic = [0; 8];
         from.read_exact(&mut magic)?;
         let length = number(&mut from)?;
@@ -164,6 +163,12 @@ impl CheckpointReader {
             return Err(invalid("the checkpoint's header is damaged"));
         }
         Ok(Self { from, header: AppliedRow::read(&row)?, rows: 0 })
+    }
+
+    /// Reads the rest and checks every checksum.
+    pub(crate) fn verify(mut self) -> io::Result<AppliedRow> {
+        while self.block()?.is_some() {}
+        Ok(self.header)
     }
 
     /// The next rows; None after the last.

@@ -68,6 +68,7 @@ fn slice(chunk: &ChunkAccess, offset: u64, length: u64) -> CommitSlice {
         length,
         epoch: chunk.epoch,
         record_end: offset + length,
+        envelope: None,
     }
 }
 
@@ -608,6 +609,7 @@ async fn very_many_pieces_of_a_file_are_removed_in_steps() {
                 length: 1,
                 epoch: access.epoch,
                 record_end: piece + 1,
+                envelope: None,
             };
             let slices = (first..first + most).map(slice).collect();
             let commit = Commit { ino, slices, ..Commit::default() };

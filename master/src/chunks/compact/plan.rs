@@ -23,6 +23,12 @@ pub fn is_sparse(chunk: &ChunkState) -> bool {
     chunk.phase() == Phase::Sealed && chunk.live > 0 && chunk.live.saturating_mul(2) < chunk.committed
 }
 
+/// Whether a chunk is sparse, or has live data that is not under the current data key.
+#[must_use]
+pub fn needs_rewrite(chunk: &ChunkState, current_key: u32) -> bool {
+    is_sparse(chunk) || (chunk.phase() == Phase::Sealed && chunk.live > 0 && chunk.data_key < current_key)
+}
+
 /// Bytes that compacting a chunk frees on each replica.
 #[must_use]
 pub fn gain(chunk: &ChunkState) -> ByteLen {
@@ -50,9 +56,9 @@ pub struct Waiting(BTreeMap<ChunkId, Seen>);
 
 impl Waiting {
     /// Queues, updates or removes a chunk according to its current state. `now`: time since boot.
-    pub fn note(&mut self, chunk: &ChunkState, now: Duration) {
+    pub fn note(&mut self, chunk: &ChunkState, current_key: u32, now: Duration) {
         let id = ChunkId(chunk.chunk);
-        if !is_sparse(chunk) {
+        if !needs_rewrite(chunk, current_key) {
             self.0.remove(&id);
             return;
         }
@@ -124,7 +130,7 @@ fn max_target_length(candidates: &[Candidate], replicas: u32) -> ByteLen {
 }
 
 /// Selects the sources of one compaction: the first chunk that there is free space to copy, and others with the same replication
-/// factor that fit with it into `capacity` and into that space. `copied`: bytes that running compactions will take of the space.
+/// factor and key that fit with it into `capacity` and into that space. `copied`: bytes that running compactions will take of the space.
 /// If no chunk fits beside those, all wait. If none fits at all, the space is ignored: the attempt then fails and they back off.
 #[must_use]
 pub fn select_sources(
@@ -145,7 +151,9 @@ pub fn select_sources(
     let mut chosen: Vec<ChunkState> = Vec::new();
     let mut sum = 0;
     for chunk in chunks {
-        let alike = chosen.first().is_none_or(|first| first.wanted_replicas == chunk.wanted_replicas);
+        let alike = chosen.first().is_none_or(|first| {
+            (first.wanted_replicas, first.data_key) == (chunk.wanted_replicas, chunk.data_key)
+        });
         let fits = chosen.is_empty() || sum + chunk.live <= capacity.get();
         if alike && fits && chosen.len() < GATHER_SOURCES_MAX {
             sum += chunk.live;
@@ -253,15 +261,15 @@ mod tests {
     #[test]
     fn a_chunk_that_is_losing_bytes_waits_but_not_for_ever() {
         let mut waiting = Waiting::default();
-        waiting.note(&chunk(1, 40, 100), at(0));
-        waiting.note(&chunk(2, 10, 100), at(0));
+        waiting.note(&chunk(1, 40, 100), 0, at(0));
+        waiting.note(&chunk(2, 10, 100), 0, at(0));
         assert_eq!((waiting.due(at(9), AFTER), waiting.total()), (vec![], (2, 150)));
-        waiting.note(&chunk(1, 30, 100), at(9));
-        waiting.note(&chunk(2, 10, 100), at(9));
+        waiting.note(&chunk(1, 30, 100), 0, at(9));
+        waiting.note(&chunk(2, 10, 100), 0, at(9));
         assert_eq!(waiting.due(at(10), AFTER), ids(&[2]));
         assert_eq!(waiting.due(at(19), AFTER), ids(&[2, 1]), "the one first that gives back more");
         for second in 10..60 {
-            waiting.note(&chunk(1, 100 - second, 1000), at(second));
+            waiting.note(&chunk(1, 100 - second, 1000), 0, at(second));
         }
         assert_eq!(waiting.due(at(59), AFTER), ids(&[2]));
         assert_eq!(waiting.due(at(60), AFTER), ids(&[1, 2]));
@@ -271,7 +279,7 @@ mod tests {
         waiting.back_off(ChunkId(1), at(70), AFTER, false);
         assert_eq!((waiting.due(at(80), AFTER), waiting.due(at(90), AFTER)), (ids(&[2]), ids(&[2, 1])));
         // A chunk that needs no compaction any more leaves the queue.
-        waiting.note(&chunk(2, 0, 100), at(70));
+        waiting.note(&chunk(2, 0, 100), 0, at(70));
         waiting.forget(ChunkId(1));
         assert_eq!(waiting.total(), (0, 0));
     }

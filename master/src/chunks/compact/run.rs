@@ -1,11 +1,13 @@
 //! The compaction job: rewrites the live extents of sparse chunks into a new chunk and points the files at it.
 //!
+//! It also retires data keys: a chunk that is not under the current key is rewritten in the same way, by re-encryption.
+//!
 //! It deletes nothing. The garbage collector drops the old chunks after the grace period, like any unused chunk.
 
 use super::plan::{self, Recipe, Waiting};
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::replicas;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError};
+use crate::chunks::{reencrypt, replicas};
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::BackgroundJob;
 use crate::leader::{NotLeading, store_failed};
@@ -84,8 +86,8 @@ impl Compactions {
     }
 
     /// Records a chunk that the chunk scanner found.
-    pub fn note(&self, chunk: &ChunkState, now: Duration) {
-        self.inner().waiting.note(chunk, now);
+    pub fn note(&self, chunk: &ChunkState, current_key: u32, now: Duration) {
+        self.inner().waiting.note(chunk, current_key, now);
     }
 
     /// Excludes a chunk from compaction while it is being built.
@@ -203,9 +205,9 @@ impl BackgroundJob for Compactor {
 /// The sources of the next compaction.
 fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
     let (compactions, now) = (&manager.compactions, manager.now());
-    let mut chunks = Vec::new();
+    let (mut chunks, current_key) = (Vec::new(), manager.current_key());
     for id in compactions.due(now, manager.leader.master.settings.compact_after) {
-        match replicas::read(manager, id).filter(plan::is_sparse) {
+        match replicas::read(manager, id).filter(|chunk| plan::needs_rewrite(chunk, current_key)) {
             Some(chunk) => chunks.push(chunk),
             None => compactions.inner().waiting.forget(id),
         }
@@ -268,18 +270,24 @@ async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Resu
 async fn make(manager: &ChunkManager, sources: &[ChunkState], recipe: &Recipe) -> Result<End, NotLeading> {
     let wanted = sources.iter().map(|chunk| chunk.wanted_replicas.max(1)).max().unwrap_or(1);
     let what = Rewrite { sources, pieces: &recipe.pieces, length: recipe.length, replicas: wanted };
-    let made = match rewrite::make(manager, &what).await? {
+    let mut moves = recipe.moves.clone();
+    let made = if sources.iter().any(|chunk| chunk.data_key < manager.current_key()) {
+        reencrypt::extents(manager, &what, &mut moves).await?
+    } else {
+        rewrite::make(manager, &what).await?
+    };
+    let made = match made {
         Ok(made) => made,
         Err(RewriteError::NoPlace) => return Ok(End::NoPlace),
         Err(RewriteError::Failed) => return Ok(End::Failed { suspect: false }),
         Err(RewriteError::DataLost) => return Ok(End::Failed { suspect: true }),
     };
-    let (id, first) = (made.id, recipe.moves.len().min(MOVES_PER_COMMAND));
-    if !relocate(manager, id, Some(made.new.clone()), &recipe.moves[..first]).await? {
+    let (id, first) = (made.id, moves.len().min(MOVES_PER_COMMAND));
+    if !relocate(manager, id, Some(made.new.clone()), &moves[..first]).await? {
         return made.give_up().await.map(|()| End::Failed { suspect: false });
     }
     tracing::info!(chunk = %id, of = sources.len(), length = recipe.length, "sparse chunks were compacted");
-    move_rest(manager, id, &recipe.moves).await?;
+    move_rest(manager, id, &moves).await?;
     made.settle();
     Ok(End::Made)
 }

@@ -237,7 +237,13 @@ mod tests {
     fn file(lengths: &[u64]) -> Vec<(ByteOffset, SliceRow)> {
         let mut offset = 0;
         let place = |length: &u64| {
-            let slice = SliceRow { chunk: 1 + offset % 3, chunk_offset: 0, length: *length, extent: 0 };
+            let slice = SliceRow {
+                chunk: 1 + offset % 3,
+                chunk_offset: 0,
+                length: *length,
+                extent: 0,
+                envelope: None,
+            };
             offset += length;
             (ByteOffset(offset - length), slice)
         };

@@ -5,6 +5,7 @@
 use super::plan::{self, Plan};
 use crate::chunks::job_error::JobError;
 use crate::chunks::manager::ChunkManager;
+use crate::chunks::reencrypt;
 use crate::chunks::rewrite::{self, Rewrite, RewriteError};
 use crate::leader::store_failed;
 use crate::leader::supervisor::BackgroundJob;
@@ -232,13 +233,20 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
         sources.push(chunk);
     }
     let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
-    let made = match rewrite::make(manager, &what).await? {
+    let mut runs = plan.runs.clone();
+    // Daemons cannot merge encrypted units.
+    let made = if manager.current_key() == 0 {
+        rewrite::make(manager, &what).await?
+    } else {
+        reencrypt::runs(manager, &what, &mut runs).await?
+    };
+    let made = match made {
         Ok(made) => made,
         Err(RewriteError::DataLost) => return Ok(End::DataLost),
         Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Incomplete),
     };
     let (mut new, mut live) = (Some(made.new.clone()), 0);
-    for runs in steps(&plan.runs) {
+    for runs in steps(&runs) {
         if new.is_none() {
             tokio::time::sleep(PAUSE).await;
         }
@@ -256,11 +264,11 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
             }
         }
     }
-    let (pieces, id) = (plan.pieces.len(), made.id);
-    tracing::info!(chunk = %id, pieces, length = plan.length, live, "files were defragmented");
+    let (pieces, id, length) = (plan.pieces.len(), made.id, made.new.length);
+    tracing::info!(chunk = %id, pieces, length, live, "files were defragmented");
     made.settle();
     manager.compactions.defragmented(pieces);
-    Ok(if live == plan.length { End::Complete } else { End::Incomplete })
+    Ok(if live == length { End::Complete } else { End::Incomplete })
 }
 
 /// Splits runs into batches of one command each.

@@ -7,9 +7,9 @@ use crate::chunks::seal_and_check_queue::Job;
 use crate::leader::supervisor::BackgroundJob;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
-use dfs_proto::limits::{OPERATION_MS, RECORD_MAX};
+use dfs_proto::limits::{OPERATION_MS, RECORD_MAX, TOKEN_TTL_MS};
 use dfs_proto::v1::{self, system, system_answer};
-use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId};
+use dfs_proto::{ChunkId, FsResult, InodeNo, NodeId, SessionId};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -68,6 +68,7 @@ impl BackgroundJob for GarbageCollector {
                 let Some((last, _)) = page.last() else { break };
                 after = *last;
                 let full = page.len() == BATCH;
+                let current_key = manager.current_key();
                 let settings = &manager.leader.master.settings;
                 let grace = settings.session_ttl.max(settings.keep_deleted);
                 let now = (manager.leader.master.env.clock.system(), manager.now());
@@ -84,9 +85,11 @@ impl BackgroundJob for GarbageCollector {
                 // No backup refers to a chunk that never held a byte.
                 let grace_of =
                     |chunk: &ChunkId| if empty.contains(chunk) { settings.session_ttl } else { grace };
-                let due = page
-                    .into_iter()
-                    .filter(|(chunk, since)| idle.is_over(*chunk, *since, grace_of(chunk), now));
+                let due = page.into_iter().filter(|(chunk, since)| {
+                    idle.is_over(*chunk, *since, grace_of(chunk), now)
+                        && (!fences_old_key(&manager, *chunk, current_key)
+                            || idle.is_over(*chunk, *since, Duration::from_millis(TOKEN_TTL_MS), now))
+                });
                 let due: Vec<ChunkId> =
                     due.map(|(chunk, _)| chunk).filter(|id| may_drop(&manager, *id)).collect();
                 // If a dropped chunk's deletions did not fit into the queue, its replicas would be left behind. So the chunk
@@ -109,6 +112,17 @@ impl BackgroundJob for GarbageCollector {
 fn bytes_freed_by(manager: &ChunkManager, id: ChunkId) -> u64 {
     let chunk = replicas::read(manager, id).filter(|_| may_drop(manager, id));
     chunk.map_or(0, |chunk| chunk.committed)
+}
+
+/// Whether an empty chunk was sealed by a key change that its idle client may not have noticed. Its replicas must stay while the token
+/// is valid: a first append would create them again, with plaintext or under the old key.
+fn fences_old_key(manager: &ChunkManager, id: ChunkId, current_key: u32) -> bool {
+    current_key != 0
+        && replicas::read(manager, id).is_some_and(|chunk| {
+            chunk.committed == 0
+                && chunk.data_key < current_key
+                && manager.sessions.exists(SessionId(chunk.session))
+        })
 }
 
 fn may_drop(manager: &ChunkManager, id: ChunkId) -> bool {

@@ -37,6 +37,7 @@ impl BackgroundJob for ChunkScanner {
                     }
                 };
                 let candidates = manager.nodes.candidates();
+                let current_key = manager.current_key();
                 for chunk in &page {
                     let needed = replicas::is_needed(&manager, chunk);
                     count(&mut scan_summary, &manager.nodes, chunk, needed);
@@ -44,10 +45,11 @@ impl BackgroundJob for ChunkScanner {
                     // quorum of their own.
                     let outdated =
                         walk == 0 && chunk.phase() == Phase::Open && is_below_quorum(&manager, chunk);
-                    if outdated || should_seal(&manager, chunk, &candidates) {
+                    let has_old_key = chunk.phase() == Phase::Open && chunk.data_key < current_key;
+                    if outdated || has_old_key || should_seal(&manager, chunk, &candidates) {
                         manager.jobs.seal(ChunkId(chunk.chunk), false);
                     }
-                    manager.compactions.note(chunk, manager.now());
+                    manager.compactions.note(chunk, current_key, manager.now());
                     if chunk.phase() == Phase::Sealed && needed {
                         let has_source = repair::consider_state(&manager, chunk, &candidates);
                         if chunk.live > 0 {

@@ -208,9 +208,14 @@ fn check_prepared(link: &SessionLink, commit: &v1::Commit, repeated: bool) -> Re
 
 /// Whether two slices have a byte of a chunk in common.
 fn overlap(slices: &[v1::CommitSlice]) -> bool {
-    let span = |slice: &v1::CommitSlice| (slice.chunk, slice.chunk_offset, slice.length);
+    let span = |slice: &v1::CommitSlice| {
+        let stored = slice.extent_range();
+        (slice.chunk, stored.start, stored.end - stored.start, slice.envelope.is_some())
+    };
     let mut places: Vec<_> = slices.iter().map(span).collect();
     places.sort_unstable();
+    // Slices may share a whole envelope.
+    places.dedup_by(|place, before| place == before && place.3);
     places.windows(2).any(|pair| pair[0].0 == pair[1].0 && pair[0].1.saturating_add(pair[0].2) > pair[1].1)
 }
 

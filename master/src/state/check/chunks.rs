@@ -152,7 +152,7 @@ fn check_slices(found: &Found, violations: &mut Violations) -> Mapped {
             None => violations.push(subject(), format!("{} has no extent", shown())),
             Some(extent) => {
                 let inside = slice.chunk_offset >= slice.extent
-                    && slice.chunk_offset + slice.length <= slice.extent + extent.length;
+                    && slice.extent_range().end <= slice.extent + extent.length;
                 violations.unless(inside, subject(), || format!("{} lies outside of its extent", shown()));
                 let first = extent.has_first && (extent.first_ino, extent.first_offset) == (*ino, *at);
                 let other = found.users.contains(&(slice.chunk, slice.extent, *ino, *at));

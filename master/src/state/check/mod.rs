@@ -2,6 +2,7 @@
 //! machine's part of `dfs fsck`, and the oracle of its tests.
 
 mod chunks;
+mod encryption;
 mod namespace;
 mod repairable_faults;
 
@@ -70,6 +71,7 @@ impl Check {
         check_counters(&found, cluster, &mut violations);
         let counts = namespace::check(&found, cluster, &mut violations);
         let mapped = chunks::check(&found, &mut violations);
+        encryption::check(&found, cluster, &mut violations);
         chunks::check_replication_factors(&found, cluster, &mut violations);
         check_sessions(&found, &mut violations);
         let faults = repairable_faults::of(&found, cluster, &counts, &mapped, violations.subjects);
@@ -112,6 +114,7 @@ impl Violations {
 struct Found {
     rows: u64,
     cluster: Option<v1::ClusterRow>,
+    keyring: v1::KeyringRow,
     inodes: BTreeMap<u64, Inode>,
     /// By parent, hash and name.
     dentries: BTreeMap<(u64, u64, Vec<u8>), DentryRow>,
@@ -153,6 +156,7 @@ impl Found {
         let at = |index| number(key, index);
         match key.first().copied() {
             Some(tag::CLUSTER) => self.cluster = Some(decode(key, value)?),
+            Some(tag::KEYRING) => self.keyring = decode(key, value)?,
             Some(tag::INODE) => {
                 self.inodes.insert(at(0)?, Inode::from_row(key, decode(key, value)?)?);
             }

@@ -44,7 +44,7 @@ pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
 fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpResult<Option<bool>> {
     let (id, at) = (ChunkId(row.chunk), ByteOffset(row.extent));
     let end = match row.chunk_offset.checked_add(row.length) {
-        Some(end) if row.chunk_offset >= row.extent && row.length > 0 => end,
+        Some(end) if row.chunk_offset >= row.extent && row.length > 0 => end.max(row.extent_range().end),
         _ => return Ok(None),
     };
     let key = keys::extent(id, at);

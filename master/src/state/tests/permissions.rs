@@ -186,6 +186,7 @@ fn what_is_set_with_bytes_is_checked_like_any_change_and_happens_with_them_or_no
         length: 10,
         epoch: chunk.epoch,
         record_end: 10,
+        envelope: None,
     };
     let chunk = w.alloc(1).remove(0);
     let commit = |cred: &v1::Cred, slices: Vec<v1::CommitSlice>, set: v1::SetAttr| {

@@ -48,6 +48,7 @@ fn sample() -> Sample {
         length,
         epoch: 1,
         record_end: chunk_offset + length,
+        envelope: None,
     };
     w.commit(file, vec![slice(0, sealed, 0, 100)]).unwrap();
     w.commit(copy, vec![slice(200, sealed, 100, 50)]).unwrap();

@@ -73,6 +73,7 @@ impl World {
             length,
             epoch: 1,
             record_end: offset + length,
+            envelope: None,
         };
         self.commit(ino, vec![slice]).unwrap();
     }
@@ -239,7 +240,7 @@ fn what_is_compacted_is_to_have_what_its_sources_are() {
         w.check();
     };
     // The rewrite began when the factor was three.
-    relocate(0, Some(v1::NewChunk { length: 200, nodes: vec![1, 2], replicas: 3 }));
+    relocate(0, Some(v1::NewChunk { length: 200, nodes: vec![1, 2], replicas: 3, data_key: 0 }));
     assert_eq!(w.wanted(to), 2);
     let joined = w.state(to).joined;
     w.set(b, 5);
@@ -462,7 +463,7 @@ proptest! {
         let reserved = w.system(system::Op::ReserveChunk(v1::ReserveChunk {})).unwrap();
         let system_answer::Body::Chunks(list) = reserved else { panic!("{reserved:?}") };
         let to = list.chunks[0];
-        let new = v1::NewChunk { length: 400, nodes: vec![1, 2], replicas: 1 };
+        let new = v1::NewChunk { length: 400, nodes: vec![1, 2], replicas: 1, data_key: 0};
         w.system(system::Op::Relocate(v1::Relocate { to, new: Some(new), moves: vec![] })).unwrap();
         let command = |race: &Race| {
             let op = match *race {

@@ -6,7 +6,15 @@ use dfs_proto::ChunkId;
 use dfs_proto::limits::BACKUP_HOLDS_MAX;
 
 fn hundred_bytes(chunk: u64) -> Vec<v1::CommitSlice> {
-    vec![v1::CommitSlice { file_offset: 0, chunk, chunk_offset: 0, length: 100, epoch: 1, record_end: 100 }]
+    vec![v1::CommitSlice {
+        file_offset: 0,
+        chunk,
+        chunk_offset: 0,
+        length: 100,
+        epoch: 1,
+        record_end: 100,
+        envelope: None,
+    }]
 }
 
 /// Creates a file with its own sealed chunk, and returns the chunk.

@@ -15,10 +15,11 @@ use crate::state::keys;
 use crate::state::ops::data::replication_factor;
 use crate::state::ops::data::slices::{self, note_idle};
 use crate::state::rows::{OpResult, corrupt, number, refused};
+use dfs_proto::encryption::{plain_len, stored_len};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, REAP_ROWS_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::system_answer::Body;
-use dfs_proto::v1::{self, ChunkState, ErrorCode, ExtentRow, SliceRow};
+use dfs_proto::v1::{self, ChunkState, Envelope, ErrorCode, ExtentRow, SliceRow};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo, NodeId};
 
 /// Reserves a number for a chunk that daemons are about to build.
@@ -93,6 +94,9 @@ fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<C
     if !(1..=CHUNK_SIZE_MAX).contains(&new.length) || !(1..=REPLICAS_MAX).contains(&new.replicas) {
         return refused(ErrorCode::ErrorInvalid, "a chunk out of range");
     }
+    if new.data_key != s.cluster.data_key {
+        return refused(ErrorCode::ErrorConflict, "the data key has changed during the rewrite");
+    }
     check_nodes(s, &new.nodes)?;
     for node in &new.nodes {
         s.tx.put(keys::replica(NodeId(*node), id), Vec::new());
@@ -111,6 +115,7 @@ fn make(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> OpResult<C
         // The sources' replication factors may have changed since the rewrite began, so each moved extent raises this one.
         wanted_replicas: if s.tracks_replication { 1 } else { new.replicas },
         joined: 0,
+        data_key: new.data_key,
     })
 }
 
@@ -140,11 +145,21 @@ fn move_extent(
     let key = keys::extent(from, extent);
     let Some(row) = s.tx.row::<ExtentRow>(&key)? else { return Ok(1) };
     let source = existing(s, op.chunk)?;
-    if op.chunk == target.chunk || source.phase() != Phase::Sealed || row.length != op.length {
+    if op.chunk == target.chunk
+        || source.phase() != Phase::Sealed
+        || row.length != op.length
+        || source.data_key > target.data_key
+    {
         let text = format!("the extent at {extent} of chunk {from} is not one to be moved");
         return refused(ErrorCode::ErrorConflict, text);
     }
-    let (to, length) = (ByteOffset(op.to_offset), ByteLen(op.length));
+    let plaintext = if source.data_key == 0 { op.length } else { plain_len(op.length) };
+    let reencrypted =
+        (source.data_key != target.data_key).then(|| Envelope::at(target.chunk, op.to_offset, plaintext));
+    let (to, length) = (
+        ByteOffset(op.to_offset),
+        ByteLen(if reencrypted.is_some() { stored_len(plaintext) } else { op.length }),
+    );
     place_in(s, target, to, length)?;
     target.wanted_replicas = target.wanted_replicas.max(source.wanted_replicas);
     replication_factor::count(s, target);
@@ -168,6 +183,7 @@ fn move_extent(
             chunk_offset: to.get() + (old.chunk_offset - extent.get()),
             length: old.length,
             extent: to.get(),
+            envelope: reencrypted.or(old.envelope.map(|envelope| Envelope { start: to.get(), ..envelope })),
         };
         slices::add_user(s, &new, *ino, *at)?;
         s.tx.put_row(slice_key, &new);

@@ -14,6 +14,7 @@ use crate::state::context::ApplyContext;
 use crate::state::ops::data::replication_factor;
 use crate::state::ops::data::slices::{self, Placed};
 use crate::state::rows::{OpResult, refused};
+use dfs_proto::encryption::stored_len;
 use dfs_proto::limits::{FILE_SIZE_MAX, REAP_ROWS_MAX, RECORD_MAX};
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, SliceRow};
@@ -47,7 +48,8 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
     if !consists_of(&found, from, &run.slices) {
         return Ok(());
     }
-    place_in(s, target, place, length)?;
+    let envelope = (target.data_key != 0).then(|| v1::Envelope::at(target.chunk, place.get(), length.get()));
+    place_in(s, target, place, envelope.map_or(length, |envelope| ByteLen(stored_len(envelope.length))))?;
     replication_factor::join(s, target, &inode);
     slices::cut(s, &mut inode, from, from + length)?;
     let (chunk, at) = (target.chunk, place.get());
@@ -56,7 +58,7 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
         s,
         &mut inode,
         from,
-        &SliceRow { chunk, chunk_offset: at, length: length.get(), extent: at },
+        &SliceRow { chunk, chunk_offset: at, length: length.get(), extent: at, envelope },
     )
 }
 

@@ -11,6 +11,7 @@ use crate::state::ops::data::slices::note_idle;
 use crate::state::query::chunk_access;
 use crate::state::rows::{OpResult, refused};
 use crate::state::{keys, retention};
+use dfs_proto::encryption::stored_len;
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REAP_ROWS_MAX, REPLICAS_MAX};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, answer, system_answer};
@@ -28,6 +29,8 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
     if op.placements.is_empty() {
         return refused(ErrorCode::ErrorNoNodes, "no chunk daemon has room");
     }
+    // The chunk size counts file bytes, so that even the smallest encrypted chunk holds some.
+    let capacity = if s.cluster.data_key == 0 { capacity } else { stored_len(capacity).min(CHUNK_SIZE_MAX) };
     let mut chunks = Vec::with_capacity(op.placements.len());
     for placement in &op.placements {
         check_nodes(s, &placement.nodes)?;
@@ -42,6 +45,7 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
             capacity,
             wanted_replicas: replicas,
             joined: 0,
+            data_key: s.cluster.data_key,
         };
         s.cluster.next_chunk += 1;
         s.cluster.chunks += 1;

@@ -154,9 +154,18 @@ fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: 
     // Cut first: it may free an extent, which changes the chunk's row.
     slices::cut(s, inode, from, end)?;
     let mut chunk = chunk_of(s, slice)?;
-    let bytes = (ByteOffset(slice.chunk_offset), ByteLen(slice.length));
-    let extended = slices::extend(s, inode, &mut chunk, from, bytes)?;
+    let stored = slice.extent_range();
+    let bytes = (ByteOffset(stored.start), ByteLen(stored.end - stored.start));
+    // An envelope never grows: its last unit may be short.
+    let extended = slice.envelope.is_none() && slices::extend(s, inode, &mut chunk, from, bytes)?;
     let extent = if extended { None } else { Some(slices::extent_for(s, &mut chunk, bytes.0, bytes.1)?) };
+    if slice.envelope.is_some()
+        && stored.start < chunk.committed
+        && slices::extent_before(&s.tx, ChunkId(slice.chunk), bytes.0 + bytes.1)?
+            != Some((bytes.0, bytes.0 + bytes.1))
+    {
+        return refused(ErrorCode::ErrorInvalid, "an envelope inside another one");
+    }
     chunk.committed = chunk.committed.max(slice.record_end);
     replication_factor::join(s, &mut chunk, inode);
     s.tx.put_chunk(&chunk);
@@ -166,6 +175,7 @@ fn place(s: &mut ApplyContext<'_>, inode: &mut Inode, slice: &CommitSlice, end: 
             chunk_offset: slice.chunk_offset,
             length: slice.length,
             extent: extent.get(),
+            envelope: slice.envelope,
         };
         slices::insert(s, inode, from, &row)?;
     }
@@ -186,8 +196,17 @@ fn check_appendable(s: &ApplyContext<'_>, by: &Caller<'_>, slice: &CommitSlice) 
     if chunk.phase() != Phase::Open || chunk.epoch != slice.epoch || chunk.session != by.session.get() {
         return refused(ErrorCode::ErrorStaleEpoch, format!("chunk {id} is at epoch {}", chunk.epoch));
     }
-    let end = slice.chunk_offset.checked_add(slice.length);
-    let fits = slice.length > 0 && end.is_some_and(|end| end <= slice.record_end);
+    let is_valid = |envelope: v1::Envelope| {
+        envelope == v1::Envelope::at(id, envelope.start, envelope.length)
+            && envelope.contains(slice.chunk_offset, slice.length)
+    };
+    if slice.envelope.is_some() != (chunk.data_key != 0) || !slice.envelope.is_none_or(is_valid) {
+        return refused(
+            ErrorCode::ErrorInvalid,
+            format!("a slice that does not match the encryption of chunk {id}"),
+        );
+    }
+    let fits = slice.length > 0 && slice.extent_range().end <= slice.record_end;
     if !fits || slice.record_end > chunk.capacity {
         return refused(ErrorCode::ErrorInvalid, format!("a slice that does not fit into chunk {id}"));
     }

@@ -98,8 +98,9 @@ pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpRe
 /// fail.
 fn are_new(s: &ApplyContext<'_>, commit: &v1::Commit) -> OpResult<bool> {
     for slice in &commit.slices {
-        let (at, len) = (ByteOffset(slice.chunk_offset), ByteLen(slice.length));
-        if slices::extent_before(&s.tx, ChunkId(slice.chunk), at + len)?.is_some_and(|(_, end)| end > at) {
+        let stored = slice.extent_range();
+        let (at, to) = (ByteOffset(stored.start), ByteOffset(stored.end));
+        if slices::extent_before(&s.tx, ChunkId(slice.chunk), to)?.is_some_and(|(_, end)| end > at) {
             return Ok(false);
         }
     }

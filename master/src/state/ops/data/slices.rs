@@ -104,6 +104,7 @@ pub fn part(slice: &Placed, from: ByteOffset, to: ByteOffset) -> SliceRow {
         chunk_offset: slice.1.chunk_offset + skipped.get(),
         length: (to - from).get(),
         extent: slice.1.extent,
+        envelope: slice.1.envelope,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of file data, and their shared helpers.
 
 mod commits;
+mod encryption;
 mod lifecycle;
 mod model;
 mod steps;
@@ -56,6 +57,14 @@ impl Writer {
         let chunk_offset = self.offset;
         self.offset += length;
         let (chunk, epoch) = (self.chunk.chunk, self.chunk.epoch);
-        v1::CommitSlice { file_offset, chunk, chunk_offset, length, epoch, record_end: self.offset }
+        v1::CommitSlice {
+            file_offset,
+            chunk,
+            chunk_offset,
+            length,
+            epoch,
+            record_end: self.offset,
+            envelope: None,
+        }
     }
 }

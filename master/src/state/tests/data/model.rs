@@ -327,8 +327,12 @@ impl Files {
             }
         }
         let replicas = 3;
-        let new =
-            (!plan.exists).then(|| v1::NewChunk { length: plan.length, nodes: vec![1, 2, 3], replicas });
+        let new = (!plan.exists).then(|| v1::NewChunk {
+            length: plan.length,
+            nodes: vec![1, 2, 3],
+            replicas,
+            data_key: 0,
+        });
         let before: Vec<_> = self.inos.iter().map(|ino| self.w.attr(*ino).unwrap()).collect();
         self.w.system(system::Op::Relocate(v1::Relocate { to: plan.to, new, moves })).unwrap();
         let after: Vec<_> = self.inos.iter().map(|ino| self.w.attr(*ino).unwrap()).collect();
@@ -355,7 +359,7 @@ impl Files {
         let reserved = self.w.system(system::Op::ReserveChunk(v1::ReserveChunk {})).unwrap();
         let system_answer::Body::Chunks(list) = reserved else { panic!("{reserved:?}") };
         let length = at.map_or(0, |at| at - run.file_offset);
-        let new = Some(v1::NewChunk { length, nodes: vec![1, 2, 3], replicas: 3 });
+        let new = Some(v1::NewChunk { length, nodes: vec![1, 2, 3], replicas: 3, data_key: 0 });
         self.defragment = (length > 0).then(|| v1::Defragment { to: list.chunks[0], new, runs: vec![run] });
     }
 
@@ -392,7 +396,7 @@ impl Files {
         let expected = if plan.exists { vec![] } else { vec![plan.to] };
         assert_eq!(released, system_answer::Body::Chunks(v1::ChunkList { chunks: expected }));
         if !plan.exists {
-            let new = Some(v1::NewChunk { length: plan.length, nodes: vec![1], replicas: 1 });
+            let new = Some(v1::NewChunk { length: plan.length, nodes: vec![1], replicas: 1, data_key: 0 });
             let late = v1::Relocate { to: plan.to, new, moves: plan.moves };
             assert_eq!(code(self.w.system(system::Op::Relocate(late))), ErrorCode::ErrorNoChunk);
         }

@@ -1,0 +1,144 @@
+//! The leader's part in key management: it builds each new keyring, and first makes sure that every master can unwrap it.
+
+use super::NotLeading;
+use super::context::MasterContext;
+use crate::encryption::{Fingerprint, KeyError, WrappingKey, random_key};
+use crate::state::keyring;
+use dfs_env::rpc::{self, Tuning};
+use dfs_proto::limits::PROOF_MS;
+use dfs_proto::v1::admin_client::AdminClient;
+use dfs_proto::v1::{self, CheckWrappingKeyRequest, ErrorCode, KeyringRow, Timestamp, WrappedKey, system};
+use dfs_proto::{FeatureLevel, FsError, FsResult};
+use std::time::Duration;
+use tonic::Status;
+
+/// The purpose in the signature of `CheckWrappingKey`.
+const CHECK: &str = "check wrapping key";
+/// How long a master may take to answer it, which includes running its key command.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(7);
+
+impl From<KeyError> for Status {
+    fn from(error: KeyError) -> Self {
+        Self::failed_precondition(error.0)
+    }
+}
+
+impl From<KeyError> for FsError {
+    fn from(error: KeyError) -> Self {
+        Self::new(ErrorCode::ErrorIo, error.0)
+    }
+}
+
+/// Unwraps the data keys before the leader serves, or creates the first one for a new cluster with `encrypt = true`.
+pub async fn begin_term(
+    master: &MasterContext,
+    cluster: &v1::ClusterRow,
+) -> Result<FsResult<()>, NotLeading> {
+    let (keys, kv) = (&master.keys, master.node.kv());
+    if keys.unlock(&*kv).is_err()
+        && let Err(error) = keys.reload(&master.env).await.and_then(|_| keys.unlock(&*kv))
+    {
+        keys.fail(error.clone());
+        return Ok(Err(error.into()));
+    }
+    if !keys.config.encrypt || cluster.data_key != 0 {
+        return Ok(Ok(()));
+    }
+    if cluster.next_chunk > 1 || FeatureLevel::of(cluster.format) < FeatureLevel::V3 {
+        tracing::warn!(
+            "encrypt = true applies to new clusters only, and this one is not encrypted: run `dfs keys enable`"
+        );
+        return Ok(Ok(()));
+    }
+    match newest_wrapping_key(master)
+        .await
+        .and_then(|key| successor(master, KeyringRow::default(), &key, true))
+    {
+        Ok(op) => Ok(master.system(op).await?.map(drop)),
+        Err(error) => Ok(Err(error.into())),
+    }
+}
+
+/// The first wrapping key that this master's settings give now.
+pub async fn newest_wrapping_key(master: &MasterContext) -> Result<WrappingKey, KeyError> {
+    master.keys.reload(&master.env).await?.into_iter().next().ok_or_else(|| {
+        KeyError("there is no wrapping key: set wrapping_key_file or wrapping_key_command on every master, and restart them".to_owned())
+    })
+}
+
+/// The command that wraps the keys of a keyring with `wrapping`. `add`: with a new current key.
+pub fn successor(
+    master: &MasterContext,
+    mut row: KeyringRow,
+    wrapping: &WrappingKey,
+    add: bool,
+) -> Result<system::Op, KeyError> {
+    let (env, kv) = (&master.env, master.node.kv());
+    for key in &mut row.keys {
+        key.wrapped = wrapping.wrap_key(key.id, &master.keys.data_key(&*kv, key.id)?.secret, random_key(env));
+    }
+    if add {
+        let (id, created) = (keyring::current(&row) + 1, Some(Timestamp::from_system(env.clock.system())));
+        row.keys.push(WrappedKey {
+            id,
+            wrapped: wrapping.wrap_key(id, &random_key(env), random_key(env)),
+            created,
+        });
+    }
+    row.version += 1;
+    row.wrapping_key = wrapping.fingerprint().0;
+    Ok(system::Op::SetKeyring(v1::SetKeyring { keyring: Some(row) }))
+}
+
+/// Checks that all other masters, learners included, have a wrapping key.
+pub async fn check_masters(master: &MasterContext, key: Fingerprint) -> Result<(), KeyError> {
+    let status = master.node.status();
+    let others = status.members.iter().filter(|member| member.id != status.id);
+    let checks = others.map(|member| check_master(master, &member.address, key));
+    futures::future::join_all(checks).await.into_iter().collect()
+}
+
+/// Refuses to add a master that lacks the wrapping key of an encrypted cluster.
+pub async fn check_new_master(master: &MasterContext, address: &str) -> Result<(), KeyError> {
+    let Some(key) = master.keys.wrapping_key(&*master.node.kv())? else { return Ok(()) };
+    check_master(master, address, key.fingerprint()).await
+}
+
+async fn check_master(master: &MasterContext, address: &str, key: Fingerprint) -> Result<(), KeyError> {
+    let now_ms = master.env.clock.system_ms();
+    let proof = master.key.proof(CHECK, key.0, now_ms, 0).to_vec().into();
+    let call = async {
+        let channel =
+            rpc::connect(&master.env, address, Tuning::default()).await.map_err(|error| error.to_string())?;
+        let request = CheckWrappingKeyRequest { fingerprint: key.0, now_ms, proof };
+        AdminClient::new(channel)
+            .check_wrapping_key(request)
+            .await
+            .map(drop)
+            .map_err(|status| status.message().to_owned())
+    };
+    let checked = tokio::time::timeout(CHECK_TIMEOUT, call).await;
+    let checked = checked.unwrap_or_else(|_| Err(format!("no answer within {CHECK_TIMEOUT:?}")));
+    checked.map_err(|cause| {
+        KeyError(format!("the master at {address} must be running and have wrapping key {key}: {cause}"))
+    })
+}
+
+/// This master's answer to `CheckWrappingKey`.
+pub async fn answer_check(
+    master: &MasterContext,
+    request: CheckWrappingKeyRequest,
+) -> Result<v1::CheckWrappingKeyReply, Status> {
+    let CheckWrappingKeyRequest { fingerprint, now_ms, proof } = request;
+    if !master.key.verify_proof(CHECK, fingerprint, now_ms, 0, &proof)
+        || master.env.clock.system_ms().abs_diff(now_ms) > PROOF_MS
+    {
+        return Err(Status::unauthenticated(
+            "the request signature is invalid: check the cluster key and the clocks",
+        ));
+    }
+    if master.keys.reload(&master.env).await?.iter().any(|key| key.fingerprint().0 == fingerprint) {
+        return Ok(v1::CheckWrappingKeyReply {});
+    }
+    Err(Status::failed_precondition(format!("it is not in {}", master.keys.config.source)))
+}
