@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # fsx (https://crates.io/crates/fsx): random operations on one file, every read compared with what must be there.
 # FSX_SEEDS: how many seeds; FSX_OPERATIONS: how many operations each; FSX_CRASHES: a number of seeds that run once more
-# while one chunk daemon after the other is killed and started again.
+# while one chunk daemon after the other is killed and started again. The cluster is encrypted unless DFS_ENCRYPT=0.
 . "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
 need fsx "crate fsx 0.3.2"
 FSX_SEEDS=${FSX_SEEDS:-$(size 4 2)} FSX_OPERATIONS=${FSX_OPERATIONS:-$(size 10000 2500)}
@@ -26,7 +26,7 @@ punch_hole = 2
 copy_file_range = 2
 sendfile = 2
 TOML
-up
+if [[ ${DFS_ENCRYPT:-1} == 1 ]]; then up --encrypt; else up; fi
 killer=
 # It is asked to end and waited for, not killed: a quickstart that it has begun would go on, and start the cluster again after --down.
 end_crashes() {

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# pjdfstest (https://crates.io/crates/pjdfstest) on a fresh mount, with one master and with three: nothing fails, and no
+# pjdfstest (https://crates.io/crates/pjdfstest) on a fresh mount, with one master, and with three and encryption: nothing fails, and no
 # more is skipped than on ext4.
 #
 # Skipped on any FUSE file system: link_count_max, as pathconf(_PC_LINK_MAX) of glibc does not know FUSE (the limit has a
@@ -25,7 +25,7 @@ entries = [["nobody", "nogroup"], ["daemon", "daemon"], ["bin", "bin"]]
 TOML
 SKIPPED_MAX=15
 for masters in 1 3; do
-    up --masters "$masters"
+    if ((masters == 1)); then up; else up --masters "$masters" --encrypt; fi
     status=0
     # The programs that it runs as other users must reach the mount.
     chmod 755 "$WORK"

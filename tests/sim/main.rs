@@ -11,6 +11,7 @@ mod bandwidth;
 mod checkers;
 mod chunks;
 mod disk;
+mod encryption;
 mod env;
 mod faults;
 mod ghost;
@@ -34,6 +35,8 @@ use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 use workload::Violation;
 
 const SEEDS: Count = Count { full: 200, short: 12 };
+const ENCRYPTED_SEEDS: Count = Count { full: 50, short: 2 };
+const ENCRYPTED_POWER_SEEDS: Count = Count { full: 10, short: 1 };
 const HISTORIES: Count = Count { full: 100, short: 3 };
 /// Each is eight power cuts.
 const POWER_SEEDS: Count = Count { full: 25, short: 5 };
@@ -176,6 +179,15 @@ fn what_was_synced_survives_power_cuts() {
     println!("{} power cuts were survived", report["power cuts survived"]);
     let must = ["crash lost a log entry", "crash lost a state", "crash lost a write", "crash tore a write"];
     seeds::assert_fired(&report, must.into_iter().chain([LOST_NAME, world::SENT_AGAIN, world::NOTED]));
+}
+
+#[test]
+fn no_encrypted_seed_breaks_an_invariant() {
+    let run = |scenario, count| seeds::all(scenario, seeds::chosen_from(encryption::FIRST_SEED, count));
+    let report = run(Scenario::World, ENCRYPTED_SEEDS);
+    println!("{report:?}");
+    seeds::assert_fired(&report, [encryption::ROTATED, world::COMPACTED, world::NOTED]);
+    run(Scenario::Power, ENCRYPTED_POWER_SEEDS);
 }
 
 #[test]

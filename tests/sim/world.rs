@@ -5,10 +5,10 @@ use crate::checkers::{Watch, i7, whole};
 use crate::disk::SimDisk;
 use crate::env::{Clocks, env};
 use crate::faults::Plan;
-use crate::ghost;
 use crate::seeds::Report;
 use crate::strikes::{self, Cluster, Machine, Master};
 use crate::workload::{Model, Violation, Workload, verify_dir};
+use crate::{encryption, ghost};
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Disk;
 use dfs_master::storage::{SimStorage, Storage};
@@ -116,6 +116,9 @@ pub fn run(seed: u64, faults: Faults) -> Result<Report, Violation> {
     report.insert(NOTED.to_owned(), progress.noted);
     report.insert(SENT_AGAIN.to_owned(), progress.sent_again);
     report.insert(READ_HERE.to_owned(), progress.reads_here);
+    let row =
+        dfs_master::state::cluster_row(cluster.storages()[0].kv()).map_err(|error| error.to_string())?;
+    report.insert(encryption::ROTATED.to_owned(), row.map_or(0, |row| row.data_key.saturating_sub(1).into()));
     Ok(report)
 }
 
@@ -126,6 +129,7 @@ pub fn start_cluster(sim: &mut turmoil::Sim<'_>, seed: u64, session_ttl: Duratio
     let machines = (1..=CHUNKDS).map(|id| start_chunkd(sim, id, seed, &known)).collect();
     let greeted = Arc::new(AtomicU64::new(0));
     ghost::start(sim, MASTER_PORT, Arc::clone(&greeted));
+    encryption::start_operator(sim, seed);
     Cluster { masters, machines, clients: Vec::new(), greeted }
 }
 
@@ -191,6 +195,7 @@ pub fn start_master(
             let listen = format!("master-{id}:{MASTER_PORT}");
             let mut config = dfs_master::Config::new(id, &listen, Path::new("/data"), key());
             config.peers = peers;
+            config.encryption = encryption::configure(&env, seed);
             config.chunk_size = CHUNK_SIZE;
             // Snapshots and purges must happen within a short run.
             config.snapshot_every_entries = 200;

@@ -16,10 +16,14 @@ pub fn check(master: &SimStorage, disks: &[(String, SimDisk)]) -> Result<(), Vio
     let failed = |error| format!("cannot read a state: {error}");
     let (kv, alive, replicas) = (master.kv(), chunks::nodes(disks), chunks::on_disks(disks));
     let mut expected: BTreeSet<(ChunkId, String)> = BTreeSet::new();
+    let current_key = state::cluster_row(kv).map_err(failed)?.map_or(0, |cluster| cluster.data_key);
     for chunk in state::chunks(kv, ChunkId(0), usize::MAX).map_err(failed)? {
         let id = ChunkId(chunk.chunk);
         if chunk.live > 0 && chunk.phase() != Phase::Sealed {
             return Err(format!("chunk {id} is not sealed: {chunk:?}"));
+        }
+        if chunk.live > 0 && chunk.data_key != current_key {
+            return Err(format!("chunk {id} was not re-encrypted with data key {current_key}: {chunk:?}"));
         }
         if dfs_master::chunks::compact::plan::is_sparse(&chunk) {
             return Err(format!("chunk {id} is half dead and was not compacted: {chunk:?}"));
