@@ -51,7 +51,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
     let reply = reply.await?.into_inner();
     let KeysReply { current, wrapping_key, wrapping_key_source: source, changed, .. } = &reply;
     let outcome = match action {
-        Action::List if context.output.json => return context.output.value(&to_json(&reply)),
+        _ if context.output.json => return context.output.value(&to_json(&reply)),
         Action::List => return context.output.text(&listing(&reply)),
         Action::Enable if !changed => "the cluster is encrypted already".to_owned(),
         Action::Rewrap if !changed => {
@@ -69,7 +69,8 @@ pub async fn run(context: &Context, command: Command) -> Result {
     let advice = format!(
         "keep a copy of wrapping key {wrapping_key} ({source}) outside the cluster: no file or backup can be read without it"
     );
-    context.output.summary(&to_json(&reply), &format!("{outcome}\n{advice}"))
+    // Unlike a summary, the advice also goes to a pipe or a log.
+    if context.output.quiet { Ok(()) } else { context.output.text(&format!("{outcome}\n{advice}\n")) }
 }
 
 fn state(reply: &KeysReply, key: &KeyUsage) -> &'static str {
