@@ -37,6 +37,17 @@ PY
 
 start m1 c1 c2 c3
 ready 3
+# This mount is idle during the switch, and then still has unencrypted chunks in its pool.
+IDLE=$WORK/idle
+at_end() {
+    local place
+    for place in "$MNT" "$IDLE"; do fusermount3 -uzq "$place" || true; done
+    stop KILL "${!PID[@]}"
+}
+mkdir "$IDLE"
+MNT=$IDLE mount_from "$DFS_BIN_DIR"
+PID["idle"]=${PID[mount]}
+write "$IDLE/late" MARKER-BEFORE 10
 mount_from "$DFS_BIN_DIR"
 mkdir "$WORK/files"
 both write old MARKER-BEFORE 70000
@@ -53,6 +64,7 @@ said=$(dfs keys enable 2>&1) || true
 touch "$WORK/enabled"
 [[ $said == *"keep a copy of wrapping key"* ]] || fail "dfs keys enable: $said"
 wait "$writer" || fail "a write failed during the switch"
+for place in "$IDLE" "$WORK/files"; do write "$place/late" MARKER-AFTER 10; done
 both write large MARKER-AFTER 150000
 both write MARKER-NAME MARKER-AFTER 1
 both cp large clone
@@ -63,7 +75,8 @@ absent MARKER-AFTER "$WORK"/c? || fail "plain data was written after enable"
 rewritten 1
 diff -r "$WORK/files" "$MNT"
 fusermount3 -u "$MNT"
-stop TERM mount
+fusermount3 -u "$IDLE"
+stop TERM mount idle
 files_are_whole
 
 step "compaction and defragmentation"

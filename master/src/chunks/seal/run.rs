@@ -73,6 +73,9 @@ pub(crate) async fn seal(manager: &ChunkManager, id: ChunkId) -> Result<bool, No
                 sealing.on(if waits { Event::NoSpace } else { Event::Filled(chunk, prepared) })
             }
             Action::Seal { epoch, length, nodes } => {
+                if length == ByteLen(0) {
+                    fence_old_key(manager, id, epoch, &nodes).await;
+                }
                 let given_up = sealing.given_up(&nodes);
                 let sealed = v1::SealedChunk {
                     chunk: id.get(),
@@ -184,6 +187,22 @@ async fn ask(
         }
     }
     sealing.on(Event::TimeUp)
+}
+
+/// Fences an empty chunk on its daemons if its data key is outdated. The protocol needs no daemon for an empty chunk, but a client that
+/// has not noticed the key change must not store plaintext in it, even uncommitted.
+async fn fence_old_key(manager: &ChunkManager, id: ChunkId, epoch: Epoch, nodes: &[NodeId]) {
+    if read(manager, id).is_none_or(|chunk| chunk.data_key >= manager.current_key()) {
+        return;
+    }
+    let op = &order::Op::Fence(v1::FenceOrder { chunk: id.get(), epoch: epoch.get() });
+    let deadline = Instant::now() + Duration::from_millis(SEAL_WAIT_MS);
+    let orders = nodes.iter().map(|node| async move {
+        if let Err(error) = fence_one(manager, *node, op, deadline).await {
+            tracing::info!(chunk = %id, node = nodes::hex(*node), %error, "not fenced");
+        }
+    });
+    futures::future::join_all(orders).await;
 }
 
 /// Orders one daemon to fence. Retries until the deadline if its disk is slow.
