@@ -55,7 +55,10 @@ if [[ -z $prefix || -n $new$key ]]; then
     systemd-tmpfiles --root="${prefix:-/}" --create dfs.conf
 fi
 [[ -n $prefix || ! -d /run/systemd/system ]] || systemctl daemon-reload
-[[ -s $installed ]] || echo "There is no cluster key. Masters and chunk daemons need one (--new-key, --key FILE), clients do not."
-echo "Installed. Next: /etc/dfs/master.toml, chunkd.toml or client.toml, made from the .example beside it,"
-echo "then: systemctl enable --now dfs-master, dfs-chunkd or dfs-mount@mnt-dfs"
+if [[ -s $installed ]]; then
+    echo "Installed. Next: /etc/dfs/master.toml, chunkd.toml or client.toml, made from the .example beside it,"
+    echo "then: systemctl enable --now dfs-master, dfs-chunkd or dfs-mount@mnt-dfs"
+else
+    echo "Installed. There is no cluster key. Next: dfs cluster init on the first machine, dfs cluster join TOKEN on the others."
+fi
 echo "For data directories outside /var/lib/dfs, add RequiresMountsFor=DIRECTORY under [Unit] with systemctl edit."

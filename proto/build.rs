@@ -1,7 +1,7 @@
 //! Compiles the protocols with protox, so that no protoc is needed on the machine.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["types", "meta", "session", "chunk", "control", "raft", "admin", "takeover"]
+    let files = ["types", "meta", "session", "chunk", "control", "raft", "admin", "access", "takeover"]
         .map(|f| format!("proto/{f}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed={file}");

@@ -1,6 +1,7 @@
 //! Configuration of the chunk daemon: `chunkd.toml`, documented in `deploy/chunkd.toml`.
 
 use crate::store::dirs::PATIENCE_MS;
+use dfs_proto::access::Authentication;
 use dfs_proto::limits::FORWARD_PROGRESS_MS;
 use dfs_proto::units::ByteSize;
 use serde::Deserialize;
@@ -18,8 +19,13 @@ pub struct Config {
     pub masters: Vec<String>,
     /// Data directories, one a disk.
     pub data: Vec<PathBuf>,
-    /// The secret that masters and chunk daemons share.
+    /// The secret that masters and chunk daemons share. Empty: the daemon has only its credential.
+    #[serde(default)]
     pub cluster_key_file: PathBuf,
+    /// This daemon's credential file.
+    pub credential: Option<PathBuf>,
+    /// Whether peers need a credential; absent: if this daemon has one.
+    pub authentication: Option<Authentication>,
     /// Everything that is said is encrypted.
     #[serde(default)]
     pub tls: bool,
@@ -73,7 +79,27 @@ impl Config {
         Ok(config)
     }
 
+    /// The setting `authentication`, or its default.
+    #[must_use]
+    pub fn authentication(&self) -> Authentication {
+        self.authentication.unwrap_or(if self.credential.is_some() {
+            Authentication::Required
+        } else {
+            Authentication::Off
+        })
+    }
+
     fn check(&self) -> Result<(), String> {
+        let authentication = self.authentication();
+        if authentication != Authentication::Off && self.credential.is_none() {
+            return Err(format!("authentication = {:?} needs a `credential`", authentication.name()));
+        }
+        if authentication != Authentication::Required && self.cluster_key_file.as_os_str().is_empty() {
+            return Err(
+                "missing field `cluster_key_file`, which a daemon needs unless it requires authentication"
+                    .to_owned(),
+            );
+        }
         for address in self.masters.iter().chain([&self.listen]).chain(&self.advertise) {
             if dfs_proto::address::port(address).is_none() {
                 return Err(format!("{address:?} is not host:port"));

@@ -6,6 +6,7 @@
 //!      └──┘ the next master, or the leader that one names; 50 ms to 1 s between attempts
 //! ```
 
+use crate::access::Access;
 use crate::data_dir::cluster_history::History;
 use crate::data_dir::term_fence::TermFence;
 use crate::replication::copy::Copier;
@@ -19,7 +20,6 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{
     CONNECT_MS, HEARTBEAT_MS, MASTER_ADDRESSES_MAX, MESSAGE_MAX, NODE_DEAD_MS, ORDERS_AT_ONCE, REPORT_CHUNKS,
 };
-use dfs_proto::token::ClusterKey;
 use dfs_proto::{ChunkId, Epoch, FeatureLevel, FsError, FsResult, Versions, v1};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,7 +57,7 @@ pub struct ControlStream {
     pub env: Env,
     pub store: Store,
     pub copier: Arc<Copier>,
-    pub key: ClusterKey,
+    pub access: Arc<Access>,
     pub masters: Vec<String>,
     /// Addresses that masters have reported. They are tried in addition to `masters`, which come from the settings.
     pub learned_masters: Arc<Mutex<Vec<String>>>,
@@ -192,6 +192,7 @@ impl ControlStream {
         if let Err(error) = self.terms.observe(welcome.term) {
             return End::Failed(error);
         }
+        self.access.update(first.tokens);
         if let Err(error) = self.terms.keep(welcome.term).await {
             tracing::error!(%error, "cannot persist the leader's term; refusing its commands until a disk is writable, but serving reads");
         }
@@ -211,7 +212,7 @@ impl ControlStream {
     ) -> FsResult<(Streaming<v1::OrderFrame>, v1::OrderFrame)> {
         // The caller names the address, so it is taken off the error here.
         let cause = |error: std::io::Error| error.to_string().replacen(&format!("{address}: "), "", 1);
-        let channel = rpc::connect(&self.env, address, Tuning::default())
+        let channel = rpc::connect_master(&self.env, address, Tuning::default())
             .await
             .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, cause(error)))?;
         let refused =
@@ -243,12 +244,12 @@ impl ControlStream {
             has_served: may_hold_chunks
                 && self.terms.has_followed()
                 && !defect::has(Defect::HistoryUnchecked),
-            cluster_id: self.key.cluster_id(),
+            cluster_id: self.access.cluster_id.clone(),
             node: info.node,
             address: info.address.clone(),
             host: info.host.clone(),
             rack: info.rack.clone(),
-            proof: self.key.mac("node hello", &message).to_vec().into(),
+            proof: self.access.cluster_key.iter().flat_map(|key| key.mac("node hello", &message)).collect(),
             instance: info.instance,
         }
     }
@@ -354,6 +355,7 @@ impl ControlStream {
                 }
                 Err(_) => continue,
             };
+            self.access.update(frame.tokens);
             answers_beats |= frame.heartbeat > 0;
             if frame.heartbeat > 0 {
                 self.history.observe_level(frame.level);

@@ -4,8 +4,10 @@
 //! * `server/`: the gRPC service for clients and other daemons.
 //! * `replication/`: append forwarding, re-replication and rewrites.
 //! * `control_stream.rs`: heartbeats to the leader and commands from it.
+//! * `access.rs`: the checks of peers and access tokens.
 //! * `data_dir/`: the identity, cluster history and Raft term of the data directories.
 
+mod access;
 pub mod config;
 mod control_stream;
 mod data_dir;
@@ -17,12 +19,13 @@ pub use config::Config;
 pub use data_dir::erase::erase;
 pub use data_dir::identity::StartError;
 
+use access::Access;
 use control_stream::{ControlStream, NodeInfo};
 use data_dir::identity::DiskProbe;
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
+use dfs_env::tls::renewal::Renewer;
 use dfs_proto::limits::MESSAGE_MAX;
-use dfs_proto::token::ClusterKey;
 use dfs_proto::v1;
 use futures::future::{BoxFuture, join};
 use replication::copy::Copier;
@@ -69,14 +72,8 @@ impl Daemon {
     }
 
     async fn begin(env: Env, config: Config) -> Result<Self, StartError> {
-        let key = read_key(&env, &config)?;
-        let cluster = key.cluster_id();
-        let env = if config.tls {
-            let secured = env.with_cluster_tls(&key);
-            secured.map_err(|error| StartError::Failed(format!("cannot make a certificate: {error}")))?
-        } else {
-            env
-        };
+        let (access, env) = Access::open(env, &config)?;
+        let (cluster, access) = (access.cluster_id.clone(), Arc::new(access));
         // Before anything is claimed: a start on a port in use creates no data directory.
         let listener =
             env.net.listen(&config.listen).await.map_err(|error| {
@@ -118,7 +115,7 @@ impl Daemon {
         let context = Arc::new(Context::new(
             env.clone(),
             store.clone(),
-            key.clone(),
+            Arc::clone(&access),
             claim.node,
             address.clone(),
             stopping.clone(),
@@ -130,7 +127,7 @@ impl Daemon {
             .max_encoding_message_size(MESSAGE_MAX);
         let mut stopped = stopping.clone();
         let serving = rpc::server(Tuning::default()).add_service(service).serve_with_incoming_shutdown(
-            rpc::incoming(listener),
+            rpc::incoming_identified(listener),
             async move {
                 drop(stopped.wait_for(|stopping| *stopping).await);
             },
@@ -143,14 +140,15 @@ impl Daemon {
             rack: config.rack,
         };
         let (masters, terms) = (config.masters, Arc::new(claim.terms));
-        let copier = Arc::new(Copier::new(env.clone(), store.clone(), key.clone()));
+        let copier = Arc::new(Copier::new(env.clone(), store.clone(), access.cluster_key.clone()));
+        let renewer = Renewer::new(&env, &masters);
         let learned_masters = Arc::default();
         let history = Arc::new(claim.history);
         let control = ControlStream {
             env,
             store: store.clone(),
             copier,
-            key,
+            access,
             masters,
             learned_masters,
             info,
@@ -165,7 +163,8 @@ impl Daemon {
                 _ = stopped.wait_for(|stopping| *stopping) => {}
             }
         };
-        let tasks = vec![
+        let mut stopped = stopping.clone();
+        let mut tasks = vec![
             tokio::spawn(async move {
                 if let Err(error) = serving.await {
                     tracing::error!(%error, "the server ended");
@@ -174,6 +173,14 @@ impl Daemon {
             tokio::spawn(control.run(stopping)),
             tokio::spawn(scrub),
         ];
+        if let Some(renewer) = renewer {
+            tasks.push(tokio::spawn(async move {
+                tokio::select! {
+                    () = renewer.run(|| true) => {}
+                    _ = stopped.wait_for(|stopping| *stopping) => {}
+                }
+            }));
+        }
         tracing::info!(node = claim.node, address, cluster, "chunk daemon started");
         Ok(Self { address, node: claim.node, store, awaiting_admission, stop, tasks, _locks: claim.locks })
     }
@@ -216,15 +223,6 @@ impl Daemon {
             tracing::warn!("the disk did not finish the last sync within {STOP_SYNC:?}");
         }
     }
-}
-
-fn read_key(env: &Env, config: &Config) -> Result<ClusterKey, StartError> {
-    let path = config.cluster_key_file.display();
-    let secret = env
-        .disk
-        .read(&config.cluster_key_file)
-        .map_err(|error| StartError::Usage(format!("cluster key {path}: {error}")))?;
-    ClusterKey::new(&secret).map_err(|error| StartError::Usage(format!("cluster key {path}: {error}")))
 }
 
 /// This machine's name.

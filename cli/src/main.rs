@@ -4,6 +4,7 @@ mod commands;
 mod error;
 mod file_access;
 mod format;
+mod machine_files;
 mod output;
 mod settings;
 mod transfer;

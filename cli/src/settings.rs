@@ -4,25 +4,34 @@
 use crate::Result;
 use crate::error::CliError;
 use dfs_client::ClientConfig;
-use dfs_client::settings::{AUTHORITY_VARIABLE, DEFAULT_PATH, SettingsError, load_with, parse_masters};
+use dfs_client::settings::{
+    AUTHORITY_VARIABLE, DEFAULT_PATH, SettingsError, load_with_credential, parse_masters,
+};
 use dfs_env::Env;
 use dfs_proto::limits::OPERATION_MS;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The settings for this run. Both files have the keys of `deploy/client.toml`.
-pub fn load(env: &Env, masters: Option<&str>, timeout_s: Option<u64>) -> Result<ClientConfig> {
+pub fn load(
+    env: &Env,
+    masters: Option<&str>,
+    credential: Option<&Path>,
+    timeout_s: Option<u64>,
+) -> Result<ClientConfig> {
+    let load_with =
+        |file: Option<&Path>, masters: Option<&str>| load_with_credential(env, file, masters, credential);
     if let Some(list) = masters {
         parse_masters(list, "--masters or DFS_MASTERS")
             .map_err(|error| CliError::Usage(error.to_string()))?;
     }
     let own = own_file(|name| std::env::var_os(name).map(PathBuf::from));
     let file = own.as_deref().filter(|path| path.exists());
-    let mut config = match load_with(env, file, masters) {
+    let mut config = match load_with(file, masters) {
         // The user's file may leave the masters to the machine's. What else it says holds.
         Err(SettingsError::NoMasters) if file.is_some() && Path::new(DEFAULT_PATH).exists() => {
-            load_with(env, None, masters)
-                .and_then(|machine| load_with(env, file, Some(&machine.masters.join(","))))
+            load_with(None, masters)
+                .and_then(|machine| load_with(file, Some(&machine.masters.join(","))))
         }
         result => result,
     }
@@ -33,11 +42,11 @@ pub fn load(env: &Env, masters: Option<&str>, timeout_s: Option<u64>) -> Result<
         )),
         error => CliError::Usage(error.to_string()),
     })?;
-    // The machine's TLS authority also protects a user who has a personal settings file.
+    // The machine's credential or TLS authority also applies to a user who has a personal settings file.
     let silent = config.authority_file.is_none() && std::env::var_os(AUTHORITY_VARIABLE).is_none();
     if silent && file.is_some() && Path::new(DEFAULT_PATH).exists() {
         // The machine's file may name no masters: these are known.
-        let machine = load_with(env, None, Some(&config.masters.join(",")))
+        let machine = load_with(None, Some(&config.masters.join(",")))
             .map_err(|error| CliError::Usage(error.to_string()))?;
         config.authority_file = machine.authority_file;
     }

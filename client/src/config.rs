@@ -1,6 +1,8 @@
 //! Client configuration: how to reach a cluster, and the client's memory limits and time-outs.
 
+use crate::credential_search;
 use dfs_env::Env;
+use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::limits;
 use std::io;
 use std::path::PathBuf;
@@ -17,7 +19,7 @@ pub struct ClientConfig {
     pub host: String,
     /// The required cluster id. Empty: accept any cluster.
     pub cluster_id: String,
-    /// The cluster's CA certificate (PEM). If it is set, all traffic is encrypted.
+    /// The cluster's CA certificate (PEM), or a credential file, which includes it. If it is set, all traffic is encrypted.
     pub authority_file: Option<PathBuf>,
     /// Memory for uncommitted data, in bytes.
     pub write_memory: u64,
@@ -67,15 +69,38 @@ impl Default for ClientConfig {
 }
 
 impl ClientConfig {
-    /// Returns the environment with TLS if these settings ask for it, and otherwise unchanged.
+    /// These settings with a credential file.
+    #[must_use]
+    pub fn with_credential(self, file: impl Into<PathBuf>) -> Self {
+        Self { authority_file: Some(file.into()), ..self }
+    }
+
+    /// Returns the environment with TLS if these settings ask for it, and otherwise unchanged. If they name no credential, it uses
+    /// the user's own for these masters, from `~/.config/dfs/credentials/`.
     ///
     /// # Errors
-    /// When the CA certificate cannot be read or is invalid.
+    /// When the credential or the CA certificate cannot be read or is invalid.
     pub fn secured(&self, env: Env) -> io::Result<Env> {
-        let Some(path) = &self.authority_file else { return Ok(env) };
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        let authority = env.disk.read(path).map_err(named)?;
-        env.with_client_tls(&authority).map_err(named)
+        let load = |path: PathBuf| Credential::load(&env, &path).map(|credential| (credential, path));
+        let own = || credential_search::find(&self.masters).map(load).transpose();
+        let credential = match &self.authority_file {
+            None if env.net.mutual_tls().is_some() => None,
+            None => own()?,
+            Some(path) => {
+                let named =
+                    |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+                let text = env.disk.read(path).map_err(named)?;
+                if Credential::is_credential(&text) {
+                    Some(load(path.clone())?)
+                } else if let Some(own) = own()?.filter(|(own, _)| own.trusts_only(&text)) {
+                    Some(own)
+                } else {
+                    return env.with_client_tls(&text).map_err(named);
+                }
+            }
+        };
+        let Some((credential, path)) = credential else { return Ok(env) };
+        Ok(MutualTls::new(&env, credential, Some(path))?.into_env(env))
     }
 
     /// The defaults for a cluster with these masters.

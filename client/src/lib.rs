@@ -33,6 +33,7 @@ mod async_meta;
 pub mod cache;
 mod compat;
 pub mod config;
+mod credential_search;
 pub mod data;
 mod facade;
 pub mod leases;

@@ -1,8 +1,9 @@
-//! Settings file: loads `client.toml`. The environment variables `DFS_MASTERS` and `DFS_AUTHORITY` override its
-//! `masters` and `authority_file`.
+//! Settings file: loads `client.toml`. The environment variables `DFS_MASTERS`, `DFS_AUTHORITY` and `DFS_CREDENTIAL` override its
+//! `masters`, `authority_file` and `credential`.
 
 use crate::ClientConfig;
 use dfs_env::Env;
+use dfs_env::tls::Credential;
 use dfs_proto::units::ByteSize;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,8 @@ pub const MASTERS_VARIABLE: &str = "DFS_MASTERS";
 
 /// The environment variable with the path of the CA certificate. Empty: no encryption.
 pub const AUTHORITY_VARIABLE: &str = "DFS_AUTHORITY";
+/// The environment variable with the path of the credential. It is ignored if it is empty.
+pub const CREDENTIAL_VARIABLE: &str = "DFS_CREDENTIAL";
 
 /// Why the settings cannot be used. One line, fit for the user; exit status 2.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +44,7 @@ struct File {
     host: Option<String>,
     cluster: Option<String>,
     authority_file: Option<PathBuf>,
+    credential: Option<PathBuf>,
     write_memory: Option<ByteSize>,
     read_cache: Option<ByteSize>,
     readahead: Option<ByteSize>,
@@ -68,6 +72,19 @@ pub fn load_with(
     path: Option<&Path>,
     masters: Option<&str>,
 ) -> Result<ClientConfig, SettingsError> {
+    load_with_credential(env, path, masters, None)
+}
+
+/// As [`load_with`], with a credential file from the command line. The masters in a credential apply if nothing else names any.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_with_credential(
+    env: &Env,
+    path: Option<&Path>,
+    masters: Option<&str>,
+    credential: Option<&Path>,
+) -> Result<ClientConfig, SettingsError> {
     let place = path.unwrap_or(Path::new(DEFAULT_PATH));
     let mut config = match env.disk.read(place) {
         Ok(bytes) => {
@@ -86,8 +103,25 @@ pub fn load_with(
     if let Some(list) = masters.map(str::trim).filter(|list| !list.is_empty()) {
         config.masters = parse_masters(list, MASTERS_VARIABLE)?;
     }
-    if let Some(path) = std::env::var_os(AUTHORITY_VARIABLE) {
+    // The cluster's own CA certificate does not displace a credential, which includes it.
+    let configured = config.authority_file.as_ref().and_then(|file| Credential::load(env, file).ok());
+    let is_included = |path: &Path| {
+        configured
+            .as_ref()
+            .is_some_and(|credential| env.disk.read(path).is_ok_and(|pem| credential.trusts_only(&pem)))
+    };
+    if let Some(path) = std::env::var_os(AUTHORITY_VARIABLE).filter(|path| !is_included(path.as_ref())) {
         config.authority_file = Some(path.into()).filter(|path: &PathBuf| !path.as_os_str().is_empty());
+    }
+    let variable = std::env::var_os(CREDENTIAL_VARIABLE).filter(|path| !path.is_empty());
+    if let Some(file) = credential.or(variable.as_deref().map(Path::new)) {
+        Credential::load(env, file).map_err(SettingsError::Authority)?;
+        config = config.with_credential(file);
+    }
+    if let Some(Ok(named)) = config.authority_file.as_ref().map(|file| Credential::load(env, file))
+        && config.masters.is_empty()
+    {
+        config.masters = named.issued.masters;
     }
     if let Some(file) = &mut config.authority_file {
         // A mount changes its working directory before it connects.
@@ -133,7 +167,7 @@ pub fn parse(path: &Path, text: &str) -> Result<ClientConfig, SettingsError> {
         name: file.name.unwrap_or_default(),
         host: file.host.unwrap_or_default(),
         cluster_id: file.cluster.unwrap_or_default(),
-        authority_file: file.authority_file,
+        authority_file: file.credential.or(file.authority_file),
         write_memory: file.write_memory.map_or(default.write_memory, |size| size.0),
         read_cache: file.read_cache.map_or(default.read_cache, |size| size.0),
         readahead: file.readahead.map_or(default.readahead, |size| size.0),

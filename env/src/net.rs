@@ -1,5 +1,6 @@
 //! Network abstraction: byte streams between processes, and their TCP implementation.
 
+use crate::tls::{MutualTls, PeerIdentity};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -24,6 +25,16 @@ pub trait Net: Send + Sync + 'static {
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>>;
     /// Listens on `host:port`; port 0 takes a free one.
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>>;
+
+    /// As [`Net::dial`]. A network that authenticates servers accepts only a master.
+    async fn dial_master(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+        self.dial(address).await
+    }
+
+    /// This network, if it has a credential.
+    fn mutual_tls(&self) -> Option<&MutualTls> {
+        None
+    }
 }
 
 /// A listening socket.
@@ -33,6 +44,11 @@ pub trait Listener: Send + Sync + 'static {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)>;
     /// The address that it listens on.
     fn address(&self) -> io::Result<String>;
+
+    /// As [`Listener::accept`], with the peer's identity.
+    async fn accept_identified(&self) -> io::Result<(Box<dyn Stream>, String, PeerIdentity)> {
+        self.accept().await.map(|(stream, peer)| (stream, peer, PeerIdentity::default()))
+    }
 }
 
 /// TCP, without Nagle's delay.

@@ -2,6 +2,7 @@
 //!
 //! A stream costs 0.82 CPU-seconds per GiB with the default 16 KiB frames, and 0.35 with these sizes (raw TCP: 0.32).
 
+use crate::tls::{Identified, PeerIdentity, Subject};
 use crate::{Env, Listener, LogRateLimit, Stream};
 use hyper_util::rt::TokioIo;
 use std::pin::Pin;
@@ -15,6 +16,9 @@ use tonic::transport::{Channel, Endpoint, Server, Uri};
 
 /// A new connection that stays silent this long is closed. No other timeout applies before the peer starts HTTP/2.
 const SILENCE: Duration = Duration::from_secs(10);
+
+/// The refusal of a peer without a credential.
+pub const MISSING_CREDENTIAL: &str = "the credential is missing: this cluster requires one (--credential FILE, DFS_CREDENTIAL, or `credential` in the settings)";
 
 /// HTTP/2 sizes in bytes, and the connect timeout.
 #[derive(Clone, Copy, Debug)]
@@ -42,10 +46,18 @@ impl Default for Tuning {
 /// # Errors
 /// When nothing answers there within `tuning.connect`; the text names the address and the cause.
 pub async fn connect(env: &Env, address: &str, tuning: Tuning) -> std::io::Result<Channel> {
+    open(env, address, tuning, Duration::ZERO, false).await
+}
+
+/// [`connect`] to a master. With a credential, the server must prove that role.
+///
+/// # Errors
+/// As for [`connect`]; `PermissionDenied` if the server's certificate is refused.
+pub async fn connect_master(env: &Env, address: &str, tuning: Tuning) -> std::io::Result<Channel> {
     connect_queued(env, address, tuning, Duration::ZERO).await
 }
 
-/// [`connect`] for a connection whose keep-alive pings may wait behind data for up to `queued`.
+/// [`connect_master`] for a connection whose keep-alive pings may wait behind data for up to `queued`.
 ///
 /// # Errors
 /// As for [`connect`].
@@ -54,6 +66,16 @@ pub async fn connect_queued(
     address: &str,
     tuning: Tuning,
     queued: Duration,
+) -> std::io::Result<Channel> {
+    open(env, address, tuning, queued, true).await
+}
+
+async fn open(
+    env: &Env,
+    address: &str,
+    tuning: Tuning,
+    queued: Duration,
+    to_master: bool,
 ) -> std::io::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| {
@@ -69,14 +91,23 @@ pub async fn connect_queued(
     let (net, target) = (Arc::clone(&env.net), address.to_owned());
     let connector = tower::service_fn(move |_: Uri| {
         let (net, target) = (Arc::clone(&net), target.clone());
-        async move { net.dial(&target).await.map(TokioIo::new) }
+        async move {
+            let dial = if to_master { net.dial_master(&target) } else { net.dial(&target) };
+            dial.await.map(TokioIo::new)
+        }
     });
     match tokio::time::timeout(tuning.connect, endpoint.connect_with_connector(connector)).await {
         Ok(Ok(channel)) => Ok(channel),
-        Ok(Err(error)) => Err(std::io::Error::new(
-            std::io::ErrorKind::ConnectionRefused,
-            format!("{address}: {}", innermost(&error)),
-        )),
+        Ok(Err(error)) => {
+            use std::io::{Error, ErrorKind};
+            let cause = innermost(&error);
+            // A local firewall's refusal has this kind too, but with an error number.
+            let is_untrusted = cause.downcast_ref::<Error>().is_some_and(|cause| {
+                cause.kind() == ErrorKind::PermissionDenied && cause.raw_os_error().is_none()
+            });
+            let kind = if is_untrusted { ErrorKind::PermissionDenied } else { ErrorKind::ConnectionRefused };
+            Err(Error::new(kind, format!("{address}: {cause}")))
+        }
         Err(_) => Err(std::io::Error::new(
             std::io::ErrorKind::TimedOut,
             format!("{address}: no answer within {:?}", tuning.connect),
@@ -101,7 +132,7 @@ pub fn server(tuning: Tuning) -> Server {
 pub fn root_cause(status: &tonic::Status) -> String {
     use std::error::Error;
     let text = match status.source() {
-        Some(source) => innermost(source),
+        Some(source) => innermost(source).to_string(),
         None => status.message().to_owned(),
     };
     if text.is_empty() {
@@ -109,27 +140,46 @@ pub fn root_cause(status: &tonic::Status) -> String {
     } else if text.ends_with("frame with invalid size") {
         // Read as HTTP/2, the alert of a server that wants TLS is the beginning of a frame that is too long.
         format!("perhaps this cluster wants TLS, see authority_file in client.toml: {text}")
+    } else if text.to_lowercase().contains("broken pipe") {
+        // Such a server may also close the connection before the client has read the alert.
+        "the server closed the connection; if this cluster wants TLS, see authority_file in client.toml"
+            .to_owned()
     } else {
         text
     }
 }
 
 /// The innermost cause of an error: "Connection refused", not "transport error".
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+fn innermost<'e>(error: &'e (dyn std::error::Error + 'static)) -> &'e (dyn std::error::Error + 'static) {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
     }
-    cause.to_string()
+    cause
 }
 
 /// The connections of a listener, as tonic's servers take them. Accept errors (too many open files, say) are waited
 /// out: the daemon lives on.
 pub fn incoming(listener: Box<dyn Listener>) -> impl futures::Stream<Item = std::io::Result<Accepted>> {
-    futures::stream::unfold(listener, |listener| async move {
+    accept_all(listener, |peer| Peer(peer.address))
+}
+
+/// As [`incoming`], but requests carry an [`IdentifiedPeer`].
+pub fn incoming_identified(
+    listener: Box<dyn Listener>,
+) -> impl futures::Stream<Item = std::io::Result<Accepted<IdentifiedPeer>>> {
+    accept_all(listener, |peer| peer)
+}
+
+fn accept_all<P>(
+    listener: Box<dyn Listener>,
+    describe: fn(IdentifiedPeer) -> P,
+) -> impl futures::Stream<Item = std::io::Result<Accepted<P>>> {
+    futures::stream::unfold(listener, move |listener| async move {
         loop {
-            match listener.accept().await {
-                Ok((stream, peer)) => {
+            match listener.accept_identified().await {
+                Ok((stream, address, identity)) => {
+                    let peer = describe(IdentifiedPeer { address, identity });
                     let silence = Some(Box::pin(tokio::time::sleep(SILENCE)));
                     return Some((Ok(Accepted { stream, peer, silence }), listener));
                 }
@@ -146,9 +196,9 @@ pub fn incoming(listener: Box<dyn Listener>) -> impl futures::Stream<Item = std:
 }
 
 /// An accepted connection.
-pub struct Accepted {
+pub struct Accepted<P = Peer> {
     stream: Box<dyn Stream>,
-    peer: String,
+    peer: P,
     /// Until the first byte.
     silence: Option<Pin<Box<Sleep>>>,
 }
@@ -157,14 +207,53 @@ pub struct Accepted {
 #[derive(Clone, Debug)]
 pub struct Peer(pub String);
 
-impl Connected for Accepted {
-    type ConnectInfo = Peer;
-    fn connect_info(&self) -> Peer {
-        Peer(self.peer.clone())
+/// The address of the remote peer, and the result of its handshake.
+#[derive(Clone, Debug, Default)]
+pub struct IdentifiedPeer {
+    pub address: String,
+    identity: PeerIdentity,
+}
+
+impl IdentifiedPeer {
+    /// The peer of a request.
+    #[must_use]
+    pub fn of(extensions: &tonic::Extensions) -> Self {
+        extensions.get().cloned().unwrap_or_default()
+    }
+
+    /// The subject of the peer's certificate. None: it has none, and none is `required`.
+    ///
+    /// # Errors
+    /// UNAUTHENTICATED, with a line that says whether the credential is missing, expired or foreign.
+    pub fn subject(&self, required: bool) -> Result<Option<&Subject>, tonic::Status> {
+        match self.identity.get() {
+            Some(Identified::As { subject, .. }) => Ok(Some(subject)),
+            Some(Identified::Refused(cause)) => Err(tonic::Status::unauthenticated(*cause)),
+            Some(Identified::Anonymous) | None if required => {
+                Err(tonic::Status::unauthenticated(MISSING_CREDENTIAL))
+            }
+            Some(Identified::Anonymous) | None => Ok(None),
+        }
+    }
+
+    /// The key of the peer's certificate; empty without a valid one.
+    #[must_use]
+    pub fn public_key(&self) -> &[u8] {
+        match self.identity.get() {
+            Some(Identified::As { public_key, .. }) => public_key,
+            _ => &[],
+        }
     }
 }
 
-impl AsyncRead for Accepted {
+impl<P: Clone + Send + Sync + 'static> Connected for Accepted<P> {
+    type ConnectInfo = P;
+    fn connect_info(&self) -> P {
+        self.peer.clone()
+    }
+}
+
+impl<P: Unpin> AsyncRead for Accepted<P> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -184,7 +273,7 @@ impl AsyncRead for Accepted {
     }
 }
 
-impl AsyncWrite for Accepted {
+impl<P: Unpin> AsyncWrite for Accepted<P> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

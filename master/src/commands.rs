@@ -163,6 +163,11 @@ impl Packing<'_> {
         if let Err(error) = feature_level::check(self.level, command) {
             return Added::Refused(fail(command, error));
         }
+        // A session frame can be larger than a Raft message, and an entry that cannot be replicated would block the log.
+        if command.session != 0 && command.encoded_len() > limits::BATCH_BYTES_MAX {
+            let text = format!("the request is larger than {} bytes", limits::BATCH_BYTES_MAX);
+            return Added::Refused(fail(command, dfs_proto::FsError::new(v1::ErrorCode::ErrorTooBig, text)));
+        }
         // A command that has to wait for the next entry gets a later stamp there.
         command.now = Some(self.stamps.next(self.clock));
         if self.batch.add(command) { Added::Yes } else { Added::NextEntry }

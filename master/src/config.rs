@@ -4,6 +4,7 @@ use crate::encryption::EncryptionConfig;
 use crate::raft::RaftConfig;
 use crate::storage::Storage;
 use dfs_env::Env;
+use dfs_proto::access::{Authentication, CERTIFICATE_LIFETIME_S};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::units::{ByteSize, format_bytes};
 use dfs_proto::{FeatureLevel, limits};
@@ -29,6 +30,9 @@ pub struct Config {
     pub key: ClusterKey,
     /// Whether all connections use TLS.
     pub tls: bool,
+    /// Whether peers need a credential, and how long a certificate is valid.
+    pub authentication: Authentication,
+    pub certificate_lifetime: Duration,
     /// The masters of a new cluster, this one included. Empty: this one alone.
     pub peers: BTreeMap<u64, String>,
     /// This master is added to an existing cluster with `dfs master add`, and never forms one.
@@ -87,6 +91,9 @@ struct File {
     cluster_key_file: PathBuf,
     #[serde(default)]
     tls: bool,
+    #[serde(default)]
+    authentication: Authentication,
+    certificate_lifetime_s: Option<u64>,
     #[serde(default)]
     peers: Vec<Peer>,
     #[serde(default)]
@@ -192,6 +199,8 @@ impl Config {
             data: data.to_owned(),
             key,
             tls: false,
+            authentication: Authentication::Off,
+            certificate_lifetime: Duration::from_secs(CERTIFICATE_LIFETIME_S),
             peers: BTreeMap::new(),
             join: false,
             replicas: replicas(),
@@ -283,6 +292,8 @@ impl Config {
         }
         within("state_cache", self.state_cache_bytes, 1 << 20, 1 << 40)?;
         within("snapshot_every", self.snapshot_every_entries, 100, 100_000_000)?;
+        let lifetime_ms = self.certificate_lifetime.as_secs().saturating_mul(1000);
+        within("certificate_lifetime_s", lifetime_ms, 10_000, 100 * CERTIFICATE_LIFETIME_S * 1000)?;
         within("session_ttl_s", self.session_ttl_ms, 1000, 3_600_000)?;
         let dead_after_ms = self.dead_after.as_secs().saturating_mul(1000);
         within("dead_after_s", dead_after_ms, limits::NODE_DEAD_MS, 86_400_000)?;
@@ -361,6 +372,10 @@ impl File {
             data: self.data,
             key,
             tls: self.tls,
+            authentication: self.authentication,
+            certificate_lifetime: Duration::from_secs(
+                self.certificate_lifetime_s.unwrap_or(CERTIFICATE_LIFETIME_S),
+            ),
             peers,
             join: self.join,
             replicas: self.replicas,

@@ -11,11 +11,13 @@
 //! | `leader/` | state common to a term of leadership, and the supervisor of background jobs |
 //! | `chunks/` | chunk daemons, placement, and the jobs that seal, repair, compact and delete chunks |
 //! | `namespace/` | client sessions, mutations, queries, leases and locks |
+//! | `access/` | identities, join tokens, certificates and revocation |
 //! | `backup/`, `fsck/` | backup and restore; the consistency check |
 //! | `rpc/` | the gRPC services |
 //!
 //! `subsystems.rs` assembles the leader's parts after each election.
 
+pub mod access;
 pub mod backup;
 pub mod chunks;
 mod commands;
@@ -31,7 +33,7 @@ pub mod state;
 pub mod storage;
 mod subsystems;
 
-use dfs_env::rpc::{Tuning, incoming, server as grpc_server};
+use dfs_env::rpc::{Tuning, incoming_identified, server as grpc_server};
 use dfs_env::{Env, Listener};
 use futures::future::BoxFuture;
 use leader::context::{MasterContext, Settings};
@@ -70,6 +72,7 @@ pub fn start(env: Env, config: Config) -> BoxFuture<'static, Result<Master, Star
 
 async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     config.validate().map_err(|error| StartError::Usage(error.to_string()))?;
+    let (authority, env) = access::offline::open_authority(env, &config)?;
     let keys = encryption::KeyStore::open(&env, config.encryption.clone()).await?;
     let listener = listen(&env, &config.listen).await?;
     let bound = listener.address().map_err(|error| {
@@ -88,6 +91,8 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         root_owner: config.root_owner,
         initial_level: config.initial_level,
         session_ttl: Duration::from_millis(config.session_ttl_ms),
+        authentication: config.authentication,
+        certificate_lifetime: config.certificate_lifetime,
         root_squash: config.root_squash,
         repair_bandwidth: config.repair_bandwidth,
         dead_after: config.dead_after,
@@ -96,18 +101,22 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         compaction_bandwidth: config.compaction_bandwidth,
         compact_after: Duration::from_millis(config.compact_after_ms),
     };
-    let master = MasterContext::new(env, Arc::clone(&node), config.key, keys, address.clone(), settings);
+    let master =
+        MasterContext::new(env, Arc::clone(&node), config.key, keys, authority, address.clone(), settings);
+    access::authority::follow(&master).await;
     let supervisor = Supervisor::new(Arc::clone(&master));
     let (stop, stopped) = oneshot::channel();
     let router = grpc_server(Tuning::default())
+        .layer(rpc::gate::GateLayer(Arc::clone(&supervisor)))
         .add_service(node.service())
         .add_service(rpc::session_service(&supervisor))
         .add_service(rpc::control_service(&supervisor))
+        .add_service(rpc::identities_service(&supervisor))
         .add_service(rpc::admin_service(&supervisor));
     let server = tokio::spawn(async move {
         // The sender is dropped or used: either way it is time to stop.
         let stopped = async move { drop(stopped.await) };
-        router.serve_with_incoming_shutdown(incoming(listener), stopped).await
+        router.serve_with_incoming_shutdown(incoming_identified(listener), stopped).await
     });
     let leader = tokio::spawn(supervisor::run(supervisor));
     Ok(Master { master, address, leader, server, stop: Some(stop) })

@@ -3,9 +3,12 @@
 use clap::Parser;
 use clap::error::ErrorKind;
 use dfs_env::Env;
+use dfs_master::access::offline;
 use dfs_master::backup::commands;
 use dfs_master::{Config, Master, StartError};
+use dfs_proto::access::{Authentication, check_name};
 use dfs_proto::limits::BACKUP_KEEP_MAX_S;
+use dfs_proto::v1::Role;
 use sd_notify::NotifyState;
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -68,6 +71,18 @@ enum Command {
     ForgetNewer,
     /// Print the certificate that clients use to verify this cluster when tls = true; it is not secret
     Authority,
+    /// Create a credential from this master's keys, without a running cluster: the first admin's, or a chunk daemon's
+    Credential {
+        /// The identity's name
+        #[arg(value_parser = check_name)]
+        name: String,
+        /// The identity's role
+        #[arg(long, value_parser = ["admin", "chunkd"], default_value = "admin")]
+        role: String,
+        /// The file to create
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
 }
 
 fn keep(text: &str) -> Result<Duration, String> {
@@ -129,7 +144,7 @@ fn main() -> ExitCode {
         println!("{}: valid, cluster {}", arguments.config.display(), config.key.cluster_id());
         return ExitCode::SUCCESS;
     }
-    let env = if config.tls {
+    let env = if config.tls && config.authentication == Authentication::Off {
         match env.with_cluster_tls(&config.key) {
             Ok(env) => env,
             Err(error) => return fail(FAILED, &format!("cannot make a certificate: {error}")),
@@ -158,6 +173,7 @@ fn main() -> ExitCode {
 }
 
 async fn carry_out(env: Env, config: &Config, command: Command) -> Result<String, StartError> {
+    let env = offline::network(env, config)?;
     match command {
         Command::Backup { out, keep } => commands::backup_and_keep(&env, config, &out, keep).await,
         Command::Restore { file, discard_newer } => {
@@ -165,6 +181,9 @@ async fn carry_out(env: Env, config: &Config, command: Command) -> Result<String
         }
         Command::Recover { others_are_lost } => commands::recover(&env, config, others_are_lost).await,
         Command::ForgetNewer => commands::forget_newer(&env, config).await,
+        Command::Credential { name, role, out } => {
+            offline::credential(&env, config, &name, Role::named(&role).unwrap_or_default(), &out)
+        }
         Command::Authority => dfs_env::tls::authority_pem(&config.key)
             .map(|certificate| certificate.trim_end().to_owned())
             .map_err(|error| StartError::Failed(format!("cannot make a certificate: {error}"))),

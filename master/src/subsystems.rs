@@ -3,6 +3,7 @@
 //! A new leader waits until all committed entries are applied, initialises a new cluster, and loads sessions, daemons and
 //! unsealed chunks from the applied state.
 
+use crate::access::AccessControl;
 use crate::backup::chunk_holds::HoldExpiry;
 use crate::backup::state::Backups;
 use crate::chunks::compact::{self, Compactor};
@@ -37,6 +38,7 @@ use tokio::sync::Semaphore;
 pub struct Subsystems {
     pub leader: Arc<LeaderState>,
     pub namespace: Arc<Namespace>,
+    pub access: Arc<AccessControl>,
     pub chunks: Arc<ChunkManager>,
     pub backups: Arc<Backups>,
     /// Held while `dfs fsck` runs.
@@ -82,6 +84,10 @@ impl Term for Subsystems {
         let sessions = Arc::new(SessionState::new(sessions, leased, elected));
         let chunks = Arc::new(ChunkManager::new(Arc::clone(&leader), Arc::clone(&sessions) as _, nodes));
         let namespace = Arc::new(Namespace::new(Arc::clone(&leader), Arc::clone(&chunks), sessions));
+        let access = match AccessControl::load(Arc::clone(&namespace)).await {
+            Ok(access) => access,
+            Err(error) => return Ok(Err(read("reading the identities", error))),
+        };
         let gone = |session: &SessionId| !namespace.tables().sessions.contains_key(session);
         let left: Vec<ChunkId> =
             unsealed.iter().filter(|(session, _)| gone(session)).map(|(_, chunk)| *chunk).collect();
@@ -92,13 +98,21 @@ impl Term for Subsystems {
             chunks.resume_seal(session, chunk);
         }
         let backups = Arc::new(Backups::new(Arc::clone(&leader), Arc::clone(&chunks)));
-        Ok(Ok(Arc::new(Self { leader, namespace, chunks, backups, fsck: Arc::new(Semaphore::new(1)) })))
+        Ok(Ok(Arc::new(Self {
+            leader,
+            namespace,
+            access,
+            chunks,
+            backups,
+            fsck: Arc::new(Semaphore::new(1)),
+        })))
     }
 
     fn spawn_jobs(&self, jobs: &mut JobSet) {
         let (namespace, chunks) = (|| Arc::clone(&self.namespace), || Arc::clone(&self.chunks));
         jobs.spawn(SessionExpiry(namespace()));
         jobs.spawn(HintWriter(namespace()));
+        self.access.spawn_jobs(jobs);
         jobs.spawn(OrphanReaper(namespace()));
         jobs.spawn(QueueWorker(chunks(), QueueKind::Seals));
         jobs.spawn(QueueWorker(chunks(), QueueKind::Replicas));

@@ -1,5 +1,6 @@
 //! Shared definitions of dfs: protocols, identifiers, units, errors, limits, checksums and tokens. No I/O.
 
+pub mod access;
 pub mod address;
 pub mod checksum;
 pub mod encryption;

@@ -65,6 +65,12 @@ impl ClusterKey {
         Ok(Self(secret.to_vec()))
     }
 
+    /// The secret itself, for a server that is to share it.
+    #[must_use]
+    pub fn expose(&self) -> &[u8] {
+        &self.0
+    }
+
     /// The cluster's name to itself: 16 hex digits that tell one key's cluster from another's and give nothing away.
     #[must_use]
     pub fn cluster_id(&self) -> String {

@@ -12,8 +12,11 @@ NEED_PREVIOUS_RELEASE = {"cluster/feature_level", "cluster/rolling_upgrade", "cl
 # The gate has no time for these. Each maps to a scenario of the same family that it runs.
 FULL_ONLY = {
     "cluster/backup": "cluster/backup_retention",
+    "cluster/become_secure": "cluster/access",
+    "cluster/become_secure_tls": "cluster/access",
     "cluster/chaos": "cluster/power_cuts",
     "cluster/garbage": "cluster/bad_input",
+    "cluster/garbage_secure": "cluster/access",
     "cluster/homes": "cluster/deploy",
     "cluster/kill9_after_fsync": "cluster/power_cuts",
     "cluster/kill_chunkd_mid_dd": "cluster/chunk_size_8",
@@ -31,6 +34,7 @@ FULL_ONLY = {
 # The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
 LOADS = {
     "cluster/old_kernel": 1,
+    "cluster/access": 0.5,
     "cluster/power_cuts": 0.5,
     "cluster/dead_cluster": 0.25,
     "cluster/two_mounts": 0.5,

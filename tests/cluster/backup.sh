@@ -46,7 +46,7 @@ grep -qE 'another backup is being taken|overwrites nothing|exists' "$WORK/one" "
 [[ -s $WORK/twice ]] || fail "two backups to one name leave none"
 head -c 32 /dev/urandom | base64 >"$WORK/other.key"
 sed "s|$HOME_DIR/cluster.key|$WORK/other.key|" "$CONF" >"$WORK/stranger.toml"
-refused 1 'the request signature is invalid' dfs-master backup --config "$WORK/stranger.toml" "$WORK/stolen"
+refused 1 'the credential is foreign' dfs-master backup --config "$WORK/stranger.toml" "$WORK/stolen"
 [[ $(cd "$WORK" && echo stolen* *.part) == 'stolen* *.part' ]] || fail "an unfinished backup is left"
 
 step "the cluster goes on: chunks are filled and sealed, a daemon is emptied"

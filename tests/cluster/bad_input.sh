@@ -34,8 +34,10 @@ down
 cp -a "$HOME_DIR" "$WORK/saved"
 key=$(sed -n 's/^cluster_key_file *= *"\(.*\)"/\1/p' "$conf/master-1.toml")
 head -c 32 /dev/urandom | base64 >"$WORK/other.key"
+sed "s|$key|$WORK/other.key|" "$conf/master-1.toml" >"$WORK/master.toml"
+dfs-master credential other --role chunkd --out "$WORK/other.credential" --config "$WORK/master.toml"
 for daemon in master chunkd; do
-    sed "s|$key|$WORK/other.key|" "$conf/$daemon-1.toml" >"$WORK/$daemon.toml"
+    sed "s|$key|$WORK/other.key|; s|$conf/chunkd-1.credential|$WORK/other.credential|" "$conf/$daemon-1.toml" >"$WORK/$daemon.toml"
     refused 2 "cluster" "dfs-$daemon" --config "$WORK/$daemon.toml"
 done
 sed 's/^id *= *1/id = 7/' "$conf/master-1.toml" >"$WORK/master.toml"

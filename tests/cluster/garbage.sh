@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Whatever a stranger sends to the ports, the daemons live, files stay usable, memory is bounded and the log is not filled.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-up
+up ${OPEN---open}
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
 head -c 3000000 /dev/urandom >"$WORK/keep"

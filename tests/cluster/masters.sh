@@ -16,6 +16,7 @@ id = $1
 listen = "127.0.0.1:$port"
 data = "$HOME_DIR/data/master-$1"
 cluster_key_file = "$HOME_DIR/cluster.key"
+authentication = "required"
 join = true
 snapshot_every = 300
 TOML

@@ -1,5 +1,7 @@
 //! What a stranger gets who reaches the ports: real daemons over TCP, spoken to without the client library's good manners.
 
+mod access;
+
 use bytes::Bytes;
 use dfs_client::{Client, ClientConfig, Cred, InodeNo, OpenFlags, Privileges};
 use dfs_env::Env;

@@ -5,8 +5,7 @@ short_sessions
 up --chunkds 5
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
-KEY=(--cluster-key-file "$HOME_DIR/conf/cluster.key")
-[[ -e ${KEY[1]} ]] || KEY=(--cluster-key-file "$(sed -n 's/^cluster_key_file = "\(.*\)"/\1/p' "$HOME_DIR/conf/chunkd-1.toml")")
+KEY=(--cluster-key-file "$HOME_DIR/cluster.key")
 
 # Something of the cluster's status, by an expression over it.
 status() { dfs status --json | python3 -c "import json, sys; s = json.load(sys.stdin); print($1)"; }
@@ -127,7 +126,7 @@ for i in 1 2 3 4 5; do
     start "chunkd-$i"
 done
 mkdir "$HOME_DIR/data/chunkd-6"
-sed 's/chunkd-1/chunkd-6/g; s/^listen = .*/listen = "127.0.0.1:0"/; /^advertise/d' "$HOME_DIR/conf/chunkd-1.toml" >"$HOME_DIR/conf/chunkd-6.toml"
+sed '/^credential/!s/chunkd-1/chunkd-6/g; s/^listen = .*/listen = "127.0.0.1:0"/; /^advertise/d' "$HOME_DIR/conf/chunkd-1.toml" >"$HOME_DIR/conf/chunkd-6.toml"
 start chunkd-6
 # Not by what they said before they were killed.
 told='len(s["nodes"]) == 6 and all(n["state"] == "up" and n["total_bytes"] <= 600 << 20 for n in s["nodes"])'

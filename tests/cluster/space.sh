@@ -5,8 +5,7 @@ short_sessions
 up --chunkds 4 --replicas 3 --chunk-size 4MiB
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
-KEY=(--cluster-key-file "$HOME_DIR/conf/cluster.key")
-[[ -e ${KEY[1]} ]] || KEY=(--cluster-key-file "$(sed -n 's/^cluster_key_file = "\(.*\)"/\1/p' "$HOME_DIR/conf/chunkd-1.toml")")
+KEY=(--cluster-key-file "$HOME_DIR/cluster.key")
 
 status() { dfs status --json | python3 -c "import json, sys; s = json.load(sys.stdin); print($1)"; }
 is() { [[ $(status "$1") == "${2:-True}" ]]; }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A cluster that encrypts everything: files are written, read and repaired; whoever does not speak TLS with it gets one clear line.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-up --tls --masters 3 --chunkds 4
+up --open --tls --masters 3 --chunkds 4
 . "$HOME_DIR/cluster.env"
 
 step "files, a failover and the loss of a chunk daemon"

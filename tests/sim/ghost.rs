@@ -80,11 +80,12 @@ where
 }
 
 /// Starts it. `greeted` counts the daemons that came.
-pub fn start(sim: &mut turmoil::Sim<'_>, port: u16, greeted: Arc<AtomicU64>) {
+pub fn start(sim: &mut turmoil::Sim<'_>, seed: u64, port: u16, greeted: Arc<AtomicU64>) {
     sim.host(HOST, move || {
         let greeted = Arc::clone(&greeted);
         async move {
             let env = env(&SimDisk::default(), &Clocks::new(0), 0);
+            let env = crate::authentication::secure(env, seed, dfs_proto::v1::Role::Master);
             let listener = env.net.listen(&format!("{HOST}:{port}")).await?;
             let service = ControlServer::new(OldLeader { greeted });
             rpc::server(Tuning::default())

@@ -7,6 +7,7 @@
 //! seed fails if one of its faults never fired.
 
 mod amnesia;
+mod authentication;
 mod bandwidth;
 mod checkers;
 mod chunks;
@@ -186,7 +187,10 @@ fn no_encrypted_seed_breaks_an_invariant() {
     let run = |scenario, count| seeds::all(scenario, seeds::chosen_from(encryption::FIRST_SEED, count));
     let report = run(Scenario::World, ENCRYPTED_SEEDS);
     println!("{report:?}");
-    seeds::assert_fired(&report, [encryption::ROTATED, world::COMPACTED, world::NOTED]);
+    seeds::assert_fired(
+        &report,
+        [encryption::ROTATED, authentication::REGISTERED, world::COMPACTED, world::NOTED],
+    );
     run(Scenario::Power, ENCRYPTED_POWER_SEEDS);
 }
 

@@ -1,5 +1,6 @@
 //! The simulated cluster: three masters, four chunk daemons and two clients, on turmoil's network, from one seed.
 
+use crate::authentication;
 use crate::bandwidth::Downlink;
 use crate::checkers::{Watch, i7, whole};
 use crate::disk::SimDisk;
@@ -54,7 +55,7 @@ const CATCH_UP: u32 = 600;
 /// Seconds until everything must be whole again.
 const HEALED: u32 = 150;
 /// When every world begins.
-const EPOCH: Duration = Duration::from_secs(1_700_000_000);
+pub const EPOCH: Duration = Duration::from_secs(1_700_000_000);
 const RUN_END: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
@@ -113,6 +114,8 @@ pub fn run(seed: u64, faults: Faults) -> Result<Report, Violation> {
     report.insert(COMPACTED.to_owned(), watch.compacted());
     report.insert(DEFRAGMENTED.to_owned(), progress.defragmented);
     report.insert(ASYNC_OPERATIONS.to_owned(), progress.told_early);
+    let identities = dfs_master::state::access::identities(cluster.storages()[0].kv());
+    report.insert(authentication::REGISTERED.to_owned(), identities.map_or(0, |all| all.len() as u64));
     report.insert(NOTED.to_owned(), progress.noted);
     report.insert(SENT_AGAIN.to_owned(), progress.sent_again);
     report.insert(READ_HERE.to_owned(), progress.reads_here);
@@ -128,7 +131,7 @@ pub fn start_cluster(sim: &mut turmoil::Sim<'_>, seed: u64, session_ttl: Duratio
     let known = [addresses(), vec![format!("{}:{MASTER_PORT}", ghost::HOST)]].concat();
     let machines = (1..=CHUNKDS).map(|id| start_chunkd(sim, id, seed, &known)).collect();
     let greeted = Arc::new(AtomicU64::new(0));
-    ghost::start(sim, MASTER_PORT, Arc::clone(&greeted));
+    ghost::start(sim, seed, MASTER_PORT, Arc::clone(&greeted));
     encryption::start_operator(sim, seed);
     Cluster { masters, machines, clients: Vec::new(), greeted }
 }
@@ -170,7 +173,8 @@ pub fn network<'a>(seed: u64) -> turmoil::Sim<'a> {
 /// What the world is to a client.
 pub fn client_env(id: u64, seed: u64) -> (dfs_env::Env, Arc<Clocks>) {
     let clocks = Clocks::new(seed ^ (id << 24));
-    (env(&SimDisk::default(), &clocks, seed ^ (id << 24)), clocks)
+    let env = env(&SimDisk::default(), &clocks, seed ^ (id << 24));
+    (authentication::secure(env, seed, dfs_proto::v1::Role::Admin), clocks)
 }
 
 /// One master of the group at these addresses.
@@ -201,6 +205,7 @@ pub fn start_master(
             config.snapshot_every_entries = 200;
             config.compact_after_ms = COMPACT_AFTER_MS;
             config.session_ttl_ms = u64::try_from(session_ttl.as_millis()).expect("short");
+            config.authentication = authentication::mode(seed);
             config.raft_heartbeat_ms = 100;
             config.raft_election_ms = 500;
             config.storage = Storage::Sim(storage);
@@ -218,9 +223,11 @@ pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[S
     disk.replace(Path::new("/etc/key"), KEY).expect("an empty disk takes a file");
     let clocks = Clocks::new(seed ^ (id << 16));
     let env = env(&disk, &clocks, seed ^ (id << 16));
+    let credential = authentication::install(&env, seed);
     let name = host.clone();
     sim.host(host.as_str(), move || {
-        let (env, name, masters) = (env.clone(), name.clone(), masters.clone());
+        let (env, name, masters, credential) =
+            (env.clone(), name.clone(), masters.clone(), credential.clone());
         async move {
             let config = dfs_chunkd::Config {
                 listen: format!("{name}:{CHUNKD_PORT}"),
@@ -228,6 +235,8 @@ pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[S
                 masters,
                 data: vec!["/data".into()],
                 cluster_key_file: "/etc/key".into(),
+                credential,
+                authentication: None,
                 tls: false,
                 host: Some(name),
                 rack: String::new(),

@@ -28,7 +28,8 @@ const JOIN: Duration = Duration::from_millis(200);
 pub struct Copier {
     pub(crate) env: Env,
     pub(crate) store: Store,
-    pub(crate) key: ClusterKey,
+    /// None: this daemon's certificate lets it read from the others.
+    pub(crate) key: Option<ClusterKey>,
     throttle: Throttle,
     /// Rewrites have their own throttle, so that they do not use the bandwidth of repair.
     pub(crate) rewrite_throttle: Throttle,
@@ -90,7 +91,7 @@ impl Throttle {
 
 impl Copier {
     #[must_use]
-    pub fn new(env: Env, store: Store, key: ClusterKey) -> Self {
+    pub fn new(env: Env, store: Store, key: Option<ClusterKey>) -> Self {
         Self { env, store, key, throttle: Throttle::default(), rewrite_throttle: Throttle::default() }
     }
 
@@ -245,7 +246,11 @@ impl Copier {
             .map_err(|_| FsError::new(ErrorCode::ErrorTimedOut, format!("not connected within {bound:?}")))?
             .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, error.to_string()))?;
         let expiry = self.env.clock.system_ms().saturating_add(FETCH_TOKEN_MS);
-        let token = self.key.issue(SessionId(0), chunk, Rights::READ, expiry);
+        let token = self
+            .key
+            .as_ref()
+            .map(|key| key.issue(SessionId(0), chunk, Rights::READ, expiry))
+            .unwrap_or_default();
         Ok((ChunkClient::new(channel).max_decoding_message_size(MESSAGE_MAX), token.into()))
     }
 

@@ -10,7 +10,6 @@ use crate::store::append::NewRecord;
 use crate::store::durable::WriteProgress;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, RECORD_MAX, REPLICAS_MAX};
-use dfs_proto::token::Rights;
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, FsError, FsResult, InodeNo, v1};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -40,10 +39,10 @@ struct Failed {
 /// Serves one stream until it ends or the daemon stops.
 pub(super) async fn serve(
     context: Arc<Context>,
+    gate: RequestValidator,
     mut requests: Streaming<v1::AppendRequest>,
     replies: Replies,
 ) {
-    let gate = RequestValidator::new(Arc::clone(&context), Rights::APPEND);
     let slots = Arc::new(Semaphore::new(APPEND_STREAM_REQUESTS));
     let mut stopping = context.stopping.clone();
     loop {

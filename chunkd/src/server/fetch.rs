@@ -1,9 +1,9 @@
 //! Fetch RPC: streams the records of a sealed chunk to a daemon that re-replicates it.
 
-use super::{Context, RequestValidator};
+use super::{Context, RequestValidator, beyond_token};
 use dfs_env::LogRateLimit;
+use dfs_proto::access::scoped_token::WHOLE;
 use dfs_proto::limits::RECORD_MAX;
-use dfs_proto::token::Rights;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -12,10 +12,15 @@ use tonic::Status;
 type Replies = mpsc::Sender<Result<v1::FetchReply, Status>>;
 
 /// Sends records until the asker has all or goes away; a failure is the last message.
-pub(super) async fn serve(context: Arc<Context>, request: v1::FetchRequest, replies: Replies) {
+pub(super) async fn serve(
+    context: Arc<Context>,
+    gate: RequestValidator,
+    request: v1::FetchRequest,
+    replies: Replies,
+) {
     let mut stopping = context.stopping.clone();
     let result = tokio::select! {
-        result = send_all(&context, &request, &replies) => result,
+        result = send_all(&context, &gate, &request, &replies) => result,
         _ = stopping.wait_for(|stopping| *stopping) => return,
         () = replies.closed() => return,
     };
@@ -30,11 +35,19 @@ pub(super) async fn serve(context: Arc<Context>, request: v1::FetchRequest, repl
     }
 }
 
-async fn send_all(context: &Arc<Context>, request: &v1::FetchRequest, replies: &Replies) -> FsResult<()> {
+async fn send_all(
+    context: &Arc<Context>,
+    gate: &RequestValidator,
+    request: &v1::FetchRequest,
+    replies: &Replies,
+) -> FsResult<()> {
     let chunk = ChunkId(request.chunk);
-    RequestValidator::new(Arc::clone(context), Rights::READ).check(request.version, chunk, &request.token)?;
+    if gate.check(request.version, chunk, &request.token)? != WHOLE {
+        return Err(beyond_token(chunk));
+    }
     let mut offset = request.offset;
     while offset < request.length {
+        context.access.check_active(gate.caller, 0)?;
         let bytes = u32::try_from(2 * RECORD_MAX).expect("a few MiB");
         let memory = context.fetch_memory.acquire_many(bytes).await;
         let _memory =

@@ -5,18 +5,22 @@ mod fetch;
 mod read;
 mod read_backpressure;
 
+use crate::access::{Access, Caller};
 use crate::lock;
 use crate::replication::forward::Forwarder;
 use crate::store::Store;
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_env::LogRateLimit;
+use dfs_env::rpc::IdentifiedPeer;
+use dfs_proto::access::scoped_token::Grant;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_MEMORY, READ_MEMORY};
-use dfs_proto::token::{ClusterKey, Rights};
+use dfs_proto::token::Rights;
 use dfs_proto::{ChunkId, FsError, FsResult, Versions, v1};
 use lru::LruCache;
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -31,7 +35,7 @@ const TOKEN_CHECK_MS: u64 = 5_000;
 pub(crate) struct Context {
     pub env: Env,
     pub store: Store,
-    pub key: ClusterKey,
+    pub access: Arc<Access>,
     pub node: u64,
     pub address: String,
     pub replicas: Forwarder,
@@ -52,7 +56,7 @@ impl Context {
     pub(crate) fn new(
         env: Env,
         store: Store,
-        key: ClusterKey,
+        access: Arc<Access>,
         node: u64,
         address: String,
         stopping: watch::Receiver<bool>,
@@ -61,7 +65,7 @@ impl Context {
         Self {
             env,
             store,
-            key,
+            access,
             node,
             address,
             replicas,
@@ -90,7 +94,8 @@ impl v1::chunk_server::Chunk for ChunkService {
         request: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let (replies, outgoing) = mpsc::channel(dfs_proto::limits::APPEND_STREAM_REQUESTS);
-        tokio::spawn(append::serve(Arc::clone(&self.0), request.into_inner(), replies));
+        let gate = RequestValidator::new(&self.0, request.extensions(), Rights::APPEND)?;
+        tokio::spawn(append::serve(Arc::clone(&self.0), gate, request.into_inner(), replies));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 
@@ -99,14 +104,16 @@ impl v1::chunk_server::Chunk for ChunkService {
         request: Request<Streaming<v1::ReadRequest>>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let (replies, outgoing) = mpsc::channel(dfs_proto::limits::READ_STREAM_REQUESTS);
-        tokio::spawn(read::serve(Arc::clone(&self.0), request.into_inner(), replies));
+        let gate = RequestValidator::new(&self.0, request.extensions(), Rights::READ)?;
+        tokio::spawn(read::serve(Arc::clone(&self.0), gate, request.into_inner(), replies));
         Ok(Response::new(read_backpressure::answers(outgoing)))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<Self::FetchStream>, Status> {
         // One message is on its way while the next one is read from the disk.
         let (replies, outgoing) = mpsc::channel(1);
-        tokio::spawn(fetch::serve(Arc::clone(&self.0), request.into_inner(), replies));
+        let gate = RequestValidator::new(&self.0, request.extensions(), Rights::READ)?;
+        tokio::spawn(fetch::serve(Arc::clone(&self.0), gate, request.into_inner(), replies));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 }
@@ -115,18 +122,25 @@ impl v1::chunk_server::Chunk for ChunkService {
 struct RequestValidator {
     context: Arc<Context>,
     right: Rights,
-    good: Mutex<LruCache<ChunkId, (Bytes, u64)>>,
+    caller: Caller,
+    good: Mutex<LruCache<ChunkId, (Bytes, u64, Grant)>>,
 }
 
 impl RequestValidator {
-    fn new(context: Arc<Context>, right: Rights) -> Self {
-        Self { context, right, good: Mutex::new(LruCache::new(TOKENS)) }
+    fn new(context: &Arc<Context>, request: &tonic::Extensions, right: Rights) -> Result<Self, Status> {
+        let caller = context.access.caller(&IdentifiedPeer::of(request))?;
+        Ok(Self { context: Arc::clone(context), right, caller, good: Mutex::new(LruCache::new(TOKENS)) })
     }
 
+    /// Returns the bytes of the chunk that the token opens.
+    ///
     /// # Errors
     /// ERROR_VERSION, ERROR_BAD_TOKEN.
-    fn check(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<()> {
-        self.validate(version, chunk, token).inspect_err(|error| {
+    fn check(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<Range<u64>> {
+        let if_active = |grant: Grant| {
+            self.context.access.check_active(self.caller, grant.identity).map(|()| grant.range)
+        };
+        self.validate(version, chunk, token).and_then(if_active).inspect_err(|error| {
             static REFUSED: LogRateLimit = LogRateLimit::new();
             if let Some(unsaid) = REFUSED.now() {
                 tracing::info!(%error, unsaid, "a request was refused");
@@ -134,24 +148,33 @@ impl RequestValidator {
         })
     }
 
-    fn validate(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<()> {
+    fn validate(&self, version: u32, chunk: ChunkId, token: &Bytes) -> FsResult<Grant> {
         let ours = Versions::SUPPORTED;
         if !ours.contains(version) {
             let text = format!("this daemon speaks protocol version {ours}, the peer version {version}");
             return Err(FsError::new(ErrorCode::ErrorVersion, text));
         }
         let now_ms = self.context.env.clock.system_ms();
-        if let Some((good, checked_ms)) = lock(&self.good).get(&chunk)
+        if let Some((good, checked_ms, grant)) = lock(&self.good).get(&chunk)
             && good == token
             && (*checked_ms..checked_ms.saturating_add(TOKEN_CHECK_MS)).contains(&now_ms)
         {
-            return Ok(());
+            return Ok(grant.clone());
         }
-        self.context
-            .key
-            .check(token, chunk, self.right, now_ms)
+        let grant = self
+            .context
+            .access
+            .grant(self.caller, token, chunk, self.right, now_ms)
             .map_err(|error| FsError::new(ErrorCode::ErrorBadToken, format!("chunk {chunk}: {error}")))?;
-        lock(&self.good).put(chunk, (token.clone(), now_ms));
-        Ok(())
+        lock(&self.good).put(chunk, (token.clone(), now_ms, grant.clone()));
+        Ok(grant)
     }
+}
+
+/// The refusal of a read beyond the bytes that its token opens.
+fn beyond_token(chunk: ChunkId) -> FsError {
+    FsError::new(
+        ErrorCode::ErrorBadToken,
+        format!("chunk {chunk}: the access token does not cover this range"),
+    )
 }

@@ -1,11 +1,13 @@
 //! Read RPC: runs a stream's reads concurrently and responds in order of completion.
 
 use super::read_backpressure::{Answer, StreamBudget};
-use super::{Context, RequestValidator};
+use super::{Context, RequestValidator, beyond_token};
+use dfs_proto::access::scoped_token::WHOLE;
+use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::READ_STREAM_REQUESTS;
-use dfs_proto::token::Rights;
 use dfs_proto::{ChunkId, FsResult, v1};
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Streaming;
@@ -13,10 +15,11 @@ use tonic::Streaming;
 /// Serves one stream until it ends or the daemon stops.
 pub(super) async fn serve(
     context: Arc<Context>,
+    gate: RequestValidator,
     mut requests: Streaming<v1::ReadRequest>,
     replies: mpsc::Sender<Answer>,
 ) {
-    let gate = Arc::new(RequestValidator::new(Arc::clone(&context), Rights::READ));
+    let gate = Arc::new(gate);
     let slots = Arc::new(Semaphore::new(READ_STREAM_REQUESTS));
     let share = StreamBudget::new(&context.read_bytes);
     let mut stopping = context.stopping.clone();
@@ -56,16 +59,65 @@ pub(super) async fn serve(
 impl Context {
     async fn read(&self, gate: &RequestValidator, request: v1::ReadRequest) -> FsResult<v1::ReadReply> {
         let chunk = ChunkId(request.chunk);
-        gate.check(request.version, chunk, &request.token)?;
+        let allowed = gate.check(request.version, chunk, &request.token)?;
+        if request.offset < allowed.start
+            || request.offset.saturating_add(request.length.into()) > allowed.end
+        {
+            return Err(beyond_token(chunk));
+        }
         self.store.serves_client();
         let piece = self.store.read(chunk, request.offset, request.length as usize).await?;
-        let files = request.files.then(|| self.store.files());
-        Ok(v1::ReadReply {
-            start: piece.start,
-            units: piece.units,
-            data: piece.data,
-            files,
+        let reply =
+            v1::ReadReply { start: piece.start, units: piece.units, data: piece.data, ..Default::default() };
+        if allowed != WHOLE {
+            return Ok(trimmed(&reply, &allowed));
+        }
+        Ok(v1::ReadReply { files: request.files.then(|| self.store.files()), ..reply })
+    }
+}
+
+/// Cuts a reply down to the bytes that a token opens: its first and last unit may hold other files' bytes too.
+fn trimmed(reply: &v1::ReadReply, allowed: &Range<u64>) -> v1::ReadReply {
+    let index = |offset: u64| {
+        usize::try_from(offset.saturating_sub(reply.start)).unwrap_or(usize::MAX).min(reply.data.len())
+    };
+    let (kept, mut at) = (index(allowed.start)..index(allowed.end), 0);
+    let cut = |unit: &v1::Unit| {
+        let whole = at..at + unit.length as usize;
+        at = whole.end;
+        let part = reply.data.get(whole.start.max(kept.start)..whole.end.min(kept.end))?;
+        let length = u32::try_from(part.len()).ok().filter(|length| *length > 0)?;
+        // The store has verified the whole unit.
+        Some(if length == unit.length { *unit } else { v1::Unit { length, checksum: crc32c(part) } })
+    };
+    let units = reply.units.iter().filter_map(cut).collect();
+    v1::ReadReply {
+        start: reply.start + kept.start as u64,
+        units,
+        data: reply.data.slice(kept),
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply(start: u64, parts: &[&str]) -> v1::ReadReply {
+        let unit = |part: &&str| v1::Unit { length: part.len() as u32, checksum: crc32c(part.as_bytes()) };
+        v1::ReadReply {
+            start,
+            units: parts.iter().map(unit).collect(),
+            data: parts.concat().into(),
             ..Default::default()
-        })
+        }
+    }
+
+    #[test]
+    fn a_trimmed_reply_has_neither_bytes_nor_checksums_from_outside() {
+        let whole = reply(10, &["abc", "def", "ghi"]);
+        assert_eq!(trimmed(&whole, &(12..17)), reply(12, &["c", "def", "g"]));
+        assert_eq!(trimmed(&whole, &(14..15)), reply(14, &["e"]));
+        assert_eq!(trimmed(&whole, &(0..99)), whole);
     }
 }

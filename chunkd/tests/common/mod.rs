@@ -32,6 +32,8 @@ pub fn config(dir: &Path, name: &str) -> Config {
         masters: vec!["127.0.0.1:1".to_owned()],
         data: vec![dir.join(name)],
         cluster_key_file: key_file,
+        credential: None,
+        authentication: None,
         tls: false,
         host: Some(name.to_owned()),
         rack: String::new(),

@@ -1,11 +1,11 @@
-//! Signed admin requests: finds the leader and signs each request with the cluster key.
+//! Admin requests: finds the leader, and signs each request with the cluster key unless a credential replaces that.
 
 use super::Context;
-use super::status::ask;
+use super::status::ask_once;
 use crate::Result;
 use crate::error::CliError;
 use dfs_client::v1::admin_client::AdminClient;
-use dfs_env::rpc::{Tuning, connect};
+use dfs_env::rpc::{Tuning, connect_master};
 use dfs_proto::token::ClusterKey;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,17 +18,18 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leader is looked for, and how often.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const DEFAULT_KEY_FILE: &str = "/etc/dfs/cluster.key";
 
 #[derive(clap::Args, Debug)]
 pub struct KeyFile {
-    /// The cluster key
-    #[arg(long, value_name = "FILE", env = "DFS_CLUSTER_KEY_FILE", default_value = "/etc/dfs/cluster.key")]
+    /// The cluster key; not needed with an admin credential
+    #[arg(long, value_name = "FILE", env = "DFS_CLUSTER_KEY_FILE", default_value = DEFAULT_KEY_FILE)]
     cluster_key_file: PathBuf,
 }
 
 /// Signs one admin request with the cluster key.
 pub struct RequestSigner {
-    key: ClusterKey,
+    key: Option<ClusterKey>,
     now_ms: u64,
     /// Of the leader.
     challenge: u64,
@@ -40,7 +41,7 @@ impl RequestSigner {
     }
 
     pub fn sign(&self, what: &str, number: u64) -> bytes::Bytes {
-        self.key.proof(what, number, self.now_ms, self.challenge).to_vec().into()
+        self.key.iter().flat_map(|key| key.proof(what, number, self.now_ms, self.challenge)).collect()
     }
 }
 
@@ -52,53 +53,71 @@ impl KeyFile {
         context: &Context,
         order: impl AsyncFn(AdminClient<Channel>, RequestSigner) -> std::result::Result<T, tonic::Status>,
     ) -> Result<T> {
+        let is_implied = self.cluster_key_file.as_os_str() == DEFAULT_KEY_FILE;
+        let key = if is_implied && context.network()?.net.mutual_tls().is_some() {
+            None
+        } else {
+            Some(self.read(context)?)
+        };
+        to_leader(context, async |channel, challenge| {
+            let signer = RequestSigner { key: key.clone(), now_ms: context.env.clock.system_ms(), challenge };
+            order(AdminClient::new(channel), signer).await
+        })
+        .await
+    }
+
+    fn read(&self, context: &Context) -> Result<ClusterKey> {
         let shown = self.cluster_key_file.display();
-        let key = context.env.disk.read(&self.cluster_key_file);
-        let key = key.map_err(|error| CliError::Failed(format!("{shown}: {error}")))?;
-        let key = ClusterKey::new(&key).map_err(|error| CliError::Failed(format!("{shown}: {error}")))?;
-        let network = context.network()?;
-        let end = Instant::now() + LEADER_TIMEOUT;
-        let mut rejected_challenge = None;
-        loop {
-            let status = ask(context, false).await;
-            if status.is_err() && Instant::now() < end {
+        let key =
+            context.env.disk.read(&self.cluster_key_file).map_err(|error| CliError::failed(&shown, error))?;
+        ClusterKey::new(&key).map_err(|error| CliError::failed(&shown, error))
+    }
+}
+
+/// Makes a repeatable call to the leader, and retries on a leader change. `call` also gets the leader's challenge.
+pub async fn to_leader<T>(
+    context: &Context,
+    call: impl AsyncFn(Channel, u64) -> std::result::Result<T, tonic::Status>,
+) -> Result<T> {
+    let (config, network) = (context.config()?, context.network()?);
+    let end = Instant::now() + LEADER_TIMEOUT;
+    let mut rejected_challenge = None;
+    loop {
+        let status = ask_once(&config, &network, false).await;
+        if status.as_ref().is_err_and(|failure| !failure.refused) && Instant::now() < end {
+            sleep(RETRY_INTERVAL).await;
+            continue;
+        }
+        let status = status.map_err(|failure| CliError::Failed(failure.cause))?;
+        let challenge = status.challenge;
+        let leader = status.masters.iter().find(|master| master.leader).map(|master| master.address.clone());
+        let leader = leader.ok_or_else(|| CliError::Failed("no master leads".to_owned()))?;
+        let ordering = async {
+            let channel = connect_master(&network, &leader, Tuning::default())
+                .await
+                .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+            call(channel, challenge).await
+        };
+        match timeout(RESPONSE_TIMEOUT, ordering).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            // Aborted: another client sent the same request in the same millisecond.
+            Ok(Err(status))
+                if matches!(status.code(), Code::Unavailable | Code::Aborted) && Instant::now() < end =>
+            {
                 sleep(RETRY_INTERVAL).await;
-                continue;
             }
-            let status = status?;
-            let challenge = status.challenge;
-            let leader =
-                status.masters.iter().find(|master| master.leader).map(|master| master.address.clone());
-            let leader = leader.ok_or_else(|| CliError::Failed("no master leads".to_owned()))?;
-            let ordering = async {
-                let channel = connect(&network, &leader, Tuning::default())
-                    .await
-                    .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-                let authority =
-                    RequestSigner { key: key.clone(), now_ms: context.env.clock.system_ms(), challenge };
-                order(AdminClient::new(channel), authority).await
-            };
-            match timeout(RESPONSE_TIMEOUT, ordering).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                // Aborted: another client sent the same request in the same millisecond.
-                Ok(Err(status))
-                    if matches!(status.code(), Code::Unavailable | Code::Aborted) && Instant::now() < end =>
-                {
-                    sleep(RETRY_INTERVAL).await;
-                }
-                // Either the key is wrong, or the signature was for a former leader. The next response shows which.
-                Ok(Err(status))
-                    if status.code() == Code::Unauthenticated && rejected_challenge != Some(challenge) =>
-                {
-                    rejected_challenge = Some(challenge);
-                }
-                Ok(Err(status)) if status.code() == Code::InvalidArgument => {
-                    return Err(CliError::Usage(format!("{leader}: {}", status.message())));
-                }
-                Ok(Err(status)) => return Err(CliError::Failed(format!("{leader}: {}", status.message()))),
-                Err(_) => {
-                    return Err(CliError::Failed(format!("{leader}: no answer within {RESPONSE_TIMEOUT:?}")));
-                }
+            // Either the key is wrong, or the signature was for a former leader. The next response shows which.
+            Ok(Err(status))
+                if status.code() == Code::Unauthenticated && rejected_challenge != Some(challenge) =>
+            {
+                rejected_challenge = Some(challenge);
+            }
+            Ok(Err(status)) if status.code() == Code::InvalidArgument => {
+                return Err(CliError::Usage(format!("{leader}: {}", status.message())));
+            }
+            Ok(Err(status)) => return Err(CliError::Failed(format!("{leader}: {}", status.message()))),
+            Err(_) => {
+                return Err(CliError::Failed(format!("{leader}: no answer within {RESPONSE_TIMEOUT:?}")));
             }
         }
     }

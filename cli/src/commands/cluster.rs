@@ -1,7 +1,7 @@
-//! `dfs cluster`: raises the cluster's feature level.
+//! `dfs cluster`: raises the cluster's feature level. `cluster_setup.rs` has the other subcommands.
 
-use super::Context;
 use super::admin_request::KeyFile;
+use super::{Context, cluster_setup};
 use crate::Result;
 use dfs_client::v1::{StatusReply, UpgradeReply, UpgradeRequest};
 use dfs_proto::FeatureLevel;
@@ -10,6 +10,12 @@ use tonic::{Code, Status};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
+    /// Write the keys and settings of a new cluster, with this machine as its first master
+    Init(cluster_setup::Init),
+    /// Print a single-use token with which one machine can join
+    Token(cluster_setup::Token),
+    /// Join a cluster: obtain a credential, and write this machine's settings for the token's role
+    Join(cluster_setup::Join),
     /// Raise the feature level once every master and chunk daemon supports it; older programs cannot be used afterwards
     Upgrade {
         #[command(flatten)]
@@ -18,7 +24,15 @@ pub enum Command {
 }
 
 pub async fn run(context: &Context, command: Command) -> Result {
-    let Command::Upgrade { key } = command;
+    match command {
+        Command::Init(args) => cluster_setup::init(context, &args),
+        Command::Token(args) => cluster_setup::token(context, args).await,
+        Command::Join(args) => cluster_setup::join(context, args).await,
+        Command::Upgrade { key } => upgrade(context, &key).await,
+    }
+}
+
+async fn upgrade(context: &Context, key: &KeyFile) -> Result {
     let reply = key.order(context, async |mut master, by| {
         let request = UpgradeRequest { now_ms: by.now_ms(), proof: by.sign("upgrade cluster", 0) };
         master.upgrade(request).await.map_err(|status| match status.code() {

@@ -1,11 +1,13 @@
 //! The command line of `dfs`, and the dispatch to one module for each subcommand.
 
+mod access;
 mod admin_request;
 mod append;
 mod backup;
 mod cat;
 mod client;
 mod cluster;
+mod cluster_setup;
 mod df;
 mod fsck;
 mod gc;
@@ -32,10 +34,11 @@ use crate::settings;
 use clap::{Parser, Subcommand};
 use dfs_client::ClientConfig;
 use dfs_env::Env;
+use std::path::PathBuf;
 
 const AFTER_HELP: &str = "\
 Settings are read from ~/.config/dfs/config.toml, if there is one, else from /etc/dfs/client.toml;
-/etc/dfs/client.toml.example explains every key. DFS_MASTERS and DFS_AUTHORITY override them.
+/etc/dfs/client.toml.example explains every key. DFS_MASTERS, DFS_CREDENTIAL and DFS_AUTHORITY override them.
 
 Exit status: 0 success; 1 failure, possibly partial; 2 invalid arguments or settings.";
 
@@ -46,6 +49,9 @@ pub struct Cli {
     /// Addresses of the masters, separated by commas
     #[arg(long, global = true, env = "DFS_MASTERS", value_name = "HOST:PORT,…")]
     masters: Option<String>,
+    /// The credential file; overrides DFS_CREDENTIAL and the settings
+    #[arg(long, global = true, value_name = "FILE")]
+    credential: Option<PathBuf>,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
@@ -100,7 +106,10 @@ enum Command {
     /// Show and release the file data that backups hold; `dfs-master backup` takes one
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Upgrade the cluster
+    /// Create, list and revoke identities
+    #[command(subcommand)]
+    Access(access::Command),
+    /// Create, join and upgrade a cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
     /// Check the metadata and every replica while the cluster is online
@@ -122,13 +131,14 @@ pub struct Context {
     pub env: Env,
     pub output: Output,
     masters: Option<String>,
+    credential: Option<PathBuf>,
     timeout_s: Option<u64>,
 }
 
 impl Context {
     /// The settings: where the masters are, memory, time-outs.
     pub fn config(&self) -> Result<ClientConfig> {
-        settings::load(&self.env, self.masters.as_deref(), self.timeout_s)
+        settings::load(&self.env, self.masters.as_deref(), self.credential.as_deref(), self.timeout_s)
     }
 
     /// This machine, and the network as the settings say.
@@ -150,8 +160,15 @@ impl Context {
 /// Runs the command that the command line names.
 pub async fn run(cli: Cli) -> Result {
     let output = Output { json: cli.json, quiet: cli.quiet };
-    let context = Context { env: Env::real(), output, masters: cli.masters, timeout_s: cli.timeout };
+    let context = Context {
+        env: Env::real(),
+        output,
+        masters: cli.masters,
+        credential: cli.credential,
+        timeout_s: cli.timeout,
+    };
     match cli.command {
+        Command::Access(command) => access::run(&context, command).await,
         Command::Put(args) => put::run(&context, args).await,
         Command::Get(args) => get::run(&context, args).await,
         Command::Cat(args) => cat::run(&context, args).await,
@@ -174,7 +191,9 @@ pub async fn run(cli: Cli) -> Result {
         Command::Keys(command) => keys::run(&context, command).await,
         Command::Client(command) => client::run(&context, command).await,
         Command::Sync(args) => sync::run(&context, args).await,
-    }
+    }?;
+    access::renew_if_due(&context).await;
+    Ok(())
 }
 
 /// Processes several arguments: reports each error at once and continues with the next argument.

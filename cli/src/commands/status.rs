@@ -9,8 +9,9 @@ use dfs_client::ClientConfig;
 use dfs_client::v1::admin_client::AdminClient;
 use dfs_client::v1::{MasterStatus, NodeStatus, SessionStatus, StatusReply, StatusRequest};
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect, root_cause};
+use dfs_env::rpc::{Tuning, connect_master, root_cause};
 use dfs_proto::FeatureLevel;
+use dfs_proto::access::Authentication;
 use dfs_proto::time::skew_warning;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -29,6 +30,8 @@ const CACHE_SHOWN: u64 = 20;
 
 /// How long one master may take to answer unless `--timeout` says otherwise.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const OPEN: &str = "the cluster is open: any process that reaches a master can act as any user (see `authentication` in master.toml)";
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -55,6 +58,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let asked_ms = context.env.clock.system_ms();
     let mut status = ask(context, args.clients).await?;
     status.warnings.extend(own_clock_warning(status.now_ms, asked_ms, context.env.clock.system_ms()));
+    if status.authentication != Authentication::Required.name() {
+        status.warnings.push(OPEN.to_owned());
+    }
     if context.output.json {
         context.output.value(&to_json(&status))
     } else {
@@ -70,10 +76,12 @@ fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Option<
 }
 
 /// Why no master returned the cluster's status.
-struct StatusUnavailable {
+pub struct StatusUnavailable {
     /// A master lives, so there may be a leader soon.
     electing: bool,
-    cause: String,
+    /// The credential was refused, so a retry cannot help.
+    pub refused: bool,
+    pub cause: String,
 }
 
 /// Asks the leader. While masters live and none of them leads, one is waited for, as long as a connection may take.
@@ -117,7 +125,7 @@ pub async fn becomes(
 
 /// Asks the leader, wherever the first master that answers says it is. One that is frozen holds up nobody: the next is asked
 /// beside it.
-async fn ask_once(
+pub async fn ask_once(
     config: &ClientConfig,
     network: &Env,
     sessions: bool,
@@ -134,6 +142,7 @@ async fn ask_once(
     let mut asking = FuturesUnordered::new();
     let mut causes: BTreeMap<String, String> = BTreeMap::new();
     let mut electing = false;
+    let mut refusal = None;
     loop {
         let next = std::iter::from_fn(|| todo.pop_front()).find(|address| !asked.contains(address));
         if let Some(address) = next {
@@ -169,6 +178,7 @@ async fn ask_once(
             }
             Ok(Err(silence)) => {
                 electing |= silence.electing;
+                refusal = refusal.or(silence.refused.then(|| silence.cause.clone()));
                 causes.insert(address, silence.cause);
             }
             Err(_) => {
@@ -177,11 +187,18 @@ async fn ask_once(
             }
         }
     }
+    if let Some(cause) = refusal.filter(|_| !electing) {
+        return Err(StatusUnavailable { electing, refused: true, cause });
+    }
     let mut causes: Vec<String> = causes.into_values().collect();
     if causes.is_empty() {
         causes.push("no master leads".to_owned());
     }
-    Err(StatusUnavailable { electing, cause: format!("cannot reach the cluster: {}", causes.join("; ")) })
+    Err(StatusUnavailable {
+        electing,
+        refused: false,
+        cause: format!("cannot reach the cluster: {}", causes.join("; ")),
+    })
 }
 
 async fn one(
@@ -189,15 +206,19 @@ async fn one(
     address: &str,
     sessions: bool,
 ) -> std::result::Result<StatusReply, StatusUnavailable> {
-    let channel = connect(network, address, Tuning::default())
-        .await
-        .map_err(|error| StatusUnavailable { electing: false, cause: error.to_string() })?;
+    let channel =
+        connect_master(network, address, Tuning::default()).await.map_err(|error| StatusUnavailable {
+            electing: false,
+            refused: error.kind() == std::io::ErrorKind::PermissionDenied,
+            cause: error.to_string(),
+        })?;
     let mut client = AdminClient::new(channel).max_decoding_message_size(dfs_proto::limits::MESSAGE_MAX);
     let reply = client.status(StatusRequest { sessions }).await;
     reply.map(tonic::Response::into_inner).map_err(|status| {
         let cause = format!("{address}: {}", root_cause(&status));
+        let refused = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
         // It was there to be connected to.
-        StatusUnavailable { electing: status.code() == Code::Unavailable, cause }
+        StatusUnavailable { electing: status.code() == Code::Unavailable, refused, cause }
     })
 }
 
@@ -360,10 +381,14 @@ fn session_table(sessions: &[SessionStatus]) -> String {
                 session.leases.to_string(),
                 session.requests.to_string(),
                 format::ago(session.last_seen_ms),
+                format::name(session.identity.as_bytes()),
             ]
         })
         .collect();
-    table(&[">SESSION", "CLIENT", "HOST", ">OPENS", ">LOCKS", ">LEASES", ">REQUESTS", "SEEN"], &rows)
+    table(
+        &[">SESSION", "CLIENT", "HOST", ">OPENS", ">LOCKS", ">LEASES", ">REQUESTS", "SEEN", "IDENTITY"],
+        &rows,
+    )
 }
 
 fn to_json(status: &StatusReply) -> Value {
@@ -374,6 +399,7 @@ fn to_json(status: &StatusReply) -> Value {
             json!({"session": session.session, "client": session.client, "host": session.host,
                    "last_seen_ms": session.last_seen_ms, "opens": session.opens, "locks": session.locks,
                    "leases": session.leases, "requests": session.requests,
+                   "identity": Some(&session.identity).filter(|name| !name.is_empty()),
                    "max_level": known(session.max_level), "clock_offset_ms": session.clock_offset_ms})
         })
         .collect();
@@ -401,6 +427,8 @@ fn to_json(status: &StatusReply) -> Value {
         "history": Some(&status.history).filter(|history| !history.is_empty()),
     });
     value["min_replicas"] = json!(known(status.min_replicas));
+    value["authentication"] =
+        json!(if status.authentication.is_empty() { "off" } else { &status.authentication });
     value["lost_chunks"] = json!(status.lost_chunks);
     value["backups"] = backup::to_json(status);
     value["backup_held_bytes"] = json!(status.backup_held_bytes);

@@ -73,7 +73,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                     let end = attempt(&shared, &address, channel, &mut route).await;
                     (address, end)
                 }
-                Err((address, cause)) => (address, End::Failed(cause)),
+                Err(ended) => ended,
             }
         };
         let (address, end) = tokio::select! {
@@ -111,10 +111,10 @@ async fn dial(
     shared: &Arc<Shared>,
     first: String,
     route: &mut LeaderDiscovery,
-) -> Result<(String, Channel), (String, String)> {
+) -> Result<(String, Channel), (String, End)> {
     let connect = |address: String| async move {
-        let connected = rpc::connect(&shared.env, &address, Tuning::default()).await;
-        (address, connected.map_err(|error| error.to_string()))
+        let connected = rpc::connect_master(&shared.env, &address, Tuning::default()).await;
+        (address, connected)
     };
     let mut others = route.others(&first).into_iter();
     let mut dials = FuturesUnordered::from_iter([connect(first)]);
@@ -127,13 +127,27 @@ async fn dial(
         match ended {
             Some((address, Ok(channel))) => return Ok((address, channel)),
             Some((address, Err(cause))) if dials.is_empty() && others.len() == 0 => {
-                return Err((address, cause));
+                let end = match untrusted(&address, &cause) {
+                    Some(error) => End::Refused { error, leader: None },
+                    None => End::Failed(cause.to_string()),
+                };
+                return Err((address, end));
             }
-            Some((address, Err(cause))) => route.failed(&address, cause),
+            Some((address, Err(cause))) => match untrusted(&address, &cause) {
+                Some(error) => route.refused(&address, error, None),
+                None => route.failed(&address, cause.to_string()),
+            },
             None => {}
         }
         dials.extend(others.next().map(connect));
     }
+}
+
+/// The refusal, if a dial failed because the credential does not trust the server.
+fn untrusted(address: &str, error: &std::io::Error) -> Option<FsError> {
+    let cause = error.to_string().replacen(&format!("{address}: "), "", 1);
+    (error.kind() == std::io::ErrorKind::PermissionDenied)
+        .then(|| FsError::new(ErrorCode::ErrorNotPermitted, cause))
 }
 
 /// One connection, from its first frame to its end.
@@ -150,7 +164,14 @@ async fn attempt(shared: &Arc<Shared>, address: &str, channel: Channel, route: &
     let (stream, first) = match timeout(WELCOME, opening).await {
         Ok(Ok((stream, Some(first)))) => (stream, first),
         Ok(Ok((_, None))) => return End::Failed("closed the stream without a response".to_owned()),
-        Ok(Err(status)) => return End::Failed(rpc::root_cause(&status)),
+        Ok(Err(status)) => {
+            let code = match status.code() {
+                tonic::Code::PermissionDenied => ErrorCode::ErrorAccess,
+                tonic::Code::Unauthenticated => ErrorCode::ErrorNotPermitted,
+                _ => return End::Failed(rpc::root_cause(&status)),
+            };
+            return End::Refused { error: FsError::new(code, status.message()), leader: None };
+        }
         Err(_) => return End::Failed(format!("connected, but no welcome within {WELCOME:?}")),
     };
     if let Err(cause) = shared.of_this_history(&first) {

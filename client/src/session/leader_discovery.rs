@@ -151,7 +151,11 @@ impl LeaderDiscovery {
                     None => Tried::NotLeader("does not lead; no leader is known".to_owned()),
                 }
             }
-            ErrorCode::ErrorVersion | ErrorCode::ErrorWrongCluster => Tried::Refused(error),
+            ErrorCode::ErrorVersion | ErrorCode::ErrorWrongCluster | ErrorCode::ErrorAccess => {
+                Tried::Refused(error)
+            }
+            // The credential is not accepted, but not revoked either. The operator can still correct that, so buffered data stays.
+            ErrorCode::ErrorNotPermitted if !self.had_session => Tried::Refused(error),
             _ => Tried::Failed(error.to_string()),
         };
         self.tried.insert(address.to_owned(), tried);

@@ -125,6 +125,12 @@ impl Session {
         self.shared.root_squash.load(Ordering::Relaxed)
     }
 
+    /// The credentials with which the master runs all requests, if this client has a user identity.
+    #[must_use]
+    pub fn user(&self) -> Option<&Cred> {
+        self.shared.user.get()
+    }
+
     /// The cluster's feature level. A raise arrives with the next response to a keep-alive.
     #[must_use]
     pub fn level(&self) -> dfs_proto::FeatureLevel {

@@ -51,6 +51,8 @@ pub struct Shared {
     pub finished: watch::Sender<bool>,
     /// The master maps root to the user `nobody`.
     pub root_squash: AtomicBool,
+    /// The credentials of a user identity.
+    pub user: OnceLock<Cred>,
     pub prepares: AtomicBool,
     /// The cluster's feature level, as in a welcome.
     pub level: AtomicU32,
@@ -97,6 +99,7 @@ impl Shared {
             suspended: watch::Sender::new(false),
             finished: watch::Sender::new(false),
             root_squash: AtomicBool::new(false),
+            user: OnceLock::new(),
             level: AtomicU32::new(0),
             prepares: AtomicBool::new(false),
             hash_key: OnceLock::new(),
@@ -347,6 +350,9 @@ impl Shared {
             }
             address.clone_into(&mut state.connection.leader);
             state.welcome(welcome, &mut freed);
+        }
+        if let Some(user) = &welcome.user {
+            self.user.get_or_init(|| user.clone());
         }
         self.root_squash.store(welcome.root_squash, Ordering::Relaxed);
         self.level.store(welcome.level, Ordering::Relaxed);

@@ -85,6 +85,7 @@ impl Session {
             replicas: state.identity.replicas,
             chunk_size: state.identity.chunk_size,
             root_squash: self.squashes_root(),
+            user: self.user().cloned(),
             prepares: self.may_prepare(),
             hash_key: self.hash_key().map(|key| Bytes::copy_from_slice(&key)).unwrap_or_default(),
             level: shared.level.load(Ordering::Relaxed),
@@ -116,6 +117,9 @@ impl Session {
         }
         shared.session.send_replace(SessionId(saved.id));
         shared.newest_term.store(saved.newest_term, Ordering::Relaxed);
+        if let Some(user) = &saved.user {
+            shared.user.get_or_init(|| user.clone());
+        }
         shared.root_squash.store(saved.root_squash, Ordering::Relaxed);
         shared.level.store(saved.level, Ordering::Relaxed);
         shared.prepares.store(saved.prepares, Ordering::Relaxed);

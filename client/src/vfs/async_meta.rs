@@ -591,8 +591,14 @@ impl ClientState {
         !self.config.sync_names && !self.is_squashed(cred)
     }
 
-    /// Whether root squashing changes this credential at the master.
+    /// Whether root squashing or a user identity changes this credential at the master.
     pub(super) fn is_squashed(&self, cred: &Cred) -> bool {
+        if let Some(user) = self.session.user() {
+            let covers = |one: &Cred, other: &Cred| other.groups.iter().all(|group| one.in_group(*group));
+            return (cred.uid, cred.gid) != (user.uid, user.gid)
+                || !covers(user, cred)
+                || !covers(cred, user);
+        }
         (cred.is_root() || cred.in_group(0)) && self.session.squashes_root()
     }
 

@@ -89,7 +89,7 @@ impl Client {
     ///
     /// # Errors
     /// After `connect_timeout` at the latest, with one line that names the addresses tried and what each answered; at
-    /// once when every master that answers refuses this client for good (another protocol version or cluster).
+    /// once when every master that answers refuses this client for good (another protocol version or cluster, or its credential).
     pub fn connect(env: Env, config: ClientConfig) -> BoxFuture<'static, FsResult<Self>> {
         // Boxing compiles the background tasks here, not again in each program that connects.
         Box::pin(Self::begin(env, config))
@@ -107,6 +107,10 @@ impl Client {
         session: Arc<Session>,
         events: mpsc::UnboundedReceiver<SessionEvent>,
     ) -> Self {
+        if let Some(renewer) = dfs_env::tls::renewal::Renewer::new(&env, &config.masters) {
+            let session = Arc::downgrade(&session);
+            tokio::spawn(renewer.run(move || session.strong_count() > 0));
+        }
         let leases = session.leases();
         let cache = Arc::new(Cache::new(Arc::clone(leases), limits::ATTR_CACHE_ENTRIES, session.hash_key()));
         let master: Arc<dyn Master> = Arc::new(CommitObserver::new(Arc::clone(&session), Arc::clone(&cache)));

@@ -11,7 +11,7 @@ use crate::encryption::WrappingKey;
 use crate::storage::identity;
 use crate::{Config, StartError};
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect};
+use dfs_env::rpc::{Tuning, connect_master};
 use dfs_proto::limits::{BACKUP_PROGRESS_MS, MESSAGE_MAX};
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{
@@ -329,7 +329,7 @@ async fn leader(env: &Env, config: &Config) -> Result<Leader, StartError> {
 
 /// Fetches a master's status. Only the leader reports its cluster id.
 async fn ask(env: &Env, address: &str) -> Result<(StatusReply, AdminClient<Channel>), String> {
-    let channel = connect(env, address, Tuning::default()).await.map_err(|error| error.to_string())?;
+    let channel = connect_master(env, address, Tuning::default()).await.map_err(|error| error.to_string())?;
     let mut client = AdminClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
     let status = client.status(StatusRequest { sessions: false }).await;
     let status = status.map_err(|status| format!("{address}: {}", status.message()))?.into_inner();

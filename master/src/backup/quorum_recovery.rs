@@ -127,7 +127,11 @@ fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
 fn move_away(dir: &Path, before: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let stays = name == "LOCK" || name == "lost+found" || name == RECOVERY || name == BEFORE;
+        let stays = name == dfs_env::tls::authority::SEEDS_FILE
+            || name == "LOCK"
+            || name == "lost+found"
+            || name == RECOVERY
+            || name == BEFORE;
         if !stays {
             fs::rename(dir.join(&name), before.join(&name))?;
         }

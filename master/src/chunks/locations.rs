@@ -4,11 +4,14 @@ use super::manager::ChunkManager;
 use super::placement::Health;
 use bytes::Bytes;
 use dfs_env::LogRateLimit;
+use dfs_proto::access::scoped_token::{Grant, WHOLE};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::token::Rights;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ChunkAccess, FsStats};
 use dfs_proto::{ChunkId, SessionId};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// What `statfs` shows while no daemon has reported yet: some programs divide by it.
 const LEAST_TOTAL: u64 = 1 << 20;
@@ -22,15 +25,42 @@ pub enum Appends {
     None,
 }
 
+/// The session that tokens are issued to.
+#[derive(Clone, Copy)]
+pub struct Holder {
+    pub session: SessionId,
+    /// 0: it has no credential.
+    pub identity: u64,
+    /// It may read only the bytes of its open files, and not their neighbours in a chunk.
+    pub is_restricted: bool,
+}
+
+/// The bytes of each chunk that these slices occupy, with adjacent ranges merged.
+fn ranges_of(slices: &[v1::Slice]) -> BTreeMap<u64, Vec<Range<u64>>> {
+    let mut all: Vec<_> = slices.iter().map(|slice| (slice.chunk, slice.stored_range())).collect();
+    all.sort_unstable_by_key(|(_, range)| range.start);
+    let mut merged: BTreeMap<u64, Vec<Range<u64>>> = BTreeMap::new();
+    for (chunk, range) in all {
+        let ranges = merged.entry(chunk).or_default();
+        match ranges.last_mut() {
+            Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
+            _ => ranges.push(range),
+        }
+    }
+    merged
+}
+
 impl ChunkManager {
     /// Adds the fields that the state machine leaves empty.
-    pub fn complete(&self, session: SessionId, answer: &mut v1::Answer, appends: Appends) {
+    pub fn complete(&self, holder: Holder, answer: &mut v1::Answer, appends: Appends) {
         match &mut answer.body {
-            Some(Body::Chunks(chunks)) => self.complete_all(session, &mut chunks.chunks, appends),
-            Some(Body::Layout(layout)) => self.complete_all(session, &mut layout.chunks, Appends::None),
+            Some(Body::Chunks(chunks)) => self.complete_all(holder, &mut chunks.chunks, &[], appends),
+            Some(Body::Layout(layout)) => {
+                self.complete_all(holder, &mut layout.chunks, &layout.slices, Appends::None)
+            }
             Some(Body::Opened(opened)) => {
                 for layout in opened.layout.iter_mut().chain(&mut opened.beside) {
-                    self.complete_all(session, &mut layout.chunks, Appends::None);
+                    self.complete_all(holder, &mut layout.chunks, &layout.slices, Appends::None);
                 }
             }
             Some(Body::StatFs(stats)) => self.complete_stats(stats),
@@ -38,16 +68,41 @@ impl ChunkManager {
         }
     }
 
-    fn complete_all(&self, session: SessionId, chunks: &mut [ChunkAccess], appends: Appends) {
-        let expiry = self.leader.master.env.clock.system_ms().saturating_add(TOKEN_TTL_MS);
+    /// Adds addresses and tokens. `slices`: what a restricted holder may read.
+    pub fn complete_all(
+        &self,
+        holder: Holder,
+        chunks: &mut [ChunkAccess],
+        slices: &[v1::Slice],
+        appends: Appends,
+    ) {
+        let master = &self.leader.master;
+        let expiry_ms = master.env.clock.system_ms().saturating_add(TOKEN_TTL_MS);
+        let (append, token_key) = (appends == Appends::All, master.token_key());
+        let rights = if append { Rights::READ.and(Rights::APPEND) } else { Rights::READ };
+        // A chunk that the session appends to has only its own data.
+        let ranges = (holder.is_restricted && !append).then(|| ranges_of(slices));
         for access in chunks {
-            let append = match appends {
-                Appends::All => true,
-                Appends::None => false,
+            let chunk = ChunkId(access.chunk);
+            let sign = |key, range| {
+                Bytes::from(Grant { rights, chunk, expiry_ms, identity: holder.identity, range }.sign(key))
             };
-            let rights = if append { Rights::READ.and(Rights::APPEND) } else { Rights::READ };
-            let token = self.leader.master.key.issue(session, ChunkId(access.chunk), rights, expiry);
-            access.token = Bytes::from(token);
+            match (&token_key, &ranges) {
+                (Some(key), Some(ranges)) => {
+                    let token = |range: &Range<u64>| v1::RangeToken {
+                        start: range.start,
+                        end: range.end,
+                        token: sign(key, range.clone()),
+                    };
+                    access.ranges = ranges.get(&access.chunk).into_iter().flatten().map(token).collect();
+                }
+                (Some(key), None) => access.token = sign(key, WHOLE),
+                (None, None) => {
+                    access.token = master.key.issue(holder.session, chunk, rights, expiry_ms).into();
+                }
+                // A token of version 1 cannot be restricted.
+                (None, Some(_)) => {}
+            }
             if let Some(key) = &mut access.key {
                 self.complete_key(key, append);
             }

@@ -1,11 +1,13 @@
 //! The master context: settings and the Raft node, which outlive a term, and the calls that propose a command or confirm
 //! leadership.
 
+use super::authority::MasterAuthority;
 use super::{NotLeading, store_failed};
 use crate::encryption::KeyStore;
 use crate::raft;
 use crate::state::{self, Applied};
 use dfs_env::Env;
+use dfs_proto::access::Authentication;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{self, Command, ErrorCode, System, SystemAnswer, system_answer};
 use dfs_proto::{FeatureLevel, FsError, FsResult};
@@ -28,6 +30,8 @@ pub struct MasterContext {
     pub node: Arc<raft::Node>,
     pub key: ClusterKey,
     pub keys: KeyStore,
+    /// None: authentication is off.
+    pub authority: Option<MasterAuthority>,
     pub cluster_id: String,
     pub address: String,
     pub settings: Settings,
@@ -44,6 +48,8 @@ pub struct Settings {
     /// The highest feature level that a new cluster starts at.
     pub initial_level: FeatureLevel,
     pub session_ttl: Duration,
+    pub authentication: Authentication,
+    pub certificate_lifetime: Duration,
     /// Networks of clients whose root is mapped to `nobody`.
     pub root_squash: Vec<IpNet>,
     /// Bytes a second that each daemon copies at most to make replicas; 0: no limit.
@@ -67,12 +73,39 @@ impl MasterContext {
         node: Arc<raft::Node>,
         key: ClusterKey,
         keys: KeyStore,
+        authority: Option<MasterAuthority>,
         address: String,
         settings: Settings,
     ) -> Arc<Self> {
         let cluster_id = key.cluster_id();
         let stopping = watch::Sender::new(false);
-        Arc::new(Self { env, node, key, keys, cluster_id, address, settings, stopping })
+        Arc::new(Self { env, node, key, keys, authority, cluster_id, address, settings, stopping })
+    }
+
+    /// Whether every peer must have a credential.
+    pub fn requires_authentication(&self) -> bool {
+        self.settings.authentication == Authentication::Required
+    }
+
+    /// The key for access tokens of version 2. None: authentication is off, or a chunk daemon may be too old for them.
+    pub fn token_key(&self) -> Option<ClusterKey> {
+        let authority = self.authority.as_ref()?;
+        let is_understood =
+            self.requires_authentication() || self.level().is_ok_and(|level| level >= FeatureLevel::V3);
+        // Every daemon has the oldest key.
+        is_understood.then(|| authority.current().token_keys[0].clone())
+    }
+
+    /// Uses the certificate authorities of the applied state.
+    pub async fn adopt_authorities(&self) -> std::io::Result<()> {
+        let Some(authority) = &self.authority else { return Ok(()) };
+        let row = state::access::row(&*self.node.kv())?;
+        authority.adopt(&self.env, row.authorities.unwrap_or_default()).await
+    }
+
+    /// Completes when the shutdown begins.
+    pub async fn stopped(&self) {
+        drop(self.stopping.subscribe().wait_for(|stopping| *stopping).await);
     }
 
     /// Whether root squashing applies to the client at this address.

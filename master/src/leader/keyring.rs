@@ -108,8 +108,9 @@ async fn check_master(master: &MasterContext, address: &str, key: Fingerprint) -
     let now_ms = master.env.clock.system_ms();
     let proof = master.key.proof(CHECK, key.0, now_ms, 0).to_vec().into();
     let call = async {
-        let channel =
-            rpc::connect(&master.env, address, Tuning::default()).await.map_err(|error| error.to_string())?;
+        let channel = rpc::connect_master(&master.env, address, Tuning::default())
+            .await
+            .map_err(|error| error.to_string())?;
         let request = CheckWrappingKeyRequest { fingerprint: key.0, now_ms, proof };
         AdminClient::new(channel)
             .check_wrapping_key(request)

@@ -65,7 +65,7 @@ pub fn describe(master: &MasterContext) -> DescribeReply {
 
 async fn ask(master: &MasterContext, address: &str) -> Result<Description, String> {
     let asking = async {
-        let channel = rpc::connect(&master.env, address, Tuning::default()).await;
+        let channel = rpc::connect_master(&master.env, address, Tuning::default()).await;
         let channel = channel.map_err(|error| error.to_string().replacen(&format!("{address}: "), "", 1))?;
         match AdminClient::new(channel).describe(DescribeRequest {}).await {
             Ok(reply) => {
@@ -122,7 +122,9 @@ pub async fn initial_level(master: &MasterContext) -> FeatureLevel {
         tokio::time::sleep(FIRST_PAUSE).await;
         found = survey(master).await;
     }
-    let levels = found.values().map(|answer| answer.as_ref().map_or(FeatureLevel::V1, |of| of.max_level));
+    // A master that is too old to authenticate could never join.
+    let oldest = if master.requires_authentication() { FeatureLevel::V3 } else { FeatureLevel::V1 };
+    let levels = found.values().map(|answer| answer.as_ref().map_or(oldest, |of| of.max_level));
     let level = levels.fold(wanted, Ord::min);
     if level < wanted {
         let cause = master_blockers(&master.node.status().members, &found, wanted).join("; ");

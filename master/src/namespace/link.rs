@@ -1,18 +1,14 @@
-//! The session link: ties a request to its session and stream, and gives its credentials and open modes.
+//! The session link: ties a request to its session and stream, and gives its access rule and open modes.
 
+use super::confinement::{AccessRule, Confinement};
 use super::opens::Access;
 use super::state::Namespace;
+use crate::chunks::locations::Holder;
 use crate::chunks::write_quorum;
-use dfs_proto::v1::{Cred, ErrorCode};
+use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsError, InodeNo, SessionId};
 use std::sync::Arc;
 use tokio::sync::watch;
-
-/// The credentials of a request. If the client sent none, they are those of user `nobody`, never root's.
-pub fn cred(cred: Option<Cred>, rights: Rights) -> Cred {
-    let cred = cred.unwrap_or_else(Cred::nobody);
-    if rights == Rights::RootIsNobody { cred.squashed() } else { cred }
-}
 
 /// What the session has opened an inode for.
 pub fn opened(link: &SessionLink, ino: u64) -> Result<Access, FsError> {
@@ -27,6 +23,7 @@ pub fn not_opened(ino: u64) -> FsError {
 pub struct SessionLink {
     pub namespace: Arc<Namespace>,
     pub session: SessionId,
+    pub rule: AccessRule,
     pub generation: u64,
     pub(crate) replaced: watch::Receiver<u64>,
     /// Orders the session's asynchronous metadata operations: each holds it until it is queued for the log.
@@ -38,16 +35,31 @@ impl SessionLink {
     pub fn new(
         namespace: Arc<Namespace>,
         session: SessionId,
+        rule: AccessRule,
         generation: u64,
         replaced: watch::Receiver<u64>,
     ) -> Self {
         Self {
             namespace,
             session,
+            rule,
             generation,
             replaced,
             async_order: Arc::default(),
             quorum_retries: Default::default(),
+        }
+    }
+
+    pub fn confinement(&self) -> Confinement<'_> {
+        Confinement { namespace: &self.namespace, session: self.session, rule: &self.rule }
+    }
+
+    /// The session as the holder of access tokens.
+    pub fn holder(&self) -> Holder {
+        Holder {
+            session: self.session,
+            identity: self.rule.identity,
+            is_restricted: self.rule.restricts_reads,
         }
     }
 }
@@ -56,13 +68,4 @@ impl Drop for SessionLink {
     fn drop(&mut self) {
         self.namespace.tables().detach(self.session, self.generation);
     }
-}
-
-/// How a client's credentials are treated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rights {
-    /// They are taken as sent.
-    AsSaid,
-    /// Root is mapped to `nobody` (`root_squash`).
-    RootIsNobody,
 }

@@ -7,6 +7,7 @@
 //! The lease, lock and open tables are pure: their methods take events and return the consequences. `tables.rs` keeps one of each
 //! per term, behind one mutex.
 
+pub(crate) mod confinement;
 pub mod leases;
 pub(crate) mod link;
 pub mod locks;

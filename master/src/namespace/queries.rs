@@ -200,6 +200,14 @@ fn look(
     wait_policy: WaitPolicy,
 ) -> Result<Shown, Unready> {
     let seen = link.namespace.tables().leases.clock();
+    let allowed = match &read.op {
+        ReadOp::Query(query) => link.confinement().check_query(query),
+        ReadOp::Hold(hold::Op::Open(open)) => link.confinement().check_reachable(InodeNo(open.ino)),
+        ReadOp::Hold(_) => Ok(()),
+    };
+    if let Err(error) = allowed {
+        return Ok(Shown::new(failed(error), seen));
+    }
     match &read.op {
         ReadOp::Query(query) => {
             let (answer, seen) = query_if_current(link, &read.cred, query, seen)?;
@@ -249,7 +257,7 @@ fn query_if_current(
 /// The leases are checked before the state is read: a session that has returned its lease has had all its operations applied.
 fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Option<InodeNo>) {
     let dirs = || match &query.op {
-        Some(op) => state::names_shown(&*link.namespace.kv(), op),
+        Some(op) => state::names_shown(&*link.namespace.kv(), link.rule.root(), op),
         None => Ok(Vec::new()),
     };
     let broken =
@@ -285,18 +293,38 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
         Ok(access) => access.read,
         Err(error) => return failed(error),
     };
-    match state::query(&*link.namespace.kv(), cred, query) {
+    match state::query_below(&*link.namespace.kv(), link.rule.root(), cred, query) {
         Ok(mut answer) => {
             if let Some(Body::Layout(layout)) = &answer.body {
                 link.namespace.chunks.notice(layout);
             }
             // A write-only open may see the file's layout (for lseek), but gets no token to read it.
             if reads {
-                link.namespace.chunks.complete(link.session, &mut answer, Appends::None);
+                add_tokens(link, query, &mut answer);
             }
             answer
         }
         Err(error) => failed(store_failed("answering a query", &error)),
+    }
+}
+
+fn add_tokens(link: &SessionLink, query: &Query, answer: &mut Answer) {
+    let (chunks, holder) = (&link.namespace.chunks, link.holder());
+    match (&query.op, &mut answer.body) {
+        (Some(query::Op::GetChunks(get)), Some(Body::Chunks(found))) if holder.is_restricted => {
+            let layout_at = |offset: &u64| {
+                state::layout(&*link.namespace.kv(), InodeNo(get.ino), *offset, 1, 1).ok()?.ok()
+            };
+            let slices: Vec<_> = get
+                .offsets
+                .iter()
+                .take(get.chunks.len())
+                .filter_map(layout_at)
+                .flat_map(|layout| layout.slices)
+                .collect();
+            chunks.complete_all(holder, &mut found.chunks, &slices, Appends::None);
+        }
+        _ => chunks.complete(holder, answer, Appends::None),
     }
 }
 
@@ -478,7 +506,7 @@ impl Opening {
             leases.extend(granted);
         }
         let mut answer = answer(Body::Opened(v1::Opened { attr: Some(attr), layout, beside }));
-        self.link.namespace.chunks.complete(session, &mut answer, Appends::None);
+        self.link.namespace.chunks.complete(self.link.holder(), &mut answer, Appends::None);
         Ok(Shown { answer, seen, leases })
     }
 

@@ -122,7 +122,7 @@ impl SessionTables {
         if !session.fenced {
             session.fenced = true;
             session.generation.send_modify(|generation| *generation += 1);
-            tracing::warn!(session = %id, client = session.row.client, "disconnecting a session: it did not return a lease, or was evicted");
+            tracing::warn!(session = %id, client = session.row.client, "disconnecting a session: it did not return a lease, or was evicted or revoked");
         }
         true
     }

@@ -1,5 +1,6 @@
 //! The Admin service: status, and signed operator requests such as drain, backup, fsck, upgrade and membership changes.
 
+use super::gate;
 use super::status::{add_levels_and_clocks, overview, sessions};
 use crate::backup::{chunk_holds, stream};
 use crate::chunks::gc;
@@ -86,6 +87,7 @@ impl v1::admin_server::Admin for AdminService {
         if let Err(gone) = self.master.confirm().await {
             return elsewhere(gone);
         }
+        gate::caller(&self.master)?;
         let mut reply = overview(&term)?;
         if request.get_ref().sessions {
             reply.sessions = sessions(&term, |_| true);
@@ -181,7 +183,7 @@ impl v1::admin_server::Admin for AdminService {
     async fn gc(&self, request: Request<v1::GcRequest>) -> Result<Response<v1::GcReply>, Status> {
         let v1::GcRequest { dry_run, now_ms, proof } = request.into_inner();
         let term = if dry_run {
-            self.supervisor.term().await.map_err(|_| redirect_to_leader())?
+            gate::term(&self.supervisor).await?
         } else {
             self.authorize_admin("gc", 0, now_ms, proof).await?
         };
@@ -268,7 +270,8 @@ impl v1::admin_server::Admin for AdminService {
 }
 
 impl AdminService {
-    /// Verifies that an admin request has a fresh, unused signature made with the cluster key. Returns the current term.
+    /// Verifies that an admin request has a fresh, unused signature made with the cluster key. A caller with a credential, whose
+    /// role the gate has checked, may leave it out. Returns the current term.
     async fn authorize_admin(
         &self,
         what: &str,
@@ -277,6 +280,9 @@ impl AdminService {
         proof: Bytes,
     ) -> Result<Arc<Subsystems>, Status> {
         let term = self.supervisor.term().await.map_err(|_| redirect_to_leader())?;
+        if gate::caller(&self.master)?.is_some() && proof.is_empty() {
+            return Ok(term);
+        }
         self.judge(&term.leader, what, number, at_ms, proof).inspect_err(|status| {
             static REFUSED: Seldom = Seldom::new();
             if let Some(unsaid) = REFUSED.now() {

@@ -3,7 +3,7 @@
 //! As for sessions, one future per stream reads, works and writes. It *is* the response stream, and the connection polls it. The
 //! message size bounds the input, and the order queue bounds the output.
 
-use super::{HELLO_WAIT, Refusal};
+use super::{HELLO_WAIT, Refusal, gate};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::admission::{self, Admission};
 use crate::chunks::nodes::{self, Attached};
@@ -16,6 +16,7 @@ use crate::leader::supervisor::Supervisor;
 use crate::state;
 use crate::subsystems::Subsystems;
 use dfs_env::Seldom;
+use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::limits::HEARTBEAT_MS;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ErrorCode, NodeFrame, NodeHello, NodeRow, NodeWelcome, Order, OrderFrame, system};
@@ -51,10 +52,11 @@ impl v1::control_server::Control for ControlService {
     type AttachStream = Frames;
 
     async fn attach(&self, request: Request<Streaming<NodeFrame>>) -> Result<Response<Frames>, Status> {
-        let start = Stage::Hello(Arc::clone(&self.supervisor), Box::new(request.into_inner()));
+        let peer = IdentifiedPeer::of(request.extensions());
+        let start = Stage::Hello(Arc::clone(&self.supervisor), peer, Box::new(request.into_inner()));
         let frames = futures::stream::unfold(start, |stage| async move {
             match stage {
-                Stage::Hello(supervisor, inbound) => hello(supervisor, *inbound).await,
+                Stage::Hello(supervisor, peer, inbound) => hello(supervisor, &peer, *inbound).await,
                 Stage::Probation(probation) => probation.finish().await,
                 Stage::Attached(mut link) => {
                     let frame = link.next_frame().await?;
@@ -69,7 +71,7 @@ impl v1::control_server::Control for ControlService {
 }
 
 enum Stage {
-    Hello(Arc<Supervisor<Subsystems>>, Box<Streaming<NodeFrame>>),
+    Hello(Arc<Supervisor<Subsystems>>, IdentifiedPeer, Box<Streaming<NodeFrame>>),
     Probation(Box<Probation>),
     Attached(Box<NodeLink>),
     Over,
@@ -85,7 +87,11 @@ fn refusal(master: &MasterContext, refusal: Refusal) -> OrderFrame {
     OrderFrame { refusal: Some(failure), leader, masters: master.node.voters(), ..OrderFrame::default() }
 }
 
-async fn hello(supervisor: Arc<Supervisor<Subsystems>>, mut inbound: Streaming<NodeFrame>) -> Option<Step> {
+async fn hello(
+    supervisor: Arc<Supervisor<Subsystems>>,
+    peer: &IdentifiedPeer,
+    mut inbound: Streaming<NodeFrame>,
+) -> Option<Step> {
     let hello = match tokio::time::timeout(HELLO_WAIT, inbound.message()).await {
         Ok(Ok(Some(NodeFrame { hello: Some(hello), .. }))) => hello,
         Ok(Ok(Some(_))) => {
@@ -95,7 +101,11 @@ async fn hello(supervisor: Arc<Supervisor<Subsystems>>, mut inbound: Streaming<N
         Err(_) => return Some((Err(Status::deadline_exceeded("no hello")), Stage::Over)),
     };
     let node = hello.node;
-    Some(admit(&supervisor, hello, inbound).await.unwrap_or_else(|why| refuse(&supervisor.master, node, why)))
+    Some(
+        admit(&supervisor, peer, hello, inbound)
+            .await
+            .unwrap_or_else(|why| refuse(&supervisor.master, node, why)),
+    )
 }
 
 fn refuse(master: &MasterContext, node: u64, why: Refusal) -> Step {
@@ -111,12 +121,16 @@ fn refuse(master: &MasterContext, node: u64, why: Refusal) -> Step {
 /// Authenticates a daemon, and registers it if it is new or has moved.
 async fn admit(
     supervisor: &Supervisor<Subsystems>,
+    peer: &IdentifiedPeer,
     hello: NodeHello,
     inbound: Streaming<NodeFrame>,
 ) -> Result<Step, Refusal> {
     let master = &supervisor.master;
-    let version = check(master, &hello)?;
-    let manager = Arc::clone(&supervisor.term().await?.chunks);
+    let version = check(master, &hello, peer)?;
+    let term = supervisor.term().await?;
+    let manager = Arc::clone(&term.chunks);
+    let mut authenticated =
+        gate::identity(master, peer)?.map(|identity| (identity.id, term.access.policy.subscribe()));
     let id = NodeId(hello.node);
     manager.nodes.admit(id, hello.instance)?;
     let known = state::node(&*manager.kv(), id)
@@ -128,6 +142,7 @@ async fn admit(
         level: master.level()?.get(),
         version,
         history: manager.leader.history.clone(),
+        tokens: authenticated.as_mut().map(|(_, policy)| policy.borrow_and_update().clone()),
         ..OrderFrame::default()
     };
     if admission == Admission::AfterReport {
@@ -146,6 +161,7 @@ async fn admit(
     let link = NodeLink {
         manager,
         node: id,
+        authenticated,
         max_level,
         generation,
         inbound,
@@ -206,7 +222,7 @@ impl Probation {
 }
 
 /// Authenticates a daemon; the negotiated protocol version.
-fn check(master: &MasterContext, hello: &NodeHello) -> Result<u32, FsError> {
+fn check(master: &MasterContext, hello: &NodeHello, peer: &IdentifiedPeer) -> Result<u32, FsError> {
     let (offered, ours) = (Versions::offered(hello.version, hello.max_version), Versions::SUPPORTED);
     let Some(version) = ours.negotiate(offered) else {
         let text = format!("the daemon speaks protocol version {offered}, this master version {ours}");
@@ -220,7 +236,7 @@ fn check(master: &MasterContext, hello: &NodeHello) -> Result<u32, FsError> {
     }
     let mut message = hello.node.to_le_bytes().to_vec();
     message.extend(hello.instance.to_le_bytes());
-    if !master.key.verify("node hello", &message, &hello.proof) {
+    if peer.subject(true).is_err() && !master.key.verify("node hello", &message, &hello.proof) {
         return Err(FsError::new(ErrorCode::ErrorBadToken, "the daemon does not have this cluster's key"));
     }
     if hello.node == 0 || hello.address.is_empty() {
@@ -233,6 +249,8 @@ fn check(master: &MasterContext, hello: &NodeHello) -> Result<u32, FsError> {
 struct NodeLink {
     manager: Arc<ChunkManager>,
     node: NodeId,
+    /// The identity of a daemon with a credential, and the policy that it is sent.
+    authenticated: Option<(u64, watch::Receiver<v1::TokenPolicy>)>,
     max_level: FeatureLevel,
     generation: u64,
     inbound: Streaming<NodeFrame>,
@@ -277,7 +295,17 @@ impl NodeLink {
                             .filter(|level| *level <= self.max_level)?
                             .get();
                         let masters = self.manager.leader.master.node.voters();
-                        return Some(Ok(OrderFrame { heartbeat, masters, level, ..OrderFrame::default() }));
+                        let tokens = self.authenticated.as_mut().and_then(|(_, policy)| {
+                            let policy = policy.borrow_and_update();
+                            policy.has_changed().then(|| policy.clone())
+                        });
+                        return Some(Ok(OrderFrame {
+                            heartbeat,
+                            masters,
+                            level,
+                            tokens,
+                            ..OrderFrame::default()
+                        }));
                     }
                     Ok(None) => {}
                     Err(Over) => return None,
@@ -300,6 +328,13 @@ impl NodeLink {
 
     /// Handles one frame. Returns the number of the heartbeat to answer.
     async fn accept(&mut self, frame: NodeFrame) -> Result<Option<u64>, Over> {
+        if self
+            .authenticated
+            .as_ref()
+            .is_some_and(|(id, policy)| policy.borrow().barred.binary_search(id).is_ok())
+        {
+            return Err(Over);
+        }
         let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);
         if !self.manager.nodes.seen(self.node, self.generation, frame.heartbeat) {
             return Err(Over);

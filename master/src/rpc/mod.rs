@@ -3,6 +3,8 @@
 
 mod admin;
 mod control;
+pub mod gate;
+mod identities;
 mod keys;
 mod session;
 mod session_stream;
@@ -36,6 +38,13 @@ impl From<FsError> for Refusal {
     }
 }
 
+/// The gate gives the final answer when the peer retries.
+impl From<tonic::Status> for Refusal {
+    fn from(status: tonic::Status) -> Self {
+        Self::Failed(FsError::new(v1::ErrorCode::ErrorUnavailable, status.message()))
+    }
+}
+
 /// The service for clients.
 pub fn session_service(
     supervisor: &Arc<Supervisor<Subsystems>>,
@@ -59,4 +68,11 @@ pub fn admin_service(
     supervisor: &Arc<Supervisor<Subsystems>>,
 ) -> v1::admin_server::AdminServer<admin::AdminService> {
     v1::admin_server::AdminServer::new(admin::AdminService::new(Arc::clone(supervisor)))
+}
+
+/// The service for identities and credentials.
+pub fn identities_service(
+    supervisor: &Arc<Supervisor<Subsystems>>,
+) -> v1::identities_server::IdentitiesServer<identities::IdentitiesService> {
+    v1::identities_server::IdentitiesServer::new(identities::IdentitiesService(Arc::clone(supervisor)))
 }

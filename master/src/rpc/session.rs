@@ -2,13 +2,14 @@
 //! follow.
 
 use super::session_stream::Connection;
-use super::{HELLO_WAIT, Refusal};
+use super::{HELLO_WAIT, Refusal, gate};
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
 use crate::leader::{NotLeading, store_failed};
+use crate::namespace::confinement::{AccessRule, Confinement};
 use crate::namespace::leases::table;
-use crate::namespace::link::{self, Rights, SessionLink};
+use crate::namespace::link::SessionLink;
 use crate::namespace::locks::requests;
 use crate::namespace::locks::table::Lock;
 use crate::namespace::opens::Access;
@@ -17,7 +18,7 @@ use crate::state;
 use crate::subsystems::Subsystems;
 use bytes::Bytes;
 use dfs_env::Seldom;
-use dfs_env::rpc::Peer;
+use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, Hello, MasterFrame, Timestamp, Welcome};
 use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId, Versions, history};
 use futures::Stream;
@@ -25,6 +26,9 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
+
+/// The most bytes of a client's name and host together. The name may include a mount point.
+const NAMES_MAX: usize = 5000;
 
 /// Answers `Session`.
 pub struct SessionService {
@@ -45,7 +49,7 @@ impl v1::session_server::Session for SessionService {
 
     async fn attach(&self, request: Request<Streaming<ClientFrame>>) -> Result<Response<Frames>, Status> {
         // The response stream is the connection itself, so that a response goes out without another task in between.
-        let peer = request.extensions().get::<Peer>().map(|peer| peer.0.clone()).unwrap_or_default();
+        let peer = IdentifiedPeer::of(request.extensions());
         let start = Stage::Hello(Arc::clone(&self.supervisor), peer, Box::new(request.into_inner()));
         let frames = futures::stream::unfold(start, |stage| async move {
             match stage {
@@ -63,8 +67,7 @@ impl v1::session_server::Session for SessionService {
 }
 
 enum Stage {
-    /// Before the hello; holds the peer's address.
-    Hello(Arc<Supervisor<Subsystems>>, String, Box<Streaming<ClientFrame>>),
+    Hello(Arc<Supervisor<Subsystems>>, IdentifiedPeer, Box<Streaming<ClientFrame>>),
     Serving(Box<Connection>),
     Over,
 }
@@ -78,7 +81,7 @@ pub fn gone(gone: NotLeading) -> MasterFrame {
 
 async fn hello(
     supervisor: Arc<Supervisor<Subsystems>>,
-    peer: &str,
+    peer: &IdentifiedPeer,
     mut inbound: Streaming<ClientFrame>,
 ) -> Option<Step> {
     let mut first = match tokio::time::timeout(HELLO_WAIT, inbound.message()).await {
@@ -92,13 +95,12 @@ async fn hello(
     // The rest of the first frame counts like any other's.
     let rest = ClientFrame { hello: None, ..first };
     let master = &supervisor.master;
-    let rights = if master.squashes_root_of(peer) { Rights::RootIsNobody } else { Rights::AsSaid };
-    match attach(&supervisor, rights, hello).await {
+    match attach(&supervisor, peer, hello).await {
         Ok((link, welcome)) => {
             let history = link.namespace.leader.history.clone();
             let masters = master.node.voters();
             let frame = MasterFrame { welcome: Some(welcome), masters, history, ..MasterFrame::default() };
-            let connection = Connection::new(link, rights, inbound, rest)?;
+            let connection = Connection::new(link, inbound, rest)?;
             Some((Ok(frame), Stage::Serving(Box::new(connection))))
         }
         Err(Refusal::NotLeading(why)) => {
@@ -108,7 +110,7 @@ async fn hello(
         Err(Refusal::Failed(error)) => {
             static REFUSED: Seldom = Seldom::new();
             if let Some(unsaid) = REFUSED.now() {
-                tracing::info!(%error, peer, unsaid, "a client was refused");
+                tracing::info!(%error, peer = peer.address, unsaid, "a client was refused");
             }
             let led = supervisor.current().map(|led| (led.leader.number, led.leader.history.clone()));
             let (term, history) = led.unwrap_or_default();
@@ -121,8 +123,8 @@ async fn hello(
 /// Opens or resumes a session.
 async fn attach(
     supervisor: &Supervisor<Subsystems>,
-    rights: Rights,
-    hello: Hello,
+    peer: &IdentifiedPeer,
+    mut hello: Hello,
 ) -> Result<(SessionLink, Welcome), Refusal> {
     let master = &supervisor.master;
     let version = check(master, &hello)?;
@@ -134,6 +136,8 @@ async fn attach(
         let text = history::mismatch("client", &hello.history, &namespace.leader.history);
         return Err(FsError::new(ErrorCode::ErrorWrongCluster, text).into());
     }
+    let identity = gate::identity(master, peer)?.unwrap_or_default();
+    let rule = AccessRule::new(&identity, master.squashes_root_of(&peer.address));
     let session = if hello.session == 0 {
         namespace.open_session(hello.nonce, &hello.client, &hello.host).await??
     } else {
@@ -142,21 +146,25 @@ async fn attach(
         session
     };
     let expired = || FsError::new(ErrorCode::ErrorSessionExpired, format!("session {session} has expired"));
+    let recalls =
+        Confinement { namespace: &namespace, session, rule: &rule }.restrict_hello(&mut hello).await;
     let locks = held_locks(session, &hello.locks);
     let leases = hello.takes_leases.then(|| held_leases(&hello));
-    let opens = held_opens(&namespace, rights, hello.opens)?;
+    let opens = held_opens(&namespace, &rule, hello.opens)?;
     let now = namespace.now();
     let (link, last) = {
         let mut tables = namespace.tables();
         let (generation, replaced) = tables.attach(session, now).ok_or_else(expired)?;
         if let Some(attached) = tables.sessions.get_mut(&session) {
             attached.max_level = Some(max_level);
+            attached.identity = (identity.id, identity.name.clone());
+            attached.recalls.extend(recalls);
         }
         let last = tables.assert_held(session, opens, &locks, leases, now);
-        (SessionLink::new(Arc::clone(&namespace), session, generation, replaced), last)
+        (SessionLink::new(Arc::clone(&namespace), session, rule, generation, replaced), last)
     };
     namespace.reclaim(last);
-    tracing::info!(%session, client = hello.client, host = hello.host, resumed = hello.session != 0, "attached");
+    tracing::info!(%session, client = hello.client, host = hello.host, identity = identity.name, resumed = hello.session != 0, "attached");
     let welcome = Welcome {
         session: session.get(),
         cluster_id: master.cluster_id.clone(),
@@ -167,9 +175,10 @@ async fn attach(
         version,
         level: master.level()?.get(),
         term: namespace.leader.number,
-        root_squash: rights == Rights::RootIsNobody,
-        prepares: true,
-        hash_key: if rights == Rights::AsSaid { namespace.leader.hash_key.clone() } else { Bytes::new() },
+        root_squash: link.rule.maps_users(),
+        user: link.rule.user().cloned(),
+        prepares: !link.rule.distrusts_writes(),
+        hash_key: if link.rule.maps_users() { Bytes::new() } else { namespace.leader.hash_key.clone() },
     };
     Ok((link, welcome))
 }
@@ -186,6 +195,10 @@ fn check(master: &MasterContext, hello: &Hello) -> Result<u32, FsError> {
             ErrorCode::ErrorWrongCluster,
             format!("the client expects cluster {}, this is {}", hello.cluster_id, master.cluster_id),
         ));
+    }
+    if hello.client.len() + hello.host.len() > NAMES_MAX {
+        let text = format!("the client's name and host have more than {NAMES_MAX} bytes");
+        return Err(FsError::new(ErrorCode::ErrorInvalid, text));
     }
     Ok(version)
 }
@@ -206,13 +219,12 @@ async fn resume(namespace: &Namespace, session: SessionId, nonce: u64) -> Result
 /// The opens that a client asserts, and what they allow.
 fn held_opens(
     namespace: &Namespace,
-    rights: Rights,
+    rule: &AccessRule,
     opens: Vec<v1::OpenFile>,
 ) -> Result<Vec<(InodeNo, u32, Access)>, FsError> {
     let kv = namespace.kv();
     let allowed = opens.into_iter().map(|open| {
-        let [reader, writer] =
-            [open.reader, open.writer].map(|cred| cred.map(|cred| link::cred(Some(cred), rights)));
+        let [reader, writer] = [open.reader, open.writer].map(|cred| cred.map(|cred| rule.cred(Some(cred))));
         let ino = InodeNo(open.ino);
         let (read, write) = state::access_of_holder(&*kv, ino, reader.as_ref(), writer.as_ref())
             .map_err(|error| store_failed("looking at open files", &error))?;

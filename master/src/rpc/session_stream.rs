@@ -13,7 +13,7 @@ use super::session::gone;
 use crate::leader::context::RAFT_WAIT;
 use crate::leader::{NotLeading, clock_skew};
 use crate::namespace::leases::table::{self, Kind};
-use crate::namespace::link::{self, Rights, SessionLink};
+use crate::namespace::link::SessionLink;
 use crate::namespace::locks::requests;
 use crate::namespace::locks::table::Lock;
 use crate::namespace::mutations::change::Names;
@@ -36,7 +36,6 @@ use tonic::{Status, Streaming};
 /// One client's stream.
 pub struct Connection {
     link: Arc<SessionLink>,
-    rights: Rights,
     inbound: Streaming<ClientFrame>,
     running: FuturesUnordered<Running>,
     /// Requests whose responses have not been sent yet.
@@ -54,17 +53,11 @@ pub struct Connection {
 
 impl Connection {
     /// Serves an attached session; `first` is the rest of the frame that held the hello. None: that frame was invalid.
-    pub fn new(
-        link: SessionLink,
-        rights: Rights,
-        inbound: Streaming<ClientFrame>,
-        first: ClientFrame,
-    ) -> Option<Self> {
+    pub fn new(link: SessionLink, inbound: Streaming<ClientFrame>, first: ClientFrame) -> Option<Self> {
         let (ended, replaced) = (link.namespace.leader.ended(), link.replaced.clone());
         let wake = link.namespace.tables().sessions.get(&link.session)?.wake.clone();
         let mut connection = Self {
             link: Arc::new(link),
-            rights,
             inbound,
             running: FuturesUnordered::new(),
             unanswered: 0,
@@ -126,7 +119,7 @@ impl Connection {
     }
 
     /// Starts a frame's requests.
-    fn accept(&mut self, frame: ClientFrame) -> Result<(), Status> {
+    fn accept(&mut self, mut frame: ClientFrame) -> Result<(), Status> {
         let namespace = &self.link.namespace;
         namespace.tables().record_activity(self.link.session, frame.requests.len(), namespace.now());
         if frame.hello.is_some() || frame.requests.len() > FRAME_REQUESTS_MAX {
@@ -135,6 +128,7 @@ impl Connection {
         if self.unanswered + frame.requests.len() > 2 * SESSION_WINDOW {
             return Err(Status::resource_exhausted("too many requests that are not answered yet"));
         }
+        self.link.confinement().restrict_frame(&mut frame);
         self.lowest_unanswered = self.lowest_unanswered.max(frame.lowest_unanswered);
         if frame.goodbye.is_some() {
             self.closing = true;
@@ -182,7 +176,13 @@ impl Connection {
         let mut reads = Vec::new();
         for request in frame.requests {
             let link = Arc::clone(&self.link);
-            let (seq, cred) = (request.seq, link::cred(request.cred, self.rights));
+            let (seq, cred) = (request.seq, link.rule.cred(request.cred));
+            if let Some(Err(error)) =
+                request.op.as_ref().map(|op| link.confinement().admit(op, request.behind.as_ref()))
+            {
+                self.replies.push_back(reply::reply(seq, reply::failed(error)));
+                continue;
+            }
             match request.op {
                 Some(request::Op::Mutation(mutation)) => {
                     let names_wanted = if request.wants_names { Names::Wanted } else { Names::Known };
@@ -284,6 +284,7 @@ impl Connection {
         let late = tables.take_recalls(session);
         frame.recalls = recalls.into_iter().chain(late).map(recall_of).collect();
         drop(tables);
+        self.link.rule.translate_response(&mut frame);
         self.unanswered = self.unanswered.saturating_sub(frame.replies.len());
         Some(frame)
     }

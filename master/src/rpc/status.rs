@@ -92,6 +92,7 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
         min_replicas: u32::try_from(min_replicas).unwrap_or(u32::MAX),
         lost_chunks: scan_summary.lost,
         challenge: term.leader.challenge,
+        authentication: master.settings.authentication.name().to_owned(),
         state_cache: Some(StateCacheStatus { watched: cache.watched, hits: cache.hits }),
         ..StatusReply::default()
     })
@@ -228,6 +229,7 @@ pub(super) fn sessions(term: &Subsystems, wanted: impl Fn(&Session) -> bool) -> 
             locks: tables.locks.table.count(*id) as u64,
             leases: tables.leases.count(*id) as u64,
             requests: session.requests,
+            identity: session.identity.1.clone(),
             max_level: session.max_level.map_or(0, FeatureLevel::get),
             clock_offset_ms: session.clock_offset_ms,
         });

@@ -84,9 +84,19 @@ impl ApplyContext<'_> {
         keys::dentry(dir, cookie::of_name(&self.hash_key, name), name)
     }
 
+    /// Removes an entry from the parent index, before the entry is removed or replaced.
+    pub fn unindex(&mut self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
+        if self.cluster.parent_index.is_some() {
+            self.tx.delete(keys::parent(ino, dir, name));
+        }
+    }
+
     pub fn put_dentry(&mut self, dir: InodeNo, name: &[u8], inode: &Inode) {
         let row = v1::DentryRow { ino: inode.attr.ino, kind: inode.attr.kind };
         self.tx.put_row(self.dentry_key(dir, name), &row);
+        if self.cluster.parent_index.is_some() {
+            self.tx.put(keys::parent(inode.ino(), dir, name), Vec::new());
+        }
     }
 
     /// The inode that a dentry refers to. If it is missing, the state is corrupt.

@@ -28,8 +28,11 @@
 //! 16   session                                 EndedRow: it ended without a goodbye, its answers are kept
 //! 17   seconds since 1970, session             nothing: the session ended then
 //! 18   chunk, ino                              nothing: a commit of bytes of the chunk is prepared in the inode's row
-//! 20                                           KeyringRow: the wrapped data keys
 //! 19   seconds since 1970, id                  BackupHold, from level 2: chunks of the backup taken then are kept
+//! 1a                                           AccessRow, from level 3: certificate authorities and join tokens
+//! 1b   id                                      IdentityRow, from level 3
+//! 1c   ino, parent, name                       nothing: the parent index, from level 3; parent 0: an orphan's last ancestors
+//! 20                                           KeyringRow: the wrapped data keys
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -64,6 +67,9 @@ pub mod tag {
     pub const ENDED_AT: u8 = 0x17;
     pub const PREPARED: u8 = 0x18;
     pub const HOLD: u8 = 0x19;
+    pub const ACCESS: u8 = 0x1a;
+    pub const IDENTITY: u8 = 0x1b;
+    pub const PARENT: u8 = 0x1c;
     pub const KEYRING: u8 = 0x20;
 }
 
@@ -84,6 +90,28 @@ fn key(tag: u8, numbers: &[u64], tail: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn hold(seconds: u64, id: u64) -> Vec<u8> {
     key(tag::HOLD, &[seconds, id], &[])
+}
+
+#[must_use]
+pub fn access() -> Vec<u8> {
+    vec![tag::ACCESS]
+}
+
+#[must_use]
+pub fn identity(id: u64) -> Vec<u8> {
+    key(tag::IDENTITY, &[id], &[])
+}
+
+/// The row of a directory entry in the parent index.
+#[must_use]
+pub fn parent(ino: InodeNo, dir: InodeNo, name: &[u8]) -> Vec<u8> {
+    key(tag::PARENT, &[ino.get(), dir.get()], name)
+}
+
+/// An inode's rows in the parent index, for the directories after `dir`.
+#[must_use]
+pub fn parents_after(ino: InodeNo, dir: InodeNo) -> KeyRange {
+    (after(&parent(ino, dir, &[])), after(&key(tag::PARENT, &[ino.get()], &[])))
 }
 
 /// The least key above this one.

@@ -6,6 +6,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod access;
 mod check;
 mod context;
 mod dedup;
@@ -42,7 +43,7 @@ pub use check::{Check, Findings, check_invariants};
 pub use footprint::{changes_with_bytes, names_of, repaired_inodes, shown_as_committed, touched};
 pub use kv::{Kv, MemKv, WriteSet, write_set};
 pub use ops::data::replication_factor::of as replication_factor_of;
-pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query};
+pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below};
 pub use read::*;
 
 /// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the replication factors of
@@ -168,7 +169,12 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
             let answer = dedup::once(state, command, |state| {
                 let now = state.now;
                 state.now = by.behind.and_then(|behind| past(behind.made, now)).unwrap_or(now);
-                let result = attempt(state, |state| apply_mutation(state, &by, op));
+                let result = attempt(state, |state| {
+                    if let (Some(scope), Some(op)) = (&command.scope, &op.op) {
+                        access::scope::check(&state.tx, scope, op)?;
+                    }
+                    apply_mutation(state, &by, op)
+                });
                 state.now = now;
                 let body = match result? {
                     Ok(body) => body,
@@ -235,6 +241,8 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
     match op.op.as_ref() {
         // `begin` has done their work: the first Init made the state, and the batch's version raised the level.
         Some(system::Op::Init(_) | system::Op::RaiseLevel(_)) => Ok(system_answer::Body::Empty(v1::Empty {})),
+        Some(system::Op::ChangeAccess(op)) => access::change(s, op),
+        Some(system::Op::IndexParents(_)) => access::parent_index::extend(s),
         Some(system::Op::OpenSession(op)) => Ok(session::open(s, op)),
         Some(system::Op::CloseSession(op)) => session::close(s, op),
         Some(system::Op::RegisterNode(op)) => nodes::register(s, op),

@@ -29,20 +29,27 @@ struct Reader<'k> {
     tx: Tx<'k>,
     cluster: v1::ClusterRow,
     hash_key: [u8; 16],
+    /// Where absolute paths begin, and `..` ends.
+    root: InodeNo,
 }
 
 /// Answers a query; a refusal is a [`Body::Failure`]. The server adds the tokens and the space figures of statfs, because it
 /// knows the key and the daemons.
 pub fn query(kv: &dyn Kv, cred: &Cred, query: &v1::Query) -> io::Result<v1::Answer> {
-    let body = match answered(at_one_moment(kv, |kv| answer(kv, cred, query)))? {
+    query_below(kv, InodeNo::ROOT, cred, query)
+}
+
+/// As [`query()`], for a session whose root is this directory.
+pub fn query_below(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> io::Result<v1::Answer> {
+    let body = match answered(at_one_moment(kv, |kv| answer(kv, root, cred, query)))? {
         Ok(body) => body,
         Err(error) => Body::Failure(error.into()),
     };
     Ok(v1::Answer { body: Some(body) })
 }
 
-fn answer(kv: &dyn Kv, cred: &Cred, query: &v1::Query) -> OpResult<Body> {
-    let reader = Reader::new(kv)?;
+fn answer(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> OpResult<Body> {
+    let reader = Reader::new(kv, root)?;
     let tx = &reader.tx;
     match query.op.as_ref() {
         Some(Op::Lookup(op)) => reader.lookup(cred, InodeNo(op.parent), &op.name).map(|inode| entry(&inode)),
@@ -84,7 +91,7 @@ fn entry(inode: &Inode) -> Body {
 }
 
 impl<'k> Reader<'k> {
-    fn new(kv: &'k dyn Kv) -> OpResult<Self> {
+    fn new(kv: &'k dyn Kv, root: InodeNo) -> OpResult<Self> {
         let tx = Tx::new(kv);
         let key = keys::cluster();
         let Some(cluster) = tx.row::<v1::ClusterRow>(&key)? else {
@@ -95,7 +102,7 @@ impl<'k> Reader<'k> {
             .as_ref()
             .try_into()
             .map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
-        Ok(Self { tx, cluster, hash_key })
+        Ok(Self { tx, cluster, hash_key, root })
     }
 
     fn lookup(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> OpResult<Inode> {
@@ -111,6 +118,11 @@ impl<'k> Reader<'k> {
         }
         match name {
             b"." => Ok(dir),
+            b".." if dir.ino() == self.root => Ok(dir),
+            // The former parent of a removed directory may have left the subtree.
+            b".." if dir.attr.nlink == 0 && self.root != InodeNo::ROOT => {
+                Err(ErrorCode::ErrorNotFound.into())
+            }
             b".." => self.tx.inode(InodeNo(dir.attr.parent)),
             name => match find_dentry(&self.tx, &self.hash_key, dir.ino(), name)? {
                 Some(dentry) => self.named(InodeNo(dentry.ino)),
@@ -132,7 +144,7 @@ impl<'k> Reader<'k> {
         if path.first() != Some(&b'/') {
             return refused(ErrorCode::ErrorInvalid, "the path is not absolute");
         }
-        let mut inode = self.tx.inode(InodeNo::ROOT)?;
+        let mut inode = self.tx.inode(self.root)?;
         for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
             if !inode.is_dir() {
                 return Err(ErrorCode::ErrorNotDir.into());
@@ -258,6 +270,7 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
         epoch: state.epoch,
         replicas,
         token: Bytes::new(),
+        ranges: Vec::new(),
         capacity: state.capacity,
         sealed: state.phase() == Phase::Sealed,
         length: state.committed,
@@ -270,13 +283,13 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
 ///
 /// # Errors
 /// The store's.
-pub fn names_shown(kv: &dyn Kv, request: &v1::query::Op) -> io::Result<Vec<InodeNo>> {
+pub fn names_shown(kv: &dyn Kv, root: InodeNo, request: &v1::query::Op) -> io::Result<Vec<InodeNo>> {
     match request {
         Op::Lookup(op) => Ok(vec![InodeNo(op.parent)]),
         Op::ReadDir(op) => Ok(vec![InodeNo(op.ino)]),
         Op::ResolvePath(op) => {
-            let mut dirs = vec![InodeNo::ROOT];
-            let Ok(reader) = Reader::new(kv) else { return Ok(dirs) };
+            let mut dirs = vec![root];
+            let Ok(reader) = Reader::new(kv, root) else { return Ok(dirs) };
             let names = op.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
             // A path has at most as many components as bytes.
             for (dir, name) in (0..PATH_MAX).zip(names) {

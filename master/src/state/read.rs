@@ -94,8 +94,9 @@ pub fn may_number(
     for before in earlier {
         let session = SessionId(before.session);
         let ended: Option<v1::EndedRow> = tx.row(&keys::ended(session))?;
-        if ended.filter(|row| determines_outcome(row, before, seq)).is_some_and(|row| has(&row.inos))
-            || made(session)?
+        // The nonce proves that the session was this client's.
+        if let Some(row) = ended.filter(|row| determines_outcome(row, before, seq))
+            && (has(&row.inos) || made(session)?)
         {
             return Ok(true);
         }

@@ -212,7 +212,11 @@ pub fn foreign(dir: &Path) -> io::Result<Option<String>> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         let of_a_recovery = name == RECOVERY || name == BEFORE;
-        let harmless = name == "LOCK" || name == "lost+found" || name == "IDENTITY.tmp" || of_a_recovery;
+        let harmless = name == "LOCK"
+            || name == "lost+found"
+            || name == "IDENTITY.tmp"
+            || name == dfs_env::tls::authority::SEEDS_FILE
+            || of_a_recovery;
         if !harmless && !join_marker::is_marker(&name) {
             return Ok(Some(name.to_string_lossy().into_owned()));
         }

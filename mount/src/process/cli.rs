@@ -24,6 +24,7 @@ Options of -o (separated by commas):
   subdir=/PATH           Mount this directory of the cluster instead of its root
   masters=H:P+H:P        The masters' addresses
   config=FILE            The settings file (default: /etc/dfs/client.toml)
+  credential=FILE        The credential, as --credential
   allow_other            Let other users access the mount (default if root mounts;
                          noallow_other turns it off)
   relatime, noatime      Update access times as relatime does (default), or never (implied by ro)
@@ -67,6 +68,9 @@ struct Cli {
     /// The masters' addresses; overrides DFS_MASTERS and the settings file
     #[arg(long, value_name = "H:P,…")]
     masters: Option<String>,
+    /// The credential; overrides DFS_CREDENTIAL and the settings file
+    #[arg(long, value_name = "FILE")]
+    credential: Option<PathBuf>,
     /// Stay in the foreground, log to standard error, and notify systemd when the mount is usable
     #[arg(long)]
     foreground: bool,
@@ -231,6 +235,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     let absolute = |path: PathBuf| {
         std::path::absolute(&path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
     };
+    options.credential = cli.credential.or(options.credential);
     options.config = options.config.map(absolute).transpose()?;
     let action = if cli.successor { Action::Succeed } else { Action::Mount };
     Ok(action(Box::new(MountRequest {

@@ -47,12 +47,17 @@ const KERNEL_FLUSH: Duration = Duration::from_secs(30);
 /// # Errors
 /// They are invalid.
 pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConfig, Failure> {
-    let file = options.config.as_deref();
-    let loaded = match &options.masters {
-        Some(masters) => dfs_client::settings::parse_masters(masters, "masters")
-            .and_then(|_| dfs_client::settings::load_with(env, file, Some(masters))),
-        None => dfs_client::settings::load(env, file),
-    };
+    use dfs_client::settings::{MASTERS_VARIABLE, load_with_credential, parse_masters};
+    if let Some(masters) = &options.masters {
+        parse_masters(masters, "masters").map_err(Failure::usage)?;
+    }
+    let masters = options.masters.clone().or_else(|| std::env::var(MASTERS_VARIABLE).ok());
+    let loaded = load_with_credential(
+        env,
+        options.config.as_deref(),
+        masters.as_deref(),
+        options.credential.as_deref(),
+    );
     let mut config = loaded.map_err(Failure::usage)?;
     if config.name.is_empty() {
         config.name = format!("dfs-mount {}", place.display());
@@ -212,7 +217,7 @@ struct Served {
     namespace: Arc<MountNamespace>,
     place: PathBuf,
     client: Client,
-    /// The absolute path of the CA certificate.
+    /// The absolute path of the credential or the CA certificate.
     authority_file: Option<PathBuf>,
     runtime: Runtime,
     /// How long flushing may take at the end.

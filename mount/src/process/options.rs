@@ -37,6 +37,7 @@ pub struct Options {
     /// Addresses, separated by commas.
     pub masters: Option<String>,
     pub config: Option<PathBuf>,
+    pub credential: Option<PathBuf>,
     /// In bytes.
     pub write_memory: Option<u64>,
     pub read_cache: Option<u64>,
@@ -174,7 +175,7 @@ impl Options {
                 self.reject_unless_sloppy(option, error.to_owned())?;
             }
             "remount" => self.remount = true,
-            "subdir" | "masters" | "config" | "write_memory" | "read_cache" | "timeout"
+            "subdir" | "masters" | "config" | "credential" | "write_memory" | "read_cache" | "timeout"
             | "operation_timeout" | "context" | "fscontext" | "defcontext" | "rootcontext" => {
                 return Err(format!("option '{option}' needs a value ({option}=…)"));
             }
@@ -197,6 +198,7 @@ impl Options {
             // fstab separates options by commas, so addresses are separated by '+' here.
             "masters" => self.masters = Some(value.replace('+', ",")),
             "config" => self.config = Some(PathBuf::from(value)),
+            "credential" => self.credential = Some(PathBuf::from(value)),
             "write_memory" => {
                 let bytes = bytes()?;
                 if bytes < 1 << 20 {
@@ -269,7 +271,7 @@ mod tests {
     #[test]
     fn every_option_is_read() {
         let options = parsed(
-            "ro,subdir=/a/b/,allow_other,noatime,nodiratime,flush_on_close,noexec,nosuid,nodev,sync,dirsync,masters=h:1+[::1]:2,config=/c,\
+            "ro,subdir=/a/b/,allow_other,noatime,nodiratime,flush_on_close,noexec,nosuid,nodev,sync,dirsync,masters=h:1+[::1]:2,config=/c,credential=/k,\
              overlay,noexpire,idmap,write_memory=64MiB,read_cache=1GiB,timeout=5s",
         )
         .expect("good options");
@@ -291,6 +293,7 @@ mod tests {
             idmap: true,
             masters: Some("h:1,[::1]:2".to_owned()),
             config: Some(PathBuf::from("/c")),
+            credential: Some(PathBuf::from("/k")),
             write_memory: Some(64 << 20),
             read_cache: Some(1 << 30),
             operation_timeout: Some(Some(Duration::from_secs(5))),

@@ -1,5 +1,6 @@
 //! Chunk location cache: each chunk's replicas and the access token for reading it.
 
+use super::range_tokens::RangeTokens;
 use crate::master::Master;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
@@ -21,6 +22,8 @@ pub(crate) struct ChunkRef {
 
 /// Capacity of the cache, in chunks.
 const CHUNKS: usize = 65_536;
+/// A token is used for only half its lifetime, so that a read ends before the token expires.
+const TOKEN_USE: Duration = Duration::from_millis(TOKEN_TTL_MS / 2);
 
 type Known = lru::LruCache<ChunkId, (Arc<ChunkAccess>, Duration)>;
 
@@ -29,54 +32,74 @@ pub(crate) struct ChunkLocations {
     env: Env,
     master: Arc<dyn Master>,
     known: Mutex<Known>,
+    /// For the chunks whose entry has no token. Locked after `known`.
+    ranges: Mutex<RangeTokens>,
 }
 
 impl ChunkLocations {
     pub(crate) fn new(env: Env, master: Arc<dyn Master>) -> Self {
         let most = std::num::NonZeroUsize::MIN.saturating_add(CHUNKS - 1);
-        Self { env, master, known: Mutex::new(lru::LruCache::new(most)) }
+        Self { env, master, known: Mutex::new(lru::LruCache::new(most)), ranges: Mutex::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn ranges(&self) -> MutexGuard<'_, RangeTokens> {
+        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Caches the chunk locations that came with another response from the master.
     pub(crate) fn learn(&self, chunks: &[ChunkAccess]) {
         let now = self.env.clock.boot();
         let mut known = self.lock();
-        for access in chunks.iter().filter(|access| !access.token.is_empty()) {
-            known.put(ChunkId(access.chunk), (Arc::new(access.clone()), now));
+        for access in chunks.iter().filter(|access| !access.token.is_empty() || !access.ranges.is_empty()) {
+            let (chunk, mut access) = (ChunkId(access.chunk), access.clone());
+            self.ranges().learn(chunk, &std::mem::take(&mut access.ranges), now);
+            known.put(chunk, (Arc::new(access), now));
         }
     }
 
-    /// The chunk's committed length (final, once it is sealed), if it is cached.
+    /// The chunk's committed length (final, once it is sealed), if it is cached and all of the chunk may be read.
     pub(crate) fn length(&self, chunk: ChunkId) -> Option<u64> {
-        self.cached(chunk).map(|access| access.length)
+        self.cached(chunk).filter(|access| !access.token.is_empty()).map(|access| access.length)
     }
 
     /// The chunk's location, if it is cached.
     pub(crate) fn cached(&self, chunk: ChunkId) -> Option<Arc<ChunkAccess>> {
-        // Use a token for only half its lifetime, so that a read ends before the token expires.
-        let good = Duration::from_millis(TOKEN_TTL_MS / 2);
         let now = self.env.clock.boot();
         let mut known = self.lock();
         let (access, since) = known.get(&chunk)?;
-        (now.saturating_sub(*since) < good && !access.replicas.is_empty()).then(|| Arc::clone(access))
+        (now.saturating_sub(*since) < TOKEN_USE && !access.replicas.is_empty()).then(|| Arc::clone(access))
     }
 
-    /// The chunk's location. `fresh`: bypass the cache, because the cached location did not work.
+    /// The chunk's location, with a token for `len` bytes at `from`. `fresh`: bypass the cache, because its entry did not work.
     ///
     /// # Errors
     /// ErrorNoChunk when the chunk is gone or no longer at this file offset; session errors.
-    pub(crate) async fn get(&self, place: ChunkRef, fresh: bool) -> FsResult<Arc<ChunkAccess>> {
+    pub(crate) async fn get(
+        &self,
+        place: ChunkRef,
+        from: u64,
+        len: usize,
+        fresh: bool,
+    ) -> FsResult<Arc<ChunkAccess>> {
         let chunk = place.chunk;
-        if !fresh && let Some(access) = self.cached(chunk) {
+        let with_token = |access: Arc<ChunkAccess>| {
+            if !access.token.is_empty() {
+                return Some(access);
+            }
+            let since = self.env.clock.boot().saturating_sub(TOKEN_USE);
+            let token = self.ranges().covering(chunk, &(from..from + len as u64), since)?;
+            Some(Arc::new(ChunkAccess { token, ..Arc::unwrap_or_clone(access) }))
+        };
+        if !fresh && let Some(access) = self.cached(chunk).and_then(with_token) {
             return Ok(access);
         }
         let mut chunks = self.fetch_locations(place.ino, &[place]).await?;
-        match chunks.pop() {
-            Some(access) if access.chunk == chunk.get() => Ok(Arc::new(access)),
+        match chunks.pop().map(Arc::new).and_then(with_token) {
+            Some(access) if access.chunk == chunk.get() => Ok(access),
             _ => {
                 // Other cached layouts may still name the chunk (compaction). Each read would first try all replicas in vain.
                 self.lock().pop(&chunk);

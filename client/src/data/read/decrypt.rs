@@ -90,7 +90,7 @@ impl Decryptor {
             Some(run) => run,
             None => self.fetcher.fetch(place, from, len).await?,
         };
-        let access = self.accesses.get(place, false).await?;
+        let access = self.accesses.get(place, from, len, false).await?;
         units.decrypt(&access, &fetched)
     }
 
@@ -100,7 +100,7 @@ impl Decryptor {
         let (peers, chunk, began) = (self.fetcher.peers(), place.chunk, Instant::now());
         let mut fresh = false;
         loop {
-            let access = self.accesses.get(place, fresh).await?;
+            let access = self.accesses.get(place, from, len, fresh).await?;
             let mut may_recover = !fresh;
             for peer in peers.order(chunk, &access.replicas) {
                 let fetched = self.fetcher.read_replica(Arc::clone(&peer), &access, from, len).await;

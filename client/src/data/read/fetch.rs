@@ -63,7 +63,7 @@ impl Fetcher {
     /// # Errors
     /// The most informative error from the replicas.
     pub(crate) async fn try_fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
-        let access = self.accesses.get(place, false).await?;
+        let access = self.accesses.get(place, from, len, false).await?;
         self.get(&access, from, len).await
     }
 
@@ -79,7 +79,7 @@ impl Fetcher {
         for round in 0_u32.. {
             // This clock stops while the machine is suspended.
             let began = Instant::now();
-            let access = self.accesses.get(place, round > 0).await?;
+            let access = self.accesses.get(place, from, len, round > 0).await?;
             let error = match self.get(&access, from, len).await {
                 Ok(run) => return Ok(run),
                 Err(error) => error,

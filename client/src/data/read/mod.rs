@@ -17,6 +17,7 @@ pub(crate) mod fetch;
 mod hot_chunks;
 pub mod layout;
 pub(crate) mod layout_prefetch;
+mod range_tokens;
 pub mod readahead;
 pub(crate) mod replica_selection;
 pub(crate) mod short_circuit;

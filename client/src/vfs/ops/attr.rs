@@ -34,7 +34,7 @@ impl Client {
         cred.uid == 0 && !self.inner.session.squashes_root()
     }
 
-    /// The credential that the masters use for a caller. It differs from `cred` where root is squashed (`root_squash`).
+    /// The credential that the masters use for a caller. It differs from `cred` under root squashing and for a user identity.
     #[must_use]
     pub fn taken_for(&self, cred: &Cred) -> Cred {
         self.inner.taken_for(cred)
@@ -258,7 +258,11 @@ impl Client {
 
 impl ClientState {
     pub fn taken_for(&self, cred: &Cred) -> Cred {
-        if self.session.squashes_root() { cred.clone().squashed() } else { cred.clone() }
+        match self.session.user() {
+            Some(user) => user.clone(),
+            None if self.session.squashes_root() => cred.clone().squashed(),
+            None => cred.clone(),
+        }
     }
 
     /// Reduces a truncate of an open file to its current size to an update of its times. `rsync --inplace` truncates
@@ -280,7 +284,7 @@ impl ClientState {
     pub(in crate::vfs) fn set_with_bytes(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
         let ino = InodeNo(change.ino);
         let set = AttrSet::of(change, self.master.now())?;
-        if cred.uid == 0 && self.session.squashes_root() {
+        if self.is_squashed(cred) {
             return None;
         }
         let (known, _) = self.cache.attr(ino)?;

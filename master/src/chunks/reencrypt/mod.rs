@@ -17,6 +17,7 @@ use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, FurtherUser, Kv};
 use bytes::Bytes;
 use dfs_env::rpc::{self, Tuning};
+use dfs_proto::access::scoped_token::{Grant, WHOLE};
 use dfs_proto::encryption::{RECORD_PLAINTEXT, stored_len};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, FETCH_PROGRESS_MS, GATHER_PIECE_MS, MESSAGE_MAX, TOKEN_TTL_MS};
 use dfs_proto::token::Rights;
@@ -188,5 +189,9 @@ async fn connect(manager: &ChunkManager, address: &str) -> FsResult<ChunkClient<
 
 fn token(manager: &ChunkManager, chunk: ChunkId, rights: Rights) -> Bytes {
     let master = &manager.leader.master;
-    master.key.issue(SessionId(0), chunk, rights, master.env.clock.system_ms() + TOKEN_TTL_MS).into()
+    let expiry_ms = master.env.clock.system_ms() + TOKEN_TTL_MS;
+    match master.token_key() {
+        Some(key) => Grant { rights, chunk, expiry_ms, identity: 0, range: WHOLE }.sign(&key).into(),
+        None => master.key.issue(SessionId(0), chunk, rights, expiry_ms).into(),
+    }
 }

@@ -162,6 +162,7 @@ pub async fn mutate(
         body: Some(command::Body::Mutation(mutation)),
         earlier,
         behind,
+        scope: link.rule.scope.clone(),
         ..Command::default()
     });
     let (applied, change) = steps::propose(&link, change, command, turn).await?;
@@ -181,11 +182,11 @@ pub async fn mutate(
     let created = matches!(&answer.body, Some(Body::Entry(entry)) if entry.created);
     if repeated {
         drop(change);
-        link.namespace.chunks.complete(link.session, &mut answer, appends);
+        link.namespace.chunks.complete(link.holder(), &mut answer, appends);
         return Ok(Done::Reply(reply(seq, answer)));
     }
     let (seen, leases) = change.end(&answer, opening && created);
-    link.namespace.chunks.complete(link.session, &mut answer, appends);
+    link.namespace.chunks.complete(link.holder(), &mut answer, appends);
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
 }
 

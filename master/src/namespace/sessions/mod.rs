@@ -12,6 +12,8 @@ use tokio::sync::{Notify, watch};
 /// A session as the leader sees it.
 pub(crate) struct Session {
     pub row: SessionRow,
+    /// The id and name of its client's identity; 0 and empty without one, and until the client attaches.
+    pub identity: (u64, String),
     /// Time since boot at its last sign of life, or at the election.
     pub seen: Duration,
     /// Counts the streams that attached it; only the newest one serves.
@@ -42,6 +44,7 @@ impl Session {
     pub fn new(row: SessionRow, now: Duration) -> Self {
         Self {
             row,
+            identity: Default::default(),
             seen: now,
             generation: watch::Sender::new(0),
             closing: false,

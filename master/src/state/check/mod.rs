@@ -4,6 +4,7 @@
 mod chunks;
 mod encryption;
 mod namespace;
+mod parent_index;
 mod repairable_faults;
 
 use super::dedup::ended_sessions::second_of;
@@ -70,6 +71,7 @@ impl Check {
         };
         check_counters(&found, cluster, &mut violations);
         let counts = namespace::check(&found, cluster, &mut violations);
+        parent_index::check(&found, cluster, &mut violations);
         let mapped = chunks::check(&found, &mut violations);
         encryption::check(&found, cluster, &mut violations);
         chunks::check_replication_factors(&found, cluster, &mut violations);
@@ -118,6 +120,8 @@ struct Found {
     inodes: BTreeMap<u64, Inode>,
     /// By parent, hash and name.
     dentries: BTreeMap<(u64, u64, Vec<u8>), DentryRow>,
+    /// The keys of the parent index.
+    parents: BTreeSet<Vec<u8>>,
     /// By inode and file offset.
     slices: BTreeMap<(u64, u64), SliceRow>,
     /// By chunk and chunk offset.
@@ -163,6 +167,17 @@ impl Found {
             Some(tag::DENTRY) => {
                 let name = keys::tail(key, 2).ok_or_else(|| corrupt(key, "a dentry without a name"))?;
                 self.dentries.insert((at(0)?, at(1)?, name.to_vec()), decode(key, value)?);
+            }
+            Some(tag::PARENT) => {
+                self.parents.insert(key.to_vec());
+            }
+            Some(tag::ACCESS) => {
+                decode::<v1::AccessRow>(key, value)?;
+            }
+            Some(tag::IDENTITY) => {
+                if decode::<v1::IdentityRow>(key, value)?.id != at(0)? {
+                    return Err(corrupt(key, "an identity under another key"));
+                }
             }
             Some(tag::SLICE) => {
                 self.slices.insert((at(0)?, at(1)?), decode(key, value)?);

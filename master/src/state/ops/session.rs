@@ -24,6 +24,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
     }
     Ok(v1::ClusterRow {
         last_hold: 0,
+        parent_index: None,
         format: FeatureLevel::V1.get(),
         hash_key: op.hash_key.clone(),
         replicas: op.replicas,

@@ -57,6 +57,9 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
 
 /// Deletes a derived row that its source rows contradict, or a dangling row.
 fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
+    if key.first() == Some(&tag::PARENT) {
+        return super::access::parent_index::repair(s, key);
+    }
     if s.tx.get(key)?.is_none() {
         return list_prepared(s, key);
     }

@@ -27,6 +27,7 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
     let Some(dir) = s.tx.find_inode(parent)? else { return Ok(None) };
     let name = String::from_utf8_lossy(&op.name).into_owned();
     if !dir.is_dir() {
+        s.unindex(InodeNo(row.ino), parent, &op.name);
         s.tx.delete(key);
         return Ok(Some(format!(
             "the entry {name:?} of inode {parent}, which is not a directory, is removed"
@@ -36,6 +37,7 @@ pub fn entry(s: &mut ApplyContext<'_>, op: &v1::EntryPlace) -> OpResult<Line> {
         if is_evident(s, InodeNo(row.ino))? {
             return Ok(None);
         }
+        s.unindex(InodeNo(row.ino), parent, &op.name);
         s.tx.delete(key);
         lose_entry(s, dir, row.kind() == Kind::Dir);
         return Ok(Some(format!(

@@ -1,5 +1,6 @@
 //! State machine tests: against simple models, and the rules of Linux one by one.
 
+mod access;
 mod async_metadata;
 mod data;
 mod dedup;

@@ -231,13 +231,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_namespace_is_the_plain_one(steps in prop::collection::vec(step(), 1..60)) {
+    fn the_namespace_is_the_plain_one(steps in prop::collection::vec(step(), 1..60), indexed_from in 0_usize..40) {
         let w = World::new();
         let mut model = Model { nodes: vec![Node::Dir(BTreeMap::new())], inos: vec![ROOT] };
-        for step in &steps {
+        for (at, step) in steps.iter().enumerate() {
+            if at == indexed_from {
+                w.system(system::Op::IndexParents(v1::IndexParents {})).unwrap();
+            }
             run(&w, &mut model, step);
             compare(&w, &model);
         }
+        w.check();
         let live: Vec<usize> = (0..model.nodes.len()).filter(|at| model.names(*at) > 0).collect();
         w.reap_all();
         w.check();

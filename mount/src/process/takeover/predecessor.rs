@@ -55,7 +55,7 @@ pub struct Predecessor<'m> {
     pub request: &'m MountRequest,
     pub place: &'m Path,
     pub namespace: &'m Arc<MountNamespace>,
-    /// The absolute path of the CA certificate.
+    /// The absolute path of the credential or the CA certificate.
     pub authority_file: Option<&'m Path>,
     pub fs: &'m Arc<MountState>,
     pub device: &'m File,
@@ -111,6 +111,7 @@ impl Predecessor<'_> {
         let arguments = std::env::args_os().skip(1).skip_while(|argument| argument == SUCCESSOR_FLAG);
         let mut command = Command::new(program);
         command.arg(SUCCESSOR_FLAG).args(arguments).current_dir("/").stdin(OwnedFd::from(theirs));
+        command.env_remove(dfs_client::settings::CREDENTIAL_VARIABLE);
         command.envs(self.authority_file.map(|path| (dfs_client::settings::AUTHORITY_VARIABLE, path)));
         Ok((Channel::new(ours), command.spawn()?))
     }

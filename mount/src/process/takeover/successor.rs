@@ -60,6 +60,8 @@ fn take_over(mut request: MountRequest, predecessor: &Channel) -> Result<u8, Fai
     request.log_file = setup.log_file.as_ref().map(decode_path);
     request.pid_file = setup.pid_file.as_ref().map(decode_path);
     request.options.config = setup.config_file.as_ref().map(decode_path);
+    // The environment has its absolute path.
+    request.options.credential = None;
     let mut config = lifecycle::settings(&Env::real(), &request.options, &request.place)?;
     config.cluster_id.clone_from(&setup.cluster_id);
     // The configured masters may all have been replaced since the mount began.

@@ -1,6 +1,7 @@
 //! Creation of inodes and names: create, mknod, mkdir, symlink, O_TMPFILE and link.
 
 use super::orphan::{self, Orphan};
+use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, check_name, directory, entry, is_dots};
 use crate::state::ops::session;
 use crate::state::permissions::acl::{self, Acl};
@@ -29,6 +30,7 @@ pub fn create(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Create) -> OpR
     let inode = make(s, by, &parent, op)?;
     if op.anonymous {
         orphan::put(s, inode.ino(), Orphan::Anonymous);
+        parent_index::orphaned(s, inode.ino(), parent.ino())?;
     } else {
         s.put_dentry(parent.ino(), &op.name, &inode);
         parent.attr.gains_entry(inode.is_dir(), s.now);

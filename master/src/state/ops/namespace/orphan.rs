@@ -1,5 +1,6 @@
 //! Orphans: inodes without a name. They are kept while they are open, and `Reap` frees them in bounded steps.
 
+use crate::state::access::parent_index::NO_PARENT;
 use crate::state::context::ApplyContext;
 use crate::state::keys;
 use crate::state::ops::data::{prepared, replication_factor, slices};
@@ -48,6 +49,7 @@ pub fn find(s: &ApplyContext<'_>, ino: InodeNo) -> io::Result<Option<Orphan>> {
 
 pub fn delete(s: &mut ApplyContext<'_>, ino: InodeNo) {
     s.tx.delete(keys::orphan(ino));
+    s.unindex(ino, NO_PARENT, &[]);
 }
 
 /// Frees orphans, up to the command's limit on slices and xattrs in total. The rest stay orphans, and the leader proposes them

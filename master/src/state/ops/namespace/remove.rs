@@ -1,6 +1,7 @@
 //! Unlink and rmdir. An inode that loses its last name becomes an orphan, which `orphan.rs` frees later.
 
 use super::orphan::{self, Orphan};
+use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, check_name, directory};
 use crate::state::permissions::{self, EXEC};
 use crate::state::rows::{Inode, OpResult};
@@ -34,15 +35,18 @@ pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpR
     s.tx.delete(key);
     parent.attr.loses_entry(victim.is_dir(), s.now);
     s.tx.put_inode(&parent);
-    lose_name(s, &mut victim);
+    lose_name(s, &mut victim, parent.ino(), &op.name)?;
     s.tx.put_inode(&victim);
     Ok(Body::Unlinked(v1::Unlinked { attr: Some(victim.attr) }))
 }
 
 /// Drops one link of the inode. The caller writes the inode.
-pub fn lose_name(s: &mut ApplyContext<'_>, inode: &mut Inode) {
+pub fn lose_name(s: &mut ApplyContext<'_>, inode: &mut Inode, dir: InodeNo, name: &[u8]) -> OpResult<()> {
+    s.unindex(inode.ino(), dir, name);
     inode.attr.loses_name(s.now);
     if inode.attr.nlink == 0 {
         orphan::put(s, inode.ino(), Orphan::Unlinked);
+        parent_index::orphaned(s, inode.ino(), dir)?;
     }
+    Ok(())
 }

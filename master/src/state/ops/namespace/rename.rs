@@ -145,6 +145,8 @@ fn check_permissions(
 fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<Body> {
     let Ends { from, to, mut moved, target } = ends;
     let Some(mut target) = target else { return Err(ErrorCode::ErrorNotFound.into()) };
+    s.unindex(moved.ino(), from, &op.name);
+    s.unindex(target.ino(), to, &op.new_name);
     s.put_dentry(from, &op.name, &target);
     s.put_dentry(to, &op.new_name, &moved);
     let (moved_dir, target_dir) = (u32::from(moved.is_dir()), u32::from(target.is_dir()));
@@ -180,6 +182,7 @@ fn replace(
     whiteout: Option<&Inode>,
 ) -> OpResult<Body> {
     let Ends { from, to, mut moved, target } = ends;
+    s.unindex(moved.ino(), from, &op.name);
     if let Some(whiteout) = whiteout {
         s.put_dentry(from, &op.name, whiteout);
     } else {
@@ -214,7 +217,7 @@ fn replace(
     }
     let mut replaced = None;
     if let Some(mut target) = target {
-        lose_name(s, &mut target);
+        lose_name(s, &mut target, to, &op.new_name)?;
         s.tx.put_inode(&target);
         replaced = Some(target.attr);
     }

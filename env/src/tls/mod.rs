@@ -1,17 +1,57 @@
-//! TLS 1.3 over any [`Net`].
+//! TLS 1.3 over any [`Net`]. [`MutualTls`] authenticates both ends; [`Tls`], for `tls = true` without authentication, only servers.
 //!
-//! The key of the cluster's certificate authority is derived from the cluster key. Each master and chunk daemon
-//! therefore signs its own certificate at startup, and there are no files to distribute or renew. Clients hold the
-//! authority's certificate, which is public, and accept only servers that it has signed. TLS does not identify clients;
-//! the protocol does.
+//! With [`Tls`], each master and chunk daemon signs its own certificate at startup, with the authority that is derived from the
+//! cluster key. Clients hold the authority's certificate, which is public.
+
+/// Implements `AsyncWrite` for a stream whose `poll_open` completes the handshake.
+macro_rules! write_when_open {
+    ($stream:ty) => {
+        impl AsyncWrite for $stream {
+            fn poll_write(
+                mut self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                bytes: &[u8],
+            ) -> Poll<io::Result<usize>> {
+                std::task::ready!(self.poll_open(context))?.poll_write(context, bytes)
+            }
+            fn poll_write_vectored(
+                mut self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                bytes: &[io::IoSlice<'_>],
+            ) -> Poll<io::Result<usize>> {
+                std::task::ready!(self.poll_open(context))?.poll_write_vectored(context, bytes)
+            }
+            fn is_write_vectored(&self) -> bool {
+                true
+            }
+            fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+                std::task::ready!(self.poll_open(context))?.poll_flush(context)
+            }
+            fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+                std::task::ready!(self.poll_open(context))?.poll_shutdown(context)
+            }
+        }
+    };
+}
+
+pub mod authority;
+pub mod credential;
+mod listener;
+mod mutual;
+pub mod private_file;
+pub mod renewal;
+mod subject;
+mod verify;
+
+pub use credential::Credential;
+pub use mutual::MutualTls;
+pub use subject::{Identified, PeerIdentity, Subject};
 
 use crate::{Env, Listener, LogRateLimit, Net, Stream};
 use async_trait::async_trait;
+use authority::{authority, params};
 use dfs_proto::token::ClusterKey;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519,
-    SerialNumber, date_time_ymd,
-};
+use rcgen::KeyPair;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -40,7 +80,7 @@ impl Tls {
     /// # Errors
     /// When no certificate can be made.
     pub fn of_cluster(net: Arc<dyn Net>, key: &ClusterKey) -> io::Result<Self> {
-        let (authority, signer) = authority(key)?;
+        let (authority, signer) = authority(key, &[])?;
         let own = KeyPair::generate().map_err(io::Error::other)?;
         let mut certificate = params()?;
         certificate.use_authority_key_identifier_extension = true;
@@ -93,30 +133,7 @@ impl Env {
 /// # Errors
 /// When none can be made.
 pub fn authority_pem(key: &ClusterKey) -> io::Result<String> {
-    authority(key).map(|(certificate, _)| certificate.pem())
-}
-
-/// The same for everybody who has the cluster key.
-fn authority(key: &ClusterKey) -> io::Result<(rcgen::Certificate, Issuer<'static, KeyPair>)> {
-    // RFC 8410: an Ed25519 key in PKCS #8 is its seed behind this.
-    const PKCS8: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
-    let der = PrivatePkcs8KeyDer::from([PKCS8.as_slice(), &key.secret("tls authority")].concat());
-    let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519).map_err(io::Error::other)?;
-    let mut params = params()?;
-    params.distinguished_name.push(DnType::CommonName, format!("dfs cluster {}", key.cluster_id()));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    params.serial_number = Some(SerialNumber::from(1));
-    let certificate = params.self_signed(&pair).map_err(io::Error::other)?;
-    Ok((certificate, Issuer::new(params, pair)))
-}
-
-/// Certificates never expire: any holder of the cluster key can issue a new one, so revocation means changing that key.
-fn params() -> io::Result<CertificateParams> {
-    let mut params = CertificateParams::new([NAME.to_owned()]).map_err(io::Error::other)?;
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(9999, 12, 31));
-    Ok(params)
+    authority(key, &[]).map(|(certificate, _)| certificate.pem())
 }
 
 fn connector(authority: CertificateDer<'static>) -> io::Result<TlsConnector> {
@@ -216,31 +233,7 @@ impl AsyncRead for Accepted {
     }
 }
 
-impl AsyncWrite for Accepted {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        std::task::ready!(self.poll_open(context))?.poll_write(context, bytes)
-    }
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        std::task::ready!(self.poll_open(context))?.poll_write_vectored(context, bytes)
-    }
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        std::task::ready!(self.poll_open(context))?.poll_flush(context)
-    }
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        std::task::ready!(self.poll_open(context))?.poll_shutdown(context)
-    }
-}
+write_when_open!(Accepted);
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,264 @@
+//! `dfs access`: identities, their credentials, and the certificate authority.
+
+use super::Context;
+use super::admin_request::to_leader;
+use crate::error::{About, CliError, print_error};
+use crate::file_access::Last;
+use crate::output::table;
+use crate::{Result, format};
+use dfs_client::v1::change_authority_request::Change;
+use dfs_client::v1::identities_client::IdentitiesClient;
+use dfs_client::v1::{self, Cred, IdentityRow, Role, Timestamp};
+use dfs_env::tls::Credential;
+use dfs_env::tls::credential::PrivateKey;
+use dfs_env::tls::private_file::PrivateFile;
+use dfs_env::tls::renewal::Renewer;
+use dfs_proto::access::check_name;
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+
+/// How long another command waits for the renewal of its credential.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+const LIFETIME_MAX_YEARS: u64 = 100;
+/// Enough for the list of all identities.
+const REPLY_MAX: usize = 512 << 20;
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Command {
+    /// Create an identity and write its credential. By default it is a machine, which is trusted to name its users
+    Create(Create),
+    /// List the identities
+    Ls,
+    /// End an identity's sessions, and refuse its credential from now on
+    Revoke {
+        /// The identity's name
+        #[arg(value_parser = check_name)]
+        name: String,
+    },
+    /// Renew this credential now if it is due, or if the certificate authority has changed
+    Renew,
+    /// Add a new certificate authority, and list the identities that have not renewed their credentials since
+    RotateCa,
+    /// Stop trusting the old certificate authority
+    RetireCa {
+        /// Also if identities have not renewed; their credentials stop working
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Create {
+    /// The identity's name
+    #[arg(value_parser = check_name)]
+    name: String,
+    /// Confine it to this directory, which it sees as /
+    #[arg(long, value_name = "DIR")]
+    path: Option<OsString>,
+    /// Refuse all changes
+    #[arg(long)]
+    read_only: bool,
+    /// Run all its requests as this user; further groups may follow, as in 1000:1000,27
+    #[arg(long, value_name = "UID:GID", value_parser = user)]
+    user: Option<Cred>,
+    /// Map user and group 0 to nobody
+    #[arg(long)]
+    root_squash: bool,
+    /// Allow administration, and access to all files
+    #[arg(long, conflicts_with_all = ["path", "read_only", "user", "root_squash"])]
+    admin: bool,
+    /// End the identity after this time, as in 30d (default: never)
+    #[arg(long, value_name = "DURATION", value_parser = lifetime_ms)]
+    expires: Option<u64>,
+    /// The credential file to create
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
+fn user(text: &str) -> std::result::Result<Cred, &'static str> {
+    let id = |text: &str| text.trim().parse().ok().filter(|id| *id != u32::MAX);
+    let parse = || {
+        let (uid, groups) = text.split_once(':')?;
+        let mut groups: Vec<u32> = groups.split(',').map(id).collect::<Option<_>>()?;
+        Some(Cred { uid: id(uid)?, gid: groups.remove(0), groups })
+    };
+    parse().ok_or("expected a user and a group by number, as in 1000:1000")
+}
+
+pub fn lifetime_ms(text: &str) -> std::result::Result<u64, String> {
+    let ms =
+        humantime::parse_duration(text.trim()).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
+    ms.filter(|ms| (1000..=LIFETIME_MAX_YEARS * 366 * 86_400_000).contains(ms)).ok_or_else(|| {
+        format!("expected a duration from 1s to {LIFETIME_MAX_YEARS}y, such as 90m, 12h or 30d")
+    })
+}
+
+/// A time in UTC; None for 0.
+pub fn time(ms: u64) -> Option<String> {
+    (ms != 0)
+        .then(|| format::utc_time(Some(Timestamp::from_system(UNIX_EPOCH + Duration::from_secs(ms / 1000)))))
+}
+
+/// Calls the leader's Identities service.
+pub async fn call<T>(
+    context: &Context,
+    call: impl AsyncFn(IdentitiesClient<Channel>) -> std::result::Result<Response<T>, Status>,
+) -> Result<T> {
+    to_leader(context, async |channel, _| {
+        match call(IdentitiesClient::new(channel).max_decoding_message_size(REPLY_MAX)).await {
+            Err(status) if status.code() == Code::Unimplemented => Err(Status::failed_precondition(
+                "this master does not support identities: upgrade dfs-master",
+            )),
+            result => result.map(Response::into_inner),
+        }
+    })
+    .await
+}
+
+pub async fn run(context: &Context, command: Command) -> Result {
+    match command {
+        Command::Create(args) => create(context, args).await,
+        Command::Ls => list(context).await,
+        Command::Revoke { name } => {
+            let request = v1::RevokeIdentityRequest { name: name.clone() };
+            let revoked =
+                call(context, async |mut leader| leader.revoke(request.clone()).await).await?.revoked > 0;
+            let line = format!("{name} was revoked{}", if revoked { "" } else { " before" });
+            context.output.summary(&json!({"name": name, "revoked": revoked}), &line)
+        }
+        Command::Renew => {
+            let renewed = renew(context).await?;
+            let line = if renewed { "the credential was renewed" } else { "the credential is up to date" };
+            context.output.summary(&json!({"renewed": renewed}), line)
+        }
+        Command::RotateCa => change_authority(context, Change::Rotate, false).await,
+        Command::RetireCa { force } => change_authority(context, Change::Retire, force).await,
+    }
+}
+
+async fn create(context: &Context, args: Create) -> Result {
+    let Create { name, path, read_only, user, root_squash, admin, expires, out } = args;
+    let file = PrivateFile::create(&out).about(out.display())?;
+    let role = match &user {
+        Some(_) => Role::User,
+        None if admin => Role::Admin,
+        None => Role::Machine,
+    };
+    let mut identity = IdentityRow {
+        name: name.clone(),
+        role: role.into(),
+        read_only,
+        root_squash,
+        user,
+        ..IdentityRow::default()
+    };
+    if let Some(path) = path.map(OsString::into_vec) {
+        // An empty shell variable must not grant the whole cluster.
+        if path.is_empty() {
+            return Err(CliError::Usage("--path is empty".to_owned()));
+        }
+        let (place, attr) =
+            context.with_remote(async |remote| remote.existing(&path, Last::Follow).await).await?;
+        if !place.is_dir() {
+            return Err(CliError::failed(place.shown(), "Not a directory"));
+        }
+        (identity.root, identity.path) = (attr.ino, path.into());
+    }
+    let key = PrivateKey::generate().about("generating a key")?;
+    let request = v1::CreateIdentityRequest {
+        identity: Some(identity),
+        public_key: key.public().to_vec().into(),
+        lifetime_ms: expires.unwrap_or(0),
+    };
+    let issued = call(context, async |mut leader| leader.create(request.clone()).await).await?;
+    Credential::new(issued, key)
+        .and_then(|credential| file.commit(credential.to_text().as_bytes()))
+        .about(out.display())?;
+    let line = format!("{} is the credential of {name}; keep it private", out.display());
+    context
+        .output
+        .summary(&json!({"name": name, "role": role.name(), "credential": out.to_string_lossy()}), &line)
+}
+
+async fn list(context: &Context) -> Result {
+    let v1::ListIdentitiesReply { mut identities, now_ms } =
+        call(context, async |mut leader| leader.list(v1::ListIdentitiesRequest {}).await).await?;
+    identities.sort_by_key(|row| (row.name.clone(), row.created_ms));
+    let state = |row: &IdentityRow| match row.revoked_ms {
+        0 if row.is_active(now_ms) => "active",
+        0 => "expired",
+        _ => "revoked",
+    };
+    let path = |row: &IdentityRow| if row.root == 0 { "/".into() } else { row.path.clone() };
+    if context.output.json {
+        let object = |row: &IdentityRow| {
+            let user = row
+                .user
+                .as_ref()
+                .map(|user| json!({"uid": user.uid, "gid": user.gid, "groups": user.groups}));
+            json!({"name": row.name, "role": row.role().name(), "state": state(row), "path": format::name_json(&path(row)),
+                   "read_only": row.read_only, "root_squash": row.root_squash, "user": user,
+                   "created": time(row.created_ms), "expires": time(row.expires_ms), "revoked": time(row.revoked_ms)})
+        };
+        return context.output.value(&Value::Array(identities.iter().map(object).collect()));
+    }
+    let cells = |row: &IdentityRow| {
+        let user = row.user.as_ref().map(|user| format!("user={}:{}", user.uid, user.gid));
+        let limits =
+            [user.as_deref(), row.read_only.then_some("read-only"), row.root_squash.then_some("root-squash")];
+        let limits: Vec<_> = limits.into_iter().flatten().collect();
+        let expires = time(row.expires_ms).unwrap_or_else(|| "never".to_owned());
+        vec![
+            row.name.clone(),
+            row.role().name().to_owned(),
+            state(row).to_owned(),
+            expires,
+            format::name(&path(row)),
+            limits.join(","),
+        ]
+    };
+    let rows: Vec<_> = identities.iter().map(cells).collect();
+    context.output.text(&table(&["NAME", "ROLE", "STATE", "EXPIRES", "PATH", "LIMITS"], &rows))
+}
+
+fn renewer(context: &Context) -> Result<Renewer> {
+    Renewer::new(&context.network()?, &context.config()?.masters)
+        .ok_or_else(|| CliError::Usage("the credential is missing: give --credential FILE".to_owned()))
+}
+
+async fn renew(context: &Context) -> Result<bool> {
+    renewer(context)?.renew().await.about("cannot renew the credential")
+}
+
+/// Most commands end before the client's own renewal begins.
+pub async fn renew_if_due(context: &Context) {
+    if renewer(context).is_ok_and(|renewer| renewer.is_due())
+        && let Ok(Err(CliError::Failed(line))) = tokio::time::timeout(RENEWAL_TIMEOUT, renew(context)).await
+    {
+        print_error(&format!("warning: {line}"));
+    }
+}
+
+async fn change_authority(context: &Context, change: Change, force: bool) -> Result {
+    let send = async |change: Change| {
+        let request = v1::ChangeAuthorityRequest { change: change.into(), force };
+        // The caller must not lock itself out.
+        renew(context).await?;
+        call(context, async |mut leader| leader.change_authority(request).await).await
+    };
+    send(change).await?;
+    let v1::ChangeAuthorityReply { authorities, waiting } = send(Change::None).await?;
+    if context.output.json {
+        return context.output.value(&json!({"authorities": authorities, "waiting": waiting}));
+    }
+    context.output.text(&match (authorities, waiting.join(", ")) {
+        (1, _) => "the cluster has one certificate authority; keep a copy of a master's file AUTHORITIES with the cluster key\n".to_owned(),
+        (_, names) if names.is_empty() => "all identities have renewed: run `dfs access retire-ca`\n".to_owned(),
+        (_, names) => format!("not renewed yet: {names}\nRunning mounts and daemons renew within a minute; for other credentials run `dfs access renew`.\n"),
+    })
+}

@@ -1,0 +1,71 @@
+//! Files that hold secrets. They are private from their creation, and appear whole or not at all.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+/// A file that is not in its place yet. Creating it first shows that the directory is writable.
+pub struct PrivateFile {
+    file: File,
+    temporary: PathBuf,
+    path: PathBuf,
+}
+
+impl PrivateFile {
+    /// Begins a new file with mode 0600.
+    ///
+    /// # Errors
+    /// The file exists, or its directory cannot be written.
+    pub fn create(path: &Path) -> io::Result<Self> {
+        if path.symlink_metadata().is_ok() {
+            return Err(io::Error::new(
+                io::ErrorKind::AlreadyExists,
+                "the file exists, and is not overwritten",
+            ));
+        }
+        Self::beside(std::path::absolute(path)?)
+    }
+
+    /// Begins a replacement with the file's owner and mode, or a new file. Follows symbolic links.
+    ///
+    /// # Errors
+    /// The directory cannot be written, or the owner cannot be kept.
+    pub fn replace(path: &Path) -> io::Result<Self> {
+        let Ok(old) = path.metadata() else { return Self::create(path) };
+        let new = Self::beside(path.canonicalize()?)?;
+        fchown(&new.file, Some(old.uid()), Some(old.gid()))?;
+        new.file.set_permissions(old.permissions())?;
+        Ok(new)
+    }
+
+    fn beside(path: PathBuf) -> io::Result<Self> {
+        let temporary = path.with_file_name(format!(".dfs-{:016x}.tmp", rand::random::<u64>()));
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        Ok(Self { file, temporary, path })
+    }
+
+    /// The open file, to set its owner and mode.
+    #[must_use]
+    pub const fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Writes the contents and puts the file in its place, durably.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn commit(mut self, contents: &[u8]) -> io::Result<()> {
+        self.file.write_all(contents)?;
+        self.file.sync_all()?;
+        fs::rename(&self.temporary, &self.path)?;
+        File::open(self.path.parent().unwrap_or(&self.path))?.sync_all()
+    }
+}
+
+impl Drop for PrivateFile {
+    fn drop(&mut self) {
+        // After a commit the name is gone.
+        let _removed = fs::remove_file(&self.temporary);
+    }
+}

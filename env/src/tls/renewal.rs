@@ -1,0 +1,132 @@
+//! Certificate renewal: asks the leader for new certificates for the same key, and stores them in the credential file.
+
+use super::private_file::PrivateFile;
+use super::{Credential, MutualTls};
+use crate::rpc::{self, Tuning};
+use crate::{Env, LogRateLimit};
+use dfs_proto::limits::MASTER_ADDRESSES_MAX;
+use dfs_proto::v1::identities_client::IdentitiesClient;
+use dfs_proto::v1::{RenewReply, RenewRequest};
+use std::io;
+use std::time::Duration;
+
+/// How long one master may take to answer.
+const ANSWER: Duration = Duration::from_secs(5);
+/// The bounds of the time between two checks. The upper one is how long a new authority takes to spread.
+const INTERVAL_MS: (u64, u64) = (1_000, 60_000);
+
+/// Renews the credential of an environment.
+pub struct Renewer {
+    env: Env,
+    tls: MutualTls,
+    /// The last leader first.
+    masters: Vec<String>,
+    /// The file has the credential in use.
+    stored: bool,
+}
+
+/// Sends one renewal request.
+///
+/// # Errors
+/// A line that names the address and the cause.
+pub async fn ask(env: &Env, address: &str, stored: bool) -> io::Result<RenewReply> {
+    let failed = |cause: &str| io::Error::other(format!("{address}: {cause}"));
+    let mut master = IdentitiesClient::new(rpc::connect_master(env, address, Tuning::default()).await?);
+    let reply = tokio::time::timeout(ANSWER, master.renew(RenewRequest { stored }))
+        .await
+        .map_err(|_| failed("no answer"))?;
+    Ok(reply.map_err(|status| failed(&rpc::root_cause(&status)))?.into_inner())
+}
+
+impl Renewer {
+    /// None: the environment has no credential.
+    #[must_use]
+    pub fn new(env: &Env, masters: &[String]) -> Option<Self> {
+        Some(Self {
+            env: env.clone(),
+            tls: env.net.mutual_tls()?.clone(),
+            masters: masters.to_vec(),
+            stored: true,
+        })
+    }
+
+    /// Whether the certificate is old enough to be renewed.
+    #[must_use]
+    pub fn is_due(&self) -> bool {
+        self.tls.credential().subject.is_due(self.env.clock.system_ms())
+    }
+
+    /// Checks periodically, as long as `is_needed` holds.
+    pub async fn run(mut self, is_needed: impl Fn() -> bool) {
+        let mut pause_ms = INTERVAL_MS.0;
+        loop {
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            if !is_needed() {
+                return;
+            }
+            static FAILED: LogRateLimit = LogRateLimit::new();
+            if let Err(error) = self.renew().await
+                && (self.is_due() || !self.stored)
+                && let Some(unsaid) = FAILED.now()
+            {
+                tracing::warn!(%error, unsaid, "cannot renew the credential");
+            }
+            pause_ms = (self.tls.credential().subject.lifetime_ms() / 20).clamp(INTERVAL_MS.0, INTERVAL_MS.1);
+        }
+    }
+
+    /// Renews the credential if the leader finds it due, and returns whether it did.
+    ///
+    /// # Errors
+    /// No leader answers, or the file cannot be replaced. In that case this process still uses the new certificates.
+    pub async fn renew(&mut self) -> io::Result<bool> {
+        if let Some(issued) = self.ask_leader().await?.certificates {
+            self.tls.replace(Credential::new(issued, self.tls.credential().key)?)?;
+            self.stored = false;
+        }
+        if self.stored {
+            return Ok(false);
+        }
+        self.store().await?;
+        self.stored = true;
+        // The leader records which authorities the file has.
+        self.ask_leader().await.map(|_| true)
+    }
+
+    async fn ask_leader(&mut self) -> io::Result<RenewReply> {
+        let (mut at, mut cause) = (0, io::Error::other("no master leads"));
+        while let Some(address) = self.masters.get(at) {
+            match ask(&self.env, address, self.stored).await {
+                Ok(mut reply) => {
+                    reply.masters.retain(|master| !self.masters.contains(master));
+                    self.masters.splice(at + 1..at + 1, reply.masters.drain(..));
+                    self.masters.truncate(MASTER_ADDRESSES_MAX.max(at + 1));
+                    if reply.leads {
+                        self.masters.swap(0, at);
+                        return Ok(reply);
+                    }
+                }
+                Err(error) => cause = error,
+            }
+            at += 1;
+        }
+        Err(cause)
+    }
+
+    async fn store(&self) -> io::Result<()> {
+        let Some(path) = self.tls.file.clone() else { return Ok(()) };
+        let (env, credential) = (self.env.clone(), self.tls.credential());
+        let write = move || {
+            let failed = |cause: &dyn std::fmt::Display| {
+                io::Error::other(format!("cannot replace {}: {cause}", path.display()))
+            };
+            if Credential::load(&env, &path)?.subject.id != credential.subject.id {
+                return Err(failed(&"it now holds another identity"));
+            }
+            PrivateFile::replace(&path)
+                .and_then(|file| file.commit(credential.to_text().as_bytes()))
+                .map_err(|error| failed(&error))
+        };
+        self.env.blocking(write).await
+    }
+}

@@ -1,0 +1,191 @@
+//! Joining: a single-use token buys a new machine its credential. The leader adds a joined master to the group once it runs.
+
+use super::{AccessControl, internal};
+use crate::leader::supervisor::BackgroundJob;
+use crate::leader::upgrade;
+use crate::{config, state};
+use dfs_proto::access::join_token::JoinToken;
+use dfs_proto::access::{digest, id_of_key, is_name_character};
+use dfs_proto::v1::{self, AccessRow, IdentityRow, JoinReply, JoinRequest, JoinTokenRow, Role};
+use prost::Message;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Status;
+
+const DAY_MS: u64 = 86_400_000;
+const LIFETIME_MAX_DAYS: u64 = 7;
+/// The most rows. A row stays for a day after its token has expired, which is how long the leader waits for a joined master.
+const TOKENS_MAX: usize = 256;
+/// The most characters of a host name in an identity's name.
+const HOST_MAX: usize = 40;
+const ADD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Marks the request's token as used.
+fn redeem<'r>(
+    row: &'r mut AccessRow,
+    request: &JoinRequest,
+    now_ms: u64,
+) -> Result<&'r mut JoinTokenRow, Status> {
+    let (hash, used_by) = (digest(&request.secret), digest(&request.encode_to_vec()));
+    let token = row.join_tokens.iter_mut().find(|token| token.hash[..] == hash && token.role == request.role);
+    let cause = match token {
+        None => "is unknown",
+        Some(token) if !token.used_by.is_empty() && token.used_by[..] != used_by => "was already used",
+        Some(token) if token.expires_ms <= now_ms => "has expired",
+        Some(token) => {
+            token.used_by = used_by.to_vec().into();
+            return Ok(token);
+        }
+    };
+    Err(Status::permission_denied(format!("the join token {cause}: create another with `dfs cluster token`")))
+}
+
+/// Makes all tokens unknown. The leader still adds the masters that have joined.
+pub(super) fn cancel_tokens(row: &mut AccessRow) {
+    row.join_tokens.retain_mut(|token| {
+        token.hash.clear();
+        !token.address.is_empty()
+    });
+}
+
+impl AccessControl {
+    /// A token does not outlive its `creator`.
+    pub async fn create_join_token(
+        &self,
+        request: v1::CreateJoinTokenRequest,
+        creator: &IdentityRow,
+    ) -> Result<v1::CreateJoinTokenReply, Status> {
+        let (role, now_ms, secret) = (request.role(), self.now_ms(), self.random());
+        if !matches!(role, Role::Master | Role::Chunkd | Role::Machine) {
+            return Err(Status::invalid_argument("a join token is for a master, a chunk daemon or a client"));
+        }
+        if !(1..=LIFETIME_MAX_DAYS * DAY_MS).contains(&request.lifetime_ms) {
+            return Err(Status::invalid_argument(format!(
+                "a join token lasts at most {LIFETIME_MAX_DAYS} days"
+            )));
+        }
+        let expires_ms = (now_ms + request.lifetime_ms).min(if creator.expires_ms == 0 {
+            u64::MAX
+        } else {
+            creator.expires_ms
+        });
+        self.change(|AccessRow { join_tokens: tokens, .. }, _| {
+            tokens.retain(|token| now_ms < token.expires_ms + DAY_MS);
+            if tokens.len() >= TOKENS_MAX {
+                let is_spent = |token: &JoinTokenRow| {
+                    token.address.is_empty() && (!token.used_by.is_empty() || token.expires_ms <= now_ms)
+                };
+                let oldest = tokens.iter().position(is_spent);
+                tokens.remove(oldest.ok_or_else(|| {
+                    Status::resource_exhausted(format!("{TOKENS_MAX} join tokens are unused"))
+                })?);
+            }
+            let hash = digest(&secret).to_vec().into();
+            tokens.push(JoinTokenRow { hash, role: role.into(), expires_ms, ..JoinTokenRow::default() });
+            Ok(())
+        })
+        .await?;
+        let token = JoinToken {
+            role,
+            authority: self.authorities()?.fingerprint(),
+            secret,
+            masters: self.master.node.voters(),
+        };
+        Ok(v1::CreateJoinTokenReply { token: token.to_string(), expires_ms })
+    }
+
+    pub async fn join(&self, request: JoinRequest) -> Result<JoinReply, Status> {
+        // A caller without a valid token must not queue for the lock.
+        redeem(&mut state::access::row(&*self.namespace.kv()).map_err(internal)?, &request, self.now_ms())?;
+        let role = if request.role() == Role::Master { Role::Admin } else { request.role() };
+        let host: String =
+            request.host.chars().filter(|character| is_name_character(*character)).take(HOST_MAX).collect();
+        let name = format!("{}-{:06x}@{host}", role.name(), id_of_key(&request.public_key) >> 40);
+        let rule = IdentityRow { name: name.clone(), role: role.into(), ..IdentityRow::default() };
+        let join = |row: &mut AccessRow, changed: &mut _| {
+            let members = self.master.node.status().members;
+            let next_master =
+                members.iter().map(|member| member.id).fold(row.last_master, u64::max).saturating_add(1);
+            let token = redeem(row, &request, self.now_ms())?;
+            let certificates = Some(self.add(rule, &request.public_key, changed)?);
+            if request.role() != Role::Master {
+                return Ok(JoinReply { certificates, ..JoinReply::default() });
+            }
+            config::check_address("the address", &request.address)
+                .map_err(|error| Status::invalid_argument(error.0))?;
+            if let Some(member) = members.iter().find(|member| member.address == request.address) {
+                return Err(Status::already_exists(format!(
+                    "master {} has this address: remove it first",
+                    member.id
+                )));
+            }
+            if token.master == 0 {
+                (token.master, token.address) = (next_master, request.address.clone());
+            }
+            let master = token.master;
+            row.last_master = row.last_master.max(master);
+            let wrapping_key = self
+                .master
+                .keys
+                .config
+                .wrapping_key_file_contents(&self.master.env)
+                .map_err(|error| Status::failed_precondition(error.to_string()))?;
+            let cluster_key = self.master.key.expose().to_vec().into();
+            Ok(JoinReply {
+                certificates,
+                master,
+                cluster_key,
+                wrapping_key: wrapping_key.unwrap_or_default().into(),
+                authorities: row.authorities.clone(),
+                ..JoinReply::default()
+            })
+        };
+        let reply = self.change(join).await?;
+        tracing::info!(name, role = request.role().name(), "a machine joined");
+        Ok(reply)
+    }
+
+    async fn add_master(&self, joined: &JoinTokenRow) -> Result<(), Status> {
+        {
+            let _changing = self.namespace.leader.upgrades.changing.lock().await;
+            upgrade::check_new_master(&self.master, &joined.address).await?;
+            self.master
+                .node
+                .add_master(&joined.address)
+                .await
+                .map_err(|error| Status::unavailable(format!("{error:?}")))?;
+        }
+        self.change(|row, _| {
+            for token in row.join_tokens.iter_mut().filter(|token| token.address == joined.address) {
+                token.address.clear();
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// The job that adds joined masters to the Raft group.
+pub struct MasterAdder(pub Arc<AccessControl>);
+
+impl BackgroundJob for MasterAdder {
+    async fn run(self) {
+        let Self(access) = self;
+        loop {
+            tokio::time::sleep(ADD_INTERVAL).await;
+            let Ok(row) = state::access::row(&*access.namespace.kv()) else { continue };
+            for token in row.join_tokens {
+                if !token.address.is_empty()
+                    && access.now_ms() < token.expires_ms + DAY_MS
+                    && let Err(status) = access.add_master(&token).await
+                {
+                    tracing::debug!(
+                        address = token.address,
+                        error = status.message(),
+                        "a joined master is not added yet"
+                    );
+                }
+            }
+        }
+    }
+}

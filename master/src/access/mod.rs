@@ -1,0 +1,130 @@
+//! Access control on the leader: identities, join tokens, certificates and revocation.
+//!
+//! A certificate proves who a peer is. The identity's row decides whether it is still valid, and what it may do.
+
+pub(crate) mod authority;
+pub(crate) mod identities;
+pub(crate) mod join;
+pub mod offline;
+mod parent_indexer;
+mod revocation;
+
+use crate::chunks::nodes::millis;
+use crate::leader::context::MasterContext;
+use crate::leader::supervisor::JobSet;
+use crate::leader::{redirect_to_leader, store_failed};
+use crate::namespace::state::Namespace;
+use crate::state;
+use dfs_env::tls::Subject;
+use dfs_env::tls::authority::Authorities;
+use dfs_proto::v1::{self, AccessRow, Certificates, ErrorCode, IdentityRow, Role, TokenPolicy, system};
+use std::io;
+use std::sync::Arc;
+use tokio::sync::{Mutex, watch};
+use tonic::Status;
+
+/// The leader's state for access control. The term owns it.
+pub(crate) struct AccessControl {
+    namespace: Arc<Namespace>,
+    master: Arc<MasterContext>,
+    /// What chunk daemons are sent.
+    pub policy: watch::Sender<TokenPolicy>,
+    /// Held from the read of the access row until its change is applied.
+    changing: Mutex<()>,
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn internal(error: io::Error) -> Status {
+    Status::internal(store_failed("access control", &error).message)
+}
+
+impl AccessControl {
+    pub async fn load(namespace: Arc<Namespace>) -> io::Result<Arc<Self>> {
+        let master = Arc::clone(&namespace.leader.master);
+        let access = Self { namespace, master, policy: watch::Sender::default(), changing: Mutex::default() };
+        if access.master.authority.is_some() {
+            authority::adopt(&access.master).await;
+            access.publish_policy()?;
+        }
+        Ok(Arc::new(access))
+    }
+
+    pub fn spawn_jobs(self: &Arc<Self>, jobs: &mut JobSet) {
+        if self.master.authority.is_some() {
+            jobs.spawn(revocation::Revoker(Arc::clone(self)));
+            jobs.spawn(join::MasterAdder(Arc::clone(self)));
+            jobs.spawn(parent_indexer::ParentIndexer(Arc::clone(self)));
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.master.env.clock.system_ms()
+    }
+
+    fn random<const N: usize>(&self) -> [u8; N] {
+        std::array::from_fn(|_| self.master.env.random().to_le_bytes()[0])
+    }
+
+    fn authorities(&self) -> Result<Arc<Authorities>, Status> {
+        Ok(self.master.authority.as_ref().ok_or_else(authentication_is_off)?.current())
+    }
+
+    pub fn identities(&self) -> Result<Vec<IdentityRow>, Status> {
+        state::access::identities(&*self.namespace.kv()).map_err(internal)
+    }
+
+    async fn propose(&self, op: system::Op) -> Result<(), Status> {
+        match self.master.system(op).await.map_err(|_| redirect_to_leader())? {
+            Ok(_) => Ok(()),
+            Err(error) if error.code == ErrorCode::ErrorConflict => Err(Status::unavailable(error.message)),
+            Err(error) => Err(Status::failed_precondition(error.message)),
+        }
+    }
+
+    /// Commits one atomic change. `decide` edits the access row and adds the identities to write.
+    async fn change<T>(
+        &self,
+        decide: impl FnOnce(&mut AccessRow, &mut Vec<IdentityRow>) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        let _changing = self.changing.lock().await;
+        let mut row = state::access::row(&*self.namespace.kv()).map_err(internal)?;
+        self.master.adopt_authorities().await.map_err(internal)?;
+        // After a restore, this master's authorities may be newer than the row's.
+        row.authorities = Some(self.authorities()?.row.clone());
+        row.version += 1;
+        let mut identities = Vec::new();
+        let result = decide(&mut row, &mut identities)?;
+        self.propose(system::Op::ChangeAccess(v1::ChangeAccess { access: Some(row), identities })).await?;
+        self.master.adopt_authorities().await.map_err(internal)?;
+        Ok(result)
+    }
+
+    /// New certificates for an identity's key.
+    fn certify(
+        &self,
+        identity: &IdentityRow,
+        public_key: &[u8],
+        self_registering: bool,
+    ) -> Result<Certificates, Status> {
+        let (authorities, now_ms) = (self.authorities()?, self.now_ms());
+        let subject = Subject {
+            id: identity.id,
+            name: identity.name.clone(),
+            role: identity.role(),
+            issued_ms: now_ms,
+            expires_ms: now_ms + millis(self.master.settings.certificate_lifetime),
+            authorities: authorities.row.version,
+            // A chunk daemon must get in after the restore of a backup that is older than its identity.
+            self_registering: self_registering || identity.role() == Role::Chunkd,
+        };
+        authorities
+            .issue(&subject, public_key, self.master.node.voters())
+            .map_err(|error| Status::invalid_argument(error.to_string()))
+    }
+}
+
+pub(crate) fn authentication_is_off() -> Status {
+    Status::failed_precondition(
+        "this cluster has no identities: set `authentication` in master.toml (see operations/secure.md)",
+    )
+}

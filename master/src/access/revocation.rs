@@ -1,0 +1,72 @@
+//! Revocation: ends the sessions of revoked and expired identities, and publishes their ids to the chunk daemons.
+
+use super::AccessControl;
+use crate::leader::store_failed;
+use crate::leader::supervisor::BackgroundJob;
+use crate::state;
+use dfs_proto::v1::TokenPolicy;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_millis(250);
+
+impl AccessControl {
+    /// Reads the policy from the state. Returns the time at which the next identity expires.
+    pub(super) fn publish_policy(&self) -> io::Result<u64> {
+        let now_ms = self.now_ms();
+        let (active, barred): (Vec<_>, Vec<_>) = state::access::identities(&*self.namespace.kv())?
+            .into_iter()
+            .partition(|row| row.is_active(now_ms));
+        let authorities = self.authorities().map_err(io::Error::other)?;
+        let keys = authorities.token_keys.iter().map(|key| key.expose().to_vec().into()).collect();
+        let policy = TokenPolicy { keys, barred: barred.iter().map(|row| row.id).collect() };
+        if *self.policy.borrow() != policy {
+            self.policy.send_replace(policy);
+        }
+        Ok(active.iter().map(|row| row.expires_ms).filter(|at| *at != 0).min().unwrap_or(u64::MAX))
+    }
+
+    /// The versions of the access row and of this master's authorities.
+    fn versions(&self) -> io::Result<(u64, u64)> {
+        Ok((
+            state::access::row(&*self.namespace.kv())?.version,
+            self.authorities().map_err(io::Error::other)?.row.version,
+        ))
+    }
+
+    /// This runs at every tick, because a session may have been attaching during the last one.
+    fn fence_barred_sessions(&self) {
+        let (mut tables, policy) = (self.namespace.tables(), self.policy.borrow());
+        let barred = tables
+            .sessions
+            .iter()
+            .filter(|(_, session)| policy.barred.binary_search(&session.identity.0).is_ok());
+        for id in barred.map(|(id, _)| *id).collect::<Vec<_>>() {
+            tables.fence(id);
+        }
+    }
+}
+
+/// The job that enforces revocations and expiry.
+pub struct Revoker(pub Arc<AccessControl>);
+
+impl BackgroundJob for Revoker {
+    async fn run(self) {
+        let Self(access) = self;
+        let (mut published, mut next_expiry_ms) = (None, 0);
+        loop {
+            let refreshed = access.versions().and_then(|versions| {
+                if published != Some(versions) || access.now_ms() >= next_expiry_ms {
+                    (published, next_expiry_ms) = (Some(versions), access.publish_policy()?);
+                }
+                Ok(())
+            });
+            if let Err(error) = refreshed {
+                store_failed("reading the identities", &error);
+            }
+            access.fence_barred_sessions();
+            tokio::time::sleep(TICK).await;
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The gate: authenticates every call and checks its role, before any service reads its body. Calls that it does not list need
+//! the admin role.
+
+use crate::access::authentication_is_off;
+use crate::access::identities::recognise;
+use crate::leader::context::MasterContext;
+use crate::leader::redirect_to_leader;
+use crate::leader::supervisor::Supervisor;
+use crate::subsystems::Subsystems;
+use dfs_env::LogRateLimit;
+use dfs_env::rpc::IdentifiedPeer;
+use dfs_proto::v1::{IdentityRow, Role};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tower::{Layer, Service};
+
+tokio::task_local! {
+    /// The peer whose call is being handled. It is not set while a response is streamed.
+    static PEER: IdentifiedPeer;
+}
+
+/// The roles that may make a call, the usual one first.
+fn roles(service: &str, method: &str) -> &'static [Role] {
+    match (service, method) {
+        ("Raft", _) | ("Admin", "CheckWrappingKey") => &[Role::Master],
+        ("Control", _) => &[Role::Chunkd],
+        ("Session", _) => &[Role::Machine, Role::User, Role::Admin],
+        ("Identities", "Renew" | "Join") => &Role::ALL,
+        _ => &[Role::Admin, Role::Master],
+    }
+}
+
+async fn admit(supervisor: &Supervisor<Subsystems>, path: &str, peer: &IdentifiedPeer) -> Result<(), Status> {
+    let master = &supervisor.master;
+    let (service, method) =
+        path.strip_prefix("/dfs.v1.").and_then(|call| call.split_once('/')).unwrap_or_default();
+    let required = match service {
+        "Identities" if master.authority.is_none() => return Err(authentication_is_off()),
+        "Identities" => method != "Join",
+        _ => master.requires_authentication(),
+    };
+    let Some(subject) = peer.subject(required)? else { return Ok(()) };
+    // A master's certificate has no row, and Raft must not wait for the state.
+    if subject.role != Role::Master {
+        let term = supervisor.current();
+        recognise(master, subject, term.is_some())?;
+        if let Some(term) = term
+            && let Err(status) = term.access.register(subject).await
+        {
+            tracing::debug!(error = status.message(), "an identity is not registered yet");
+        }
+    }
+    match roles(service, method) {
+        roles if roles.contains(&subject.role) => Ok(()),
+        roles => Err(Status::permission_denied(format!(
+            "this needs the {} role, and the credential of {} has the {} role",
+            roles[0].name(),
+            subject.name,
+            subject.role.name()
+        ))),
+    }
+}
+
+/// The identity of a peer that has passed the gate; None: it has no credential. Call it as the leader: the gate may have read a
+/// follower's state, which can lack a revocation.
+pub fn identity(master: &MasterContext, peer: &IdentifiedPeer) -> Result<Option<IdentityRow>, Status> {
+    peer.subject(master.requires_authentication())?
+        .map(|subject| recognise(master, subject, true))
+        .transpose()
+}
+
+/// [`identity`] for the call that is being handled.
+pub fn caller(master: &MasterContext) -> Result<Option<IdentityRow>, Status> {
+    identity(master, &PEER.try_with(Clone::clone).unwrap_or_default())
+}
+
+/// The current term, if this master leads and the caller's identity is valid.
+pub async fn term(supervisor: &Supervisor<Subsystems>) -> Result<Arc<Subsystems>, Status> {
+    let term = supervisor.term().await.map_err(|_| redirect_to_leader())?;
+    caller(&supervisor.master).map(|_| term)
+}
+
+/// Puts a [`Gate`] in front of a server's services.
+#[derive(Clone)]
+pub struct GateLayer(pub Arc<Supervisor<Subsystems>>);
+
+impl<S> Layer<S> for GateLayer {
+    type Service = Gate<S>;
+
+    fn layer(&self, services: S) -> Gate<S> {
+        Gate { supervisor: Arc::clone(&self.0), services }
+    }
+}
+
+#[derive(Clone)]
+pub struct Gate<S> {
+    supervisor: Arc<Supervisor<Subsystems>>,
+    services: S,
+}
+
+impl<S> Service<Request<Body>> for Gate<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Future: Send> + Clone + Send + 'static,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.services.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        // The instance that was polled is the one that is ready.
+        let Self { supervisor, mut services } = std::mem::replace(self, self.clone());
+        let (peer, uri) = (IdentifiedPeer::of(request.extensions()), request.uri().clone());
+        Box::pin(async move {
+            let Err(status) = admit(&supervisor, uri.path(), &peer).await else {
+                return PEER.scope(peer, services.call(request)).await;
+            };
+            static REFUSED: LogRateLimit = LogRateLimit::new();
+            if let Some(unsaid) = REFUSED.now() {
+                tracing::warn!(peer = peer.address, error = status.message(), unsaid, "a call was refused");
+            }
+            Ok(status.into_http())
+        })
+    }
+}

@@ -1,0 +1,76 @@
+//! The Identities service. The gate has checked each caller's role.
+
+use super::gate;
+use crate::access::AccessControl;
+use crate::leader::redirect_to_leader;
+use crate::leader::supervisor::Supervisor;
+use crate::subsystems::Subsystems;
+use dfs_env::rpc::IdentifiedPeer;
+use dfs_proto::v1;
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Answers `Identities`.
+pub struct IdentitiesService(pub Arc<Supervisor<Subsystems>>);
+
+impl IdentitiesService {
+    async fn access(&self) -> Result<Arc<AccessControl>, Status> {
+        self.0.master.confirm().await.map_err(|_| redirect_to_leader())?;
+        Ok(Arc::clone(&gate::term(&self.0).await?.access))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::identities_server::Identities for IdentitiesService {
+    async fn create(&self, request: Request<v1::CreateIdentityRequest>) -> Reply<v1::Certificates> {
+        self.access().await?.create(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list(&self, _: Request<v1::ListIdentitiesRequest>) -> Reply<v1::ListIdentitiesReply> {
+        let identities = self.access().await?.identities()?;
+        Ok(Response::new(v1::ListIdentitiesReply { identities, now_ms: self.0.master.env.clock.system_ms() }))
+    }
+
+    async fn revoke(&self, request: Request<v1::RevokeIdentityRequest>) -> Reply<v1::RevokeIdentityReply> {
+        let revoked = self.access().await?.revoke(&request.get_ref().name).await?;
+        Ok(Response::new(v1::RevokeIdentityReply { revoked }))
+    }
+
+    async fn create_join_token(
+        &self,
+        request: Request<v1::CreateJoinTokenRequest>,
+    ) -> Reply<v1::CreateJoinTokenReply> {
+        let (access, creator) = (self.access().await?, gate::caller(&self.0.master)?.unwrap_or_default());
+        access.create_join_token(request.into_inner(), &creator).await.map(Response::new)
+    }
+
+    async fn change_authority(
+        &self,
+        request: Request<v1::ChangeAuthorityRequest>,
+    ) -> Reply<v1::ChangeAuthorityReply> {
+        self.access().await?.change_authority(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Reply<v1::JoinReply> {
+        match self.0.term().await {
+            Ok(term) => term.access.join(request.into_inner()).await.map(Response::new),
+            Err(gone) if gone.leader.is_empty() => Err(Status::unavailable("no master leads at the moment")),
+            Err(gone) => Ok(Response::new(v1::JoinReply { leader: gone.leader, ..v1::JoinReply::default() })),
+        }
+    }
+
+    async fn renew(&self, request: Request<v1::RenewRequest>) -> Reply<v1::RenewReply> {
+        let (master, peer) = (&self.0.master, IdentifiedPeer::of(request.extensions()));
+        let authorities = master.authority.as_ref().map_or(0, |authority| authority.current().row.version);
+        let mut reply =
+            v1::RenewReply { masters: master.node.voters(), authorities, ..v1::RenewReply::default() };
+        if let (Some(term), Some(subject)) = (self.0.current(), peer.subject(true)?) {
+            reply.certificates =
+                term.access.renew(subject, peer.public_key(), request.get_ref().stored).await?;
+            reply.leads = true;
+        }
+        Ok(Response::new(reply))
+    }
+}

@@ -1,0 +1,49 @@
+//! Access control in the state machine: the rows of identities, the parent index, and the check of a session's scope (I13).
+
+pub(super) mod parent_index;
+pub mod scope;
+
+use super::context::ApplyContext;
+use super::keys::{self, tag};
+use super::kv::{Kv, Tx};
+use super::rows::{OpResult, decode, refused};
+use dfs_proto::v1::system_answer::Body;
+use dfs_proto::v1::{self, AccessRow, ErrorCode, IdentityRow};
+use std::io;
+
+/// The access row. Its version rises with every change of it or of an identity.
+///
+/// # Errors
+/// The store's.
+pub fn row(kv: &dyn Kv) -> io::Result<AccessRow> {
+    Ok(Tx::new(kv).row(&keys::access())?.unwrap_or_default())
+}
+
+/// One identity.
+///
+/// # Errors
+/// The store's.
+pub fn identity(kv: &dyn Kv, id: u64) -> io::Result<Option<IdentityRow>> {
+    Tx::new(kv).row(&keys::identity(id))
+}
+
+/// All identities, in the order of their ids.
+///
+/// # Errors
+/// The store's.
+pub fn identities(kv: &dyn Kv) -> io::Result<Vec<IdentityRow>> {
+    Tx::new(kv).collect(&keys::table(tag::IDENTITY), usize::MAX, decode)
+}
+
+/// Applies a change unless another one came between the leader's read and this command.
+pub(super) fn change(s: &mut ApplyContext<'_>, op: &v1::ChangeAccess) -> OpResult<Body> {
+    let current: AccessRow = s.tx.row(&keys::access())?.unwrap_or_default();
+    let Some(access) = op.access.as_ref().filter(|access| access.version == current.version + 1) else {
+        return refused(ErrorCode::ErrorConflict, "the identities were changed concurrently");
+    };
+    s.tx.put_row(keys::access(), access);
+    for identity in &op.identities {
+        s.tx.put_row(keys::identity(identity.id), identity);
+    }
+    Ok(Body::Empty(v1::Empty {}))
+}

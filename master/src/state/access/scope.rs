@@ -1,0 +1,129 @@
+//! Scopes: a confined session may address an inode by number only if a path from its root leads there (I13).
+
+use super::parent_index::{self, DEPTH_MAX, NO_PARENT};
+use crate::state::kv::{Kv, Tx, at_one_moment};
+use crate::state::permissions::{self, EXEC};
+use crate::state::rows::{Inode, OpResult};
+use dfs_proto::v1::{ErrorCode, Scope, mutation};
+use dfs_proto::{FsError, InodeNo};
+use std::collections::BTreeSet;
+use std::io;
+
+/// The most directories that one check reads, over all links of a file.
+const VISITS_MAX: usize = 16_384;
+
+/// Where an inode is, relative to a scope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location {
+    Inside,
+    Outside,
+    Missing,
+}
+
+/// The refusal of an inode outside the scope. It equals that of a missing one.
+#[must_use]
+pub fn refusal(ino: InodeNo) -> FsError {
+    FsError::new(ErrorCode::ErrorStale, format!("inode {ino} does not exist"))
+}
+
+/// Locates an inode in the applied state.
+///
+/// # Errors
+/// The store's.
+pub fn locate(kv: &dyn Kv, scope: &Scope, ino: InodeNo) -> io::Result<Location> {
+    at_one_moment(kv, |kv| {
+        let tx = Tx::new(kv);
+        let Some(inode) = tx.find_inode(ino)? else { return Ok(Location::Missing) };
+        Ok(if contains(&tx, scope, &inode)? { Location::Inside } else { Location::Outside })
+    })
+}
+
+fn contains(tx: &Tx<'_>, scope: &Scope, inode: &Inode) -> io::Result<bool> {
+    let mut walk = Walk { tx, scope, visited: BTreeSet::new() };
+    if inode.attr.ino == scope.root {
+        return Ok(true);
+    }
+    if inode.attr.nlink == 0 {
+        return walk.contained(inode);
+    }
+    if inode.is_dir() {
+        return walk.reaches_root(InodeNo(inode.attr.parent));
+    }
+    let mut dir = NO_PARENT;
+    while walk.visited.len() < VISITS_MAX
+        && let Some(parent) = parent_index::next_parent(tx, inode.ino(), dir)?
+    {
+        if walk.reaches_root(parent)? {
+            return Ok(true);
+        }
+        dir = parent;
+    }
+    Ok(false)
+}
+
+struct Walk<'w> {
+    tx: &'w Tx<'w>,
+    scope: &'w Scope,
+    visited: BTreeSet<InodeNo>,
+}
+
+impl Walk<'_> {
+    /// The directory, if it exists and the scope's user may search it.
+    fn searchable(&self, dir: InodeNo) -> io::Result<Option<Inode>> {
+        let Some(dir) = self.tx.find_inode(dir)? else { return Ok(None) };
+        let permits = self
+            .scope
+            .user
+            .as_ref()
+            .map_or(Ok(true), |user| permissions::permits(self.tx, user, &dir, EXEC))?;
+        Ok(permits.then_some(dir))
+    }
+
+    fn reaches_root(&mut self, mut dir: InodeNo) -> io::Result<bool> {
+        for _ in 0..DEPTH_MAX {
+            // An earlier walk failed from here, or this is the cluster's root once more.
+            if !self.visited.insert(dir) {
+                break;
+            }
+            let Some(inode) = self.searchable(dir)? else { break };
+            if dir.get() == self.scope.root {
+                return Ok(true);
+            }
+            dir = InodeNo(inode.attr.parent);
+        }
+        Ok(false)
+    }
+
+    /// Whether an orphan's last name was in the scope. The mode of a removed directory is unknown, so among users, only the
+    /// orphan's owner passes one.
+    fn contained(&self, orphan: &Inode) -> io::Result<bool> {
+        let passes_all = self.scope.user.as_ref().is_none_or(|user| permissions::owns(user, &orphan.attr));
+        for dir in parent_index::last_ancestors(self.tx, orphan.ino())? {
+            if !passes_all && self.searchable(dir)?.is_none() {
+                break;
+            }
+            if dir.get() == self.scope.root {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Refuses a mutation that addresses an inode outside the scope. Only the state machine can decide that, because earlier commands
+/// that create the inode may still be in flight when the leader proposes this one.
+pub(in crate::state) fn check(tx: &Tx<'_>, scope: &Scope, op: &mutation::Op) -> OpResult<()> {
+    // An open file stays usable wherever it moves, and the leader has checked the open. It has also filtered the access times.
+    if op.describe().needs_open_for_write.is_some() || matches!(op, mutation::Op::Touch(_)) {
+        return Ok(());
+    }
+    for ino in op.inodes() {
+        let inode = tx.inode(InodeNo(*ino))?;
+        // The commit itself checks that this session has prepared it.
+        let decides = matches!(op, mutation::Op::Commit(_)) && inode.prepared.is_some();
+        if !decides && !contains(tx, scope, &inode)? {
+            return Err(refusal(inode.ino()).into());
+        }
+    }
+    Ok(())
+}

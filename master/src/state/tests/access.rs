@@ -1,0 +1,79 @@
+//! The parent index and scopes.
+
+use super::*;
+use crate::state::access::parent_index::PAGE;
+use crate::state::access::scope::{Location, locate};
+
+fn index(w: &World) -> bool {
+    w.system(system::Op::IndexParents(v1::IndexParents {})).unwrap();
+    w.check();
+    cluster_row(&w.kv).unwrap().unwrap().parent_index.unwrap().complete
+}
+
+fn dir(w: &World, parent: u64, name: &str) -> u64 {
+    w.make(&root(), parent, name, Kind::Dir, 0o755).unwrap().ino
+}
+
+#[test]
+fn the_index_is_built_in_pages_while_names_change_and_fsck_repairs_it() {
+    let w = World::new();
+    let (low, high) = (dir(&w, ROOT, "low"), dir(&w, ROOT, "high"));
+    let late = dir(&w, high, "late");
+    for number in 0..PAGE {
+        dir(&w, low, &number.to_string());
+    }
+    assert!(!index(&w));
+    w.rename(&root(), (high, "late"), (ROOT, "early"), "").unwrap();
+    assert!(index(&w));
+
+    let row = |name: &[u8]| keys::parent(InodeNo(late), InodeNo::ROOT, name);
+    w.kv.apply(&write_set([(row(b"early"), None), (row(b"never"), Some(Vec::new()))])).unwrap();
+    assert_eq!(check_invariants(&w.kv).len(), 2);
+    let faults =
+        [row(b"early"), row(b"never")].map(|key| v1::Fault { what: Some(v1::fault::What::Row(key.into())) });
+    w.system(system::Op::Mend(v1::Mend { mended: 0, faults: faults.to_vec() })).unwrap();
+    w.check();
+}
+
+#[test]
+fn a_scope_follows_links_renames_and_removals() {
+    let w = World::new();
+    index(&w);
+    let (outside, inside) = (dir(&w, ROOT, "outside"), dir(&w, ROOT, "inside"));
+    let below = dir(&w, inside, "below");
+    let file = w.make(&root(), outside, "file", Kind::File, 0o644).unwrap().ino;
+    let reaches =
+        |top, user| locate(&w.kv, &v1::Scope { root: top, user }, InodeNo(file)).unwrap() == Location::Inside;
+    assert!(!reaches(inside, None));
+    let link = mutation::Op::Link(v1::Link { ino: file, new_parent: inside, new_name: "stolen".into() });
+    let confined =
+        v1::Command { scope: Some(v1::Scope { root: inside, user: None }), ..w.command(&root(), link) };
+    assert_eq!(body(w.run(confined)).unwrap_err().code, ErrorCode::ErrorStale);
+
+    w.link(&root(), file, below, "link").unwrap();
+    assert!(reaches(inside, Some(user(7))) && reaches(outside, None));
+    w.chmod(&root(), below, 0o700).unwrap();
+    assert!(!reaches(inside, Some(user(7))) && reaches(ROOT, Some(user(7))));
+    w.rename(&root(), (inside, "below"), (ROOT, "below"), "").unwrap();
+    assert!(!reaches(inside, None));
+    w.rename(&root(), (ROOT, "below"), (inside, "below"), "").unwrap();
+    w.unlink(&root(), outside, "file", false).unwrap();
+    w.unlink(&root(), below, "link", false).unwrap();
+    w.unlink(&root(), inside, "below", true).unwrap();
+    w.system(system::Op::Reap(v1::Reap { inos: vec![below], rows: 0 })).unwrap();
+    assert!(reaches(inside, None) && !reaches(outside, None) && !reaches(inside, Some(user(7))));
+    w.check();
+}
+
+#[test]
+fn another_clients_create_gives_no_right_to_its_inode() {
+    let w = World::new();
+    let file = InodeNo(w.make(&root(), ROOT, "file", Kind::File, 0o600).unwrap().ino);
+    let other = dfs_proto::SessionId(w.open_session());
+    let may = |nonce| {
+        may_number(&w.kv, other, &[v1::EarlierSession { session: w.session, nonce }], w.seq.get(), file)
+            .unwrap()
+    };
+    w.system(system::Op::CloseSession(v1::CloseSession { target: w.session, keep_answers: true })).unwrap();
+    assert_eq!([may(7), may(8)], [true, false]);
+}

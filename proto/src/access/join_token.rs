@@ -1,0 +1,76 @@
+//! Join tokens: the text with which a new machine finds a cluster, verifies it, and obtains a credential.
+//!
+//! Version 1 is `dfs1.ROLE.FINGERPRINT.SECRET@HOST:PORT,…`. The fingerprint and the secret have 32 hex digits each.
+
+use super::digest;
+use crate::address;
+use crate::v1::Role;
+use hex::FromHex;
+use std::fmt;
+use std::str::FromStr;
+
+/// The longest token, in bytes.
+const LENGTH_MAX: usize = 4096;
+
+/// A parsed join token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JoinToken {
+    pub role: Role,
+    /// The [`fingerprint`] of the cluster's certificate authority.
+    pub authority: [u8; 16],
+    pub secret: [u8; 16],
+    pub masters: Vec<String>,
+}
+
+/// The first half of the SHA-256 of a certificate in DER.
+#[must_use]
+pub fn fingerprint(certificate: &[u8]) -> [u8; 16] {
+    *digest(certificate).first_chunk().expect("32 bytes")
+}
+
+impl fmt::Display for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (authority, secret) = (hex::encode(self.authority), hex::encode(self.secret));
+        write!(f, "dfs1.{}.{authority}.{secret}@{}", self.role.name(), self.masters.join(","))
+    }
+}
+
+impl FromStr for JoinToken {
+    type Err = &'static str;
+
+    /// White space is ignored, because a pasted token may have been wrapped.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = || {
+            let text: String = (text.len() <= LENGTH_MAX).then(|| text.split_whitespace().collect())?;
+            let (head, masters) = text.split_once('@')?;
+            let ["dfs1", role, authority, secret] = head.split('.').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let masters = masters.split(',').map(|master| address::port(master).map(|_| master.to_owned()));
+            Some(Self {
+                role: Role::named(role)?,
+                authority: FromHex::from_hex(authority).ok()?,
+                secret: FromHex::from_hex(secret).ok()?,
+                masters: masters.collect::<Option<_>>()?,
+            })
+        };
+        parse().ok_or("this is not a join token: copy the whole line that `dfs cluster token` prints")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_token_survives_wrapping_but_not_truncation(authority: [u8; 16], secret: [u8; 16], at in 0_usize..80) {
+            let masters = vec!["a.example.net:7100".to_owned(), "[::1]:2".to_owned()];
+            let token = JoinToken { role: Role::Chunkd, authority, secret, masters };
+            let text = token.to_string();
+            prop_assert_eq!(format!("{}\r\n {}\n", &text[..at], &text[at..]).parse(), Ok(token));
+            prop_assert!(text[..at].parse::<JoinToken>().is_err());
+        }
+    }
+}

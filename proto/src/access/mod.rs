@@ -1,0 +1,104 @@
+//! Access control: roles, identities and the `authentication` setting.
+
+mod inode_numbers;
+pub mod join_token;
+pub mod scoped_token;
+
+use crate::v1::{IdentityRow, Role};
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+
+/// The longest name of an identity, in bytes.
+pub const NAME_MAX: usize = 64;
+/// The default lifetime of a certificate.
+pub const CERTIFICATE_LIFETIME_S: u64 = 365 * 86_400;
+
+/// Whether a server demands a credential of its peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Authentication {
+    #[default]
+    Off,
+    /// Peers with and without a credential are served. This is the state during a migration.
+    Optional,
+    Required,
+}
+
+impl Authentication {
+    /// The value as in a settings file.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Optional => "optional",
+            Self::Required => "required",
+        }
+    }
+}
+
+impl Role {
+    /// Every role that an identity can have.
+    pub const ALL: [Self; 5] = [Self::Admin, Self::Machine, Self::User, Self::Chunkd, Self::Master];
+
+    /// The name in certificates, tokens and messages.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unspecified => "unknown",
+            Self::Admin => "admin",
+            Self::Machine => "machine",
+            Self::User => "user",
+            Self::Chunkd => "chunkd",
+            Self::Master => "master",
+        }
+    }
+
+    /// The inverse of [`Role::name`].
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|role| role.name() == name)
+    }
+
+    /// Whether this is the role of a server.
+    #[must_use]
+    pub const fn is_node(self) -> bool {
+        matches!(self, Self::Chunkd | Self::Master)
+    }
+}
+
+impl IdentityRow {
+    /// Whether the identity is neither revoked nor expired.
+    #[must_use]
+    pub const fn is_active(&self, now_ms: u64) -> bool {
+        self.revoked_ms == 0 && (self.expires_ms == 0 || now_ms < self.expires_ms)
+    }
+}
+
+/// Whether a character may be part of an identity's name.
+#[must_use]
+pub const fn is_name_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-' | '@')
+}
+
+/// Checks the name of an identity.
+///
+/// # Errors
+/// A line that states the rule.
+pub fn check_name(name: &str) -> Result<String, String> {
+    if (1..=NAME_MAX).contains(&name.len()) && name.chars().all(is_name_character) {
+        return Ok(name.to_owned());
+    }
+    Err(format!("a name has 1 to {NAME_MAX} ASCII letters, digits or characters of . _ - @"))
+}
+
+/// SHA-256.
+#[must_use]
+pub fn digest(bytes: &[u8]) -> [u8; 32] {
+    Sha256::digest(bytes).into()
+}
+
+/// The id of the identity that has this public key. It is never 0.
+#[must_use]
+pub fn id_of_key(public_key: &[u8]) -> u64 {
+    u64::from_be_bytes(*digest(public_key).first_chunk().expect("32 bytes")).max(1)
+}
