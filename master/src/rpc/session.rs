@@ -164,6 +164,8 @@ async fn attach(
         (SessionLink::new(Arc::clone(&namespace), session, rule, generation, replaced), last)
     };
     namespace.reclaim(last);
+    // Encryption may have been enabled since the first check, while this session's level was unknown.
+    state::feature_level::check_client(&master.cluster()?, max_level)?;
     tracing::info!(%session, client = hello.client, host = hello.host, identity = identity.name, resumed = hello.session != 0, "attached");
     let welcome = Welcome {
         session: session.get(),

@@ -235,7 +235,7 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
     let what = Rewrite { sources: &sources, pieces: &plan.pieces, length: plan.length, replicas };
     let mut runs = plan.runs.clone();
     // Daemons cannot merge encrypted units.
-    let made = if manager.current_key() == 0 {
+    let made = if manager.current_key() == 0 && sources.iter().all(|chunk| chunk.data_key == 0) {
         rewrite::make(manager, &what).await?
     } else {
         reencrypt::runs(manager, &what, &mut runs).await?
