@@ -178,7 +178,7 @@ impl MachineFiles {
             match (reader, &self.daemon) {
                 (Reader::Everyone, _) => new.file().set_permissions(Permissions::from_mode(0o644))?,
                 (Reader::Daemon, Some(user)) => {
-                    fchown(new.file(), Some(user.uid.as_raw()), Some(user.gid.as_raw()))?
+                    fchown(new.file(), Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
                 }
                 _ => {}
             }

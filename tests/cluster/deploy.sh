@@ -37,9 +37,10 @@ for name in master chunkd client; do
         s|^replicas = 3|replicas = 1|" "$etc/$name.toml.example" >"$etc/$name.toml"
 done
 dfs-master authority --config "$etc/master.toml" >"$etc/authority.pem"
-# Every key that stands in a comment is one the programs know; `peers` and `join` exclude each other.
+# Every key that stands in a comment is one the programs know; `peers` and `join` exclude each other, as do the wrapping key's sources.
+(umask 077 && od -An -N32 -tx1 /dev/urandom | tr -d ' \n' >"$etc/wrapping.key")
 for name in master chunkd client; do
-    sed "/^# peers = /,/^# \]/d; s|^# \([a-z_]* = .*\)|\1|" "$etc/$name.toml" | sort -u -t= -k1,1 >"$WORK/$name-full.toml"
+    sed "/^# peers = /,/^# \]/d; /^# wrapping_key_command/d; s|^# \([a-z_]* = .*\)|\1|" "$etc/$name.toml" | sort -u -t= -k1,1 >"$WORK/$name-full.toml"
 done
 echo 'listen = 1' >>"$WORK/master-full.toml"
 refused 2 "duplicate key" dfs-master --config "$WORK/master-full.toml"
@@ -51,6 +52,8 @@ dfs-master --config "$WORK/three.toml" --check-config >/dev/null || fail "three 
 sed -i 's|^data = .*|data = []|' "$WORK/chunkd-full.toml"
 refused 2 "names no directory" dfs-chunkd --config "$WORK/chunkd-full.toml"
 sed -i 's|^masters = .*|masters = []|' "$WORK/client-full.toml"
+refused 2 "client.credential" env -u DFS_MASTERS dfs-mount -o "config=$WORK/client-full.toml" "$MNT"
+sed -i '/^credential = /d' "$WORK/client-full.toml"
 refused 2 "no masters" env -u DFS_MASTERS dfs-mount -o "config=$WORK/client-full.toml" "$MNT"
 
 sed -i "s/^session_ttl_s = .*/session_ttl_s = ${DFS_SESSION_TTL:-$(size 20 7)}/" "$etc/master.toml"
