@@ -210,11 +210,9 @@ impl ControlStream {
         frames: &Frames,
         outgoing: mpsc::Receiver<v1::NodeFrame>,
     ) -> FsResult<(Streaming<v1::OrderFrame>, v1::OrderFrame)> {
-        // The caller names the address, so it is taken off the error here.
-        let cause = |error: std::io::Error| error.to_string().replacen(&format!("{address}: "), "", 1);
-        let channel = rpc::connect_master(&self.env, address, Tuning::default())
-            .await
-            .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, cause(error)))?;
+        let channel = rpc::connect_master(&self.env, address, Tuning::default()).await.map_err(|error| {
+            FsError::new(ErrorCode::ErrorUnavailable, rpc::without_address(&error, address))
+        })?;
         let refused =
             |status: tonic::Status| FsError::new(ErrorCode::ErrorUnavailable, status.message().to_owned());
         send(frames, v1::NodeFrame { hello: Some(self.hello()), ..Default::default() }).await?;

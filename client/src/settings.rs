@@ -103,11 +103,10 @@ pub fn load_with_credential(
     if let Some(list) = masters.map(str::trim).filter(|list| !list.is_empty()) {
         config.masters = parse_masters(list, MASTERS_VARIABLE)?;
     }
+    let credential_of = |config: &ClientConfig| Credential::load(env, config.authority_file.as_ref()?).ok();
     // The cluster's own CA certificate does not displace a credential, which includes it.
-    let configured = config.authority_file.as_ref().and_then(|file| Credential::load(env, file).ok());
     let is_included = |path: &Path| {
-        configured
-            .as_ref()
+        credential_of(&config)
             .is_some_and(|credential| env.disk.read(path).is_ok_and(|pem| credential.trusts_only(&pem)))
     };
     if let Some(path) = std::env::var_os(AUTHORITY_VARIABLE).filter(|path| !is_included(path.as_ref())) {
@@ -118,8 +117,8 @@ pub fn load_with_credential(
         Credential::load(env, file).map_err(SettingsError::Authority)?;
         config = config.with_credential(file);
     }
-    if let Some(Ok(named)) = config.authority_file.as_ref().map(|file| Credential::load(env, file))
-        && config.masters.is_empty()
+    if config.masters.is_empty()
+        && let Some(named) = credential_of(&config)
     {
         config.masters = named.issued.masters;
     }

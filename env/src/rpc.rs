@@ -70,6 +70,12 @@ pub async fn connect_queued(
     open(env, address, tuning, queued, true).await
 }
 
+/// The text of a connection error without its leading address, for a caller that names the address itself.
+#[must_use]
+pub fn without_address(error: &std::io::Error, address: &str) -> String {
+    error.to_string().replacen(&format!("{address}: "), "", 1)
+}
+
 async fn open(
     env: &Env,
     address: &str,

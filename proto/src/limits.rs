@@ -51,7 +51,7 @@ pub const CHECKSUM_UNIT: usize = 16 << 10;
 pub const RECORD_MAX: usize = 1 << 20;
 /// The longest range one ReadRequest may name.
 pub const READ_MAX: usize = 1 << 20;
-/// From level 3 a daemon serves this much: the encrypted units that cover [`READ_MAX`] bytes of a file.
+/// The longest read that a daemon serves: the encrypted units that cover [`READ_MAX`] bytes of a file.
 pub const STORED_READ_MAX: usize = READ_MAX + (20 << 10);
 /// The most data keys that still have chunks.
 pub const DATA_KEYS_MAX: usize = 256;

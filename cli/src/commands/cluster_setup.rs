@@ -6,7 +6,7 @@ use crate::error::{About, CliError};
 use crate::machine_files::{self, MachineFiles, MasterSecrets, SETTINGS_DIR};
 use dfs_client::v1::identities_client::IdentitiesClient;
 use dfs_client::v1::{self, JoinReply, JoinRequest, Role};
-use dfs_env::rpc::{Tuning, connect_master, root_cause};
+use dfs_env::rpc::{Tuning, connect_master, root_cause, without_address};
 use dfs_env::tls::Credential;
 use dfs_env::tls::authority::Authorities;
 use dfs_env::tls::credential::PrivateKey;
@@ -150,7 +150,7 @@ async fn send_join(context: &Context, token: &JoinToken, request: &JoinRequest) 
                 } else {
                     Code::Unavailable
                 };
-                Status::new(code, error.to_string().replacen(&format!("{address}: "), "", 1))
+                Status::new(code, without_address(&error, &address))
             })?;
             IdentitiesClient::new(channel).join(request.clone()).await.map(tonic::Response::into_inner)
         };

@@ -145,9 +145,8 @@ async fn dial(
 
 /// The refusal, if a dial failed because the credential does not trust the server.
 fn untrusted(address: &str, error: &std::io::Error) -> Option<FsError> {
-    let cause = error.to_string().replacen(&format!("{address}: "), "", 1);
     (error.kind() == std::io::ErrorKind::PermissionDenied)
-        .then(|| FsError::new(ErrorCode::ErrorNotPermitted, cause))
+        .then(|| FsError::new(ErrorCode::ErrorNotPermitted, rpc::without_address(error, address)))
 }
 
 /// One connection, from its first frame to its end.

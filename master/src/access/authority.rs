@@ -6,6 +6,7 @@
 //! ```
 
 use super::AccessControl;
+use crate::encryption::random_key;
 use crate::leader::context::MasterContext;
 use dfs_env::LogRateLimit;
 use dfs_env::tls::renewal;
@@ -57,7 +58,7 @@ impl AccessControl {
                     "set authentication = \"required\" on every master and chunk daemon first",
                 ));
             }
-            (Change::Rotate, [old]) => Some(vec![old.clone(), self.random::<32>().to_vec().into()]),
+            (Change::Rotate, [old]) => Some(vec![old.clone(), random_key(&self.master.env).to_vec().into()]),
             (Change::Retire, [_, new]) => {
                 self.check_masters(current.version).await?;
                 let waiting = self.waiting()?;

@@ -1,6 +1,7 @@
 //! Joining: a single-use token buys a new machine its credential. The leader adds a joined master to the group once it runs.
 
 use super::{AccessControl, internal};
+use crate::encryption::random_key;
 use crate::leader::supervisor::BackgroundJob;
 use crate::leader::upgrade;
 use crate::{config, state};
@@ -55,7 +56,8 @@ impl AccessControl {
         request: v1::CreateJoinTokenRequest,
         creator: &IdentityRow,
     ) -> Result<v1::CreateJoinTokenReply, Status> {
-        let (role, now_ms, secret) = (request.role(), self.now_ms(), self.random());
+        let (role, now_ms) = (request.role(), self.now_ms());
+        let secret = *random_key(&self.master.env).first_chunk().expect("a secret is shorter than a key");
         if !matches!(role, Role::Master | Role::Chunkd | Role::Machine) {
             return Err(Status::invalid_argument("a join token is for a master, a chunk daemon or a client"));
         }

@@ -61,10 +61,6 @@ impl AccessControl {
         self.master.env.clock.system_ms()
     }
 
-    fn random<const N: usize>(&self) -> [u8; N] {
-        std::array::from_fn(|_| self.master.env.random().to_le_bytes()[0])
-    }
-
     fn authorities(&self) -> Result<Arc<Authorities>, Status> {
         Ok(self.master.authority.as_ref().ok_or_else(authentication_is_off)?.current())
     }

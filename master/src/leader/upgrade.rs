@@ -66,7 +66,7 @@ pub fn describe(master: &MasterContext) -> DescribeReply {
 async fn ask(master: &MasterContext, address: &str) -> Result<Description, String> {
     let asking = async {
         let channel = rpc::connect_master(&master.env, address, Tuning::default()).await;
-        let channel = channel.map_err(|error| error.to_string().replacen(&format!("{address}: "), "", 1))?;
+        let channel = channel.map_err(|error| rpc::without_address(&error, address))?;
         match AdminClient::new(channel).describe(DescribeRequest {}).await {
             Ok(reply) => {
                 let DescribeReply { max_level, now_ms } = reply.into_inner();

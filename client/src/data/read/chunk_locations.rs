@@ -56,7 +56,9 @@ impl ChunkLocations {
         let mut known = self.lock();
         for access in chunks.iter().filter(|access| !access.token.is_empty() || !access.ranges.is_empty()) {
             let (chunk, mut access) = (ChunkId(access.chunk), access.clone());
-            self.ranges().learn(chunk, &std::mem::take(&mut access.ranges), now);
+            if !access.ranges.is_empty() {
+                self.ranges().learn(chunk, &std::mem::take(&mut access.ranges), now);
+            }
             known.put(chunk, (Arc::new(access), now));
         }
     }
