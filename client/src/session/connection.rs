@@ -100,6 +100,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         shared.disconnected(route.causes());
         if let Some(error) = route.hopeless() {
+            // Before the first session, the caller of `connect` reports the error.
+            if route.had_session() {
+                tracing::error!(%error, "every master refuses this client; all further operations fail");
+            }
             return shared.break_down(&error);
         }
     }

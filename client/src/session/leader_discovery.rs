@@ -130,6 +130,10 @@ impl LeaderDiscovery {
         self.failures = u32::from(short);
     }
 
+    pub const fn had_session(&self) -> bool {
+        self.had_session
+    }
+
     pub fn failed(&mut self, address: &str, cause: String) {
         self.failures = self.failures.saturating_add(1);
         self.tried.insert(address.to_owned(), Tried::Failed(cause));

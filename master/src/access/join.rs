@@ -3,7 +3,7 @@
 use super::{AccessControl, internal};
 use crate::encryption::random_key;
 use crate::leader::supervisor::BackgroundJob;
-use crate::leader::upgrade;
+use crate::leader::{keyring, upgrade};
 use crate::{config, state};
 use dfs_proto::access::join_token::JoinToken;
 use dfs_proto::access::{digest, id_of_key, is_name_character};
@@ -151,6 +151,7 @@ impl AccessControl {
         {
             let _changing = self.namespace.leader.upgrades.changing.lock().await;
             upgrade::check_new_master(&self.master, &joined.address).await?;
+            keyring::check_new_master(&self.master, &joined.address).await?;
             self.master
                 .node
                 .add_master(&joined.address)

@@ -56,7 +56,7 @@ impl ChunkManager {
         match &mut answer.body {
             Some(Body::Chunks(chunks)) => self.complete_all(holder, &mut chunks.chunks, &[], appends),
             Some(Body::Layout(layout)) => {
-                self.complete_all(holder, &mut layout.chunks, &layout.slices, Appends::None)
+                self.complete_all(holder, &mut layout.chunks, &layout.slices, Appends::None);
             }
             Some(Body::Opened(opened)) => {
                 for layout in opened.layout.iter_mut().chain(&mut opened.beside) {
