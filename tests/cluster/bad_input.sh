@@ -22,7 +22,7 @@ refused 2 "colour" dfs-mount -o colour=red "$WORK/mnt2"
 
 step "a port in use"
 for daemon in master chunkd; do
-    sed "s|$HOME_DIR|$WORK/other|g" "$conf/$daemon-1.toml" | sed "s|$WORK/other/cluster.key|$HOME_DIR/cluster.key|; s|$WORK/other/conf|$HOME_DIR/conf|" >"$WORK/$daemon.toml"
+    sed "s|$HOME_DIR|$WORK/other|g" "$conf/$daemon-1.toml" | sed "s|$WORK/other/cluster.key|$HOME_DIR/cluster.key|; s|$WORK/other/wrapping.key|$HOME_DIR/wrapping.key|; s|$WORK/other/conf|$HOME_DIR/conf|" >"$WORK/$daemon.toml"
     refused 1 "in use" "dfs-$daemon" --config "$WORK/$daemon.toml"
 done
 

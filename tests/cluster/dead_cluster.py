@@ -373,7 +373,7 @@ def hard(top, file, seconds, kill, revive):
     print(f"{len(operations)} operations succeeded, {waited} of them waited; a process that waited was killed in {killed:.1f} s")
 
 
-def block_notification(fd, path):
+def block_notification(fd):
     """Makes a thread of dfs-mount wait in the kernel. A read keeps the first page locked, and an open invalidates that
     page because the access time is old. `fd` has O_NOATIME."""
     reader = threading.Thread(target=os.pread, args=(fd, 1, 0), daemon=True)
@@ -383,7 +383,8 @@ def block_notification(fd, path):
             if wchan.read().startswith(("folio_wait_bit", "wait_on_page_bit", "__lock_page")):
                 break
         time.sleep(0.01)
-    threading.Thread(target=os.open, args=(path, os.O_RDONLY), daemon=True).start()
+    # Not by name: a lookup may wait for the dead cluster, and the open would never begin.
+    threading.Thread(target=os.open, args=(f"/proc/self/fd/{fd}", os.O_RDONLY), daemon=True).start()
 
 
 def hold(top, go, unread=None):
@@ -404,7 +405,7 @@ def hold(top, go, unread=None):
     os.pwrite(fd, block("held"), 0)
     mapped[:BLOCK] = block("later")
     if unread:
-        block_notification(unread_fd, f"{top}/{unread}")
+        block_notification(unread_fd)
     print("holds", flush=True)
     try:
         os.stat(f"{top}/never-looked-up")
