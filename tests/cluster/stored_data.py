@@ -3,6 +3,7 @@
 import glob
 import json
 import os
+import re
 import shutil
 import struct
 import sys
@@ -16,8 +17,33 @@ MASTERS, CHUNKDS = 3, 3
 FULL = os.environ.get("DFS_TEST_SIZE", "full") == "full"
 # The row tags of the first release, which every fixture has. Tag 00 is a checkpoint's header, not one of its rows.
 ROW_TAGS = {f"{tag:02x}" for tag in [*range(0x01, 0x13), 0x16, 0x17, 0x18]}
+LEVEL_3_TAGS = {"1a", "1b", "1c", "20"}
 # The fixture's sessions hold leases until they expire.
 SETTINGS = {"session_ttl_s": 3}
+
+
+def secure_settings(home):
+    """The master settings of a fixture with identities and encryption, which is one with a wrapping key."""
+    key = f"{home}/wrapping.key"
+    return {"authentication": "optional", "wrapping_key_file": key} if os.path.exists(key) else {}
+
+
+def as_admin(cluster, *arguments):
+    """Runs dfs with a new admin credential: one stored in the fixture would expire."""
+    name = f"admin-{os.urandom(4).hex()}"
+    path = f"{cluster.home}/conf/{name}"
+    cluster.run("dfs-master", "credential", name, "--config", cluster.config("master-1"), "--out", path)
+    return cluster.dfs("--credential", path, *arguments).stdout
+
+
+def verify_access(cluster):
+    """The stored identities exist, and the stored parent index confines a new one."""
+    listed = as_admin(cluster, "access", "ls")
+    assert re.search(r"tenant +machine .*/data", listed) and re.search(r"former +machine +revoked", listed), listed
+    path = f"{cluster.home}/conf/confined"
+    as_admin(cluster, "access", "create", "confined", "--path", "/names/a", "--out", path)
+    assert json.loads(cluster.dfs("--credential", path, "stat", "--json", "/b/c/deep").stdout)[0]["size"] == 33
+    assert cluster.dfs("--credential", path, "stat", "/../linked", check=False).returncode == 1
 
 
 def row_tags(path):
@@ -55,12 +81,17 @@ def inventory(home):
         assert checkpoints(data) and glob.glob(f"{data}/log/*.wal"), f"{data} lacks a checkpoint or a log"
     sealed = [chunk_is_sealed(path) for path in glob.glob(f"{home}/data/chunkd-*/chunks/*/*.chunk")]
     found = {
-        "backup_tags": sorted(row_tags(f"{home}/backup")),
         "checkpoint_tags": sorted(row_tags(checkpoints(f"{home}/data/master-2")[-1])),
         "open_replicas": sealed.count(False),
         "sealed_replicas": sealed.count(True),
     }
-    for key in ("backup_tags", "checkpoint_tags"):
+    if secure_settings(home):
+        with open(f"{home}/backup", "rb") as file:
+            assert file.read(8) == b"dfsENCB1", "the backup is not encrypted"
+        assert LEVEL_3_TAGS.issubset(found["checkpoint_tags"]), found
+    else:
+        found["backup_tags"] = sorted(row_tags(f"{home}/backup"))
+    for key in found.keys() & {"backup_tags", "checkpoint_tags"}:
         assert ROW_TAGS.issubset(found[key]), f"{key} lacks {sorted(ROW_TAGS - set(found[key]))}"
     assert found["open_replicas"] and found["sealed_replicas"], found
     return found
@@ -134,6 +165,8 @@ def open_directories(cluster, tree):
         cluster.dfs("cluster", "upgrade")
         verify(cluster, tree)
         step("the same after dfs cluster upgrade")
+    if secure_settings(cluster.home):
+        verify_access(cluster)
     verify(cluster, modify(cluster))
     step("old files can be changed and new ones written")
 
@@ -145,6 +178,8 @@ def restore_backup(cluster, tree):
     cluster.start(*cluster.masters, *cluster.chunkds)
     cluster.wait_ready()
     verify(cluster, tree)
+    if secure_settings(cluster.home):
+        verify_access(cluster)
     verify(cluster, modify(cluster))
     step("the restored backup is equal and can be changed, fsck is clean")
 
@@ -157,10 +192,10 @@ def check(archive, work, programs):
     found = inventory(home)
     assert found == expected["inventory"], f"the archive has {found}, its manifest says {expected['inventory']}"
     step(f"{os.path.basename(archive)}: row tags {' '.join(found['checkpoint_tags'])}")
-    with Cluster(home, programs, MASTERS, CHUNKDS, SETTINGS, logs=f"{work}/log") as cluster:
+    with Cluster(home, programs, MASTERS, CHUNKDS, SETTINGS | secure_settings(home), logs=f"{work}/log") as cluster:
         open_directories(cluster, expected["tree"])
     unpack(archive, home)
-    with Cluster(home, programs, 1, CHUNKDS, SETTINGS, logs=f"{work}/log") as cluster:
+    with Cluster(home, programs, 1, CHUNKDS, SETTINGS | secure_settings(home), logs=f"{work}/log") as cluster:
         restore_backup(cluster, expected["tree"])
 
 
