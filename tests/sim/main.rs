@@ -58,7 +58,7 @@ const LOST_NAME: &str = "crash lost a name";
 const DEFECT_SEEDS: u64 = 200;
 
 /// What a seed is run through.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Scenario {
     /// Two clients with a directory each, and every fault there is.
     World,
@@ -286,9 +286,14 @@ fn defects_are_noticed() {
 /// A seed that failed fails again: everything that happens comes from it.
 #[test]
 fn a_seed_run_twice_does_the_same_twice() {
-    for scenario in [Scenario::World, Scenario::Shared, Scenario::Power, Scenario::Wipes] {
-        let run = || seeds::one(scenario, None, 2).unwrap_or_else(|why| panic!("{why}"));
-        assert_eq!(run(), run(), "{scenario:?}");
+    for (scenario, seed) in [
+        (Scenario::World, 2),
+        (Scenario::Shared, 2),
+        (Scenario::Power, POWER_FIRST_SEED),
+        (Scenario::Wipes, 2),
+    ] {
+        let first = seeds::once(scenario, seed).unwrap_or_else(|why| panic!("{why}"));
+        assert_eq!(Ok(first), seeds::one(scenario, None, seed), "{scenario:?}");
     }
 }
 

@@ -8,7 +8,7 @@ use std::io::Read;
 use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 /// What one seed did: what, and how often. `trace` is a digest of all that happened.
@@ -74,7 +74,7 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
             if seed >= seeds.end || failed.lock().unwrap_or_else(PoisonError::into_inner).is_some() {
                 return;
             }
-            match one(scenario, None, seed) {
+            match once(scenario, seed) {
                 Ok(report) => {
                     println!("seed {seed}: {} operations", report["operations"]);
                     let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
@@ -100,6 +100,18 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
     let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     assert_eq!(sum.get(SEEDS), Some(&(seeds.end - seeds.start)), "{scenario:?}: not every seed ran");
     sum
+}
+
+/// The result of a seed without a defect. Tests that need the same seed share one run.
+///
+/// # Errors
+/// As for [`one`].
+pub fn once(scenario: Scenario, seed: u64) -> Result<Report, String> {
+    type Run = Arc<OnceLock<Result<Report, String>>>;
+    static RUNS: Mutex<BTreeMap<(Scenario, u64), Run>> = Mutex::new(BTreeMap::new());
+    let run =
+        Arc::clone(RUNS.lock().unwrap_or_else(PoisonError::into_inner).entry((scenario, seed)).or_default());
+    run.get_or_init(|| one(scenario, None, seed)).clone()
 }
 
 /// Runs one seed in a process of its own, with a defect or none.
