@@ -145,6 +145,25 @@ impl ChunkFile<'_> {
     /// # Errors
     /// ERROR_CORRUPT when something is damaged; what the disk says.
     pub fn units(&self, entries: &[Entry], offset: u64, end: u64) -> FsResult<Piece> {
+        let Piece { start, units, data } = self.unverified_units(entries, offset, end)?;
+        // Before the stored ones are checked: so a bit that flips at any moment is found by one or the other.
+        let joined = join(&units, &data);
+        let mut at = 0;
+        for unit in &units {
+            let end = at + unit.length as usize;
+            if crc32c(&data[at..end]) != unit.checksum {
+                return Err(self.corrupt(start + at as u64, "its checksum does not match"));
+            }
+            at = end;
+        }
+        Ok(Piece { start, units: joined, data })
+    }
+
+    /// As [`Self::units`], but leaves the payload unchecked: for a caller that authenticates it.
+    ///
+    /// # Errors
+    /// ERROR_CORRUPT when a record header is damaged; disk errors.
+    pub fn unverified_units(&self, entries: &[Entry], offset: u64, end: u64) -> FsResult<Piece> {
         let failed = |offset, error: &io::Error| unreadable(self.chunk, offset, error);
         let wanted: Vec<Wanted> = entries.iter().map(|entry| Wanted::new(*entry, offset, end)).collect();
         let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
@@ -178,17 +197,7 @@ impl ChunkFile<'_> {
                     .map_err(|error| failed(part.entry.offset, &error))?;
             }
         }
-        // Before the stored ones are checked: so a bit that flips at any moment is found by one or the other.
-        let joined = join(&units, &data);
-        let mut at = 0;
-        for unit in &units {
-            let end = at + unit.length as usize;
-            if crc32c(&data[at..end]) != unit.checksum {
-                return Err(self.corrupt(start + at as u64, "its checksum does not match"));
-            }
-            at = end;
-        }
-        Ok(Piece { start, units: joined, data: Bytes::from(data) })
+        Ok(Piece { start, units, data: Bytes::from(data) })
     }
 }
 

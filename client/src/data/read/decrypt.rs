@@ -81,6 +81,15 @@ impl Decryptor {
     /// `ticket`: the stored bytes, if they were already requested.
     async fn fetch(&self, units: &Units, ticket: Option<Ticket>) -> FsResult<Run> {
         let Part { place, from, len, .. } = units.stored();
+        // Authentication detects all that checksums do. After any failure the verified read below has the replica repaired.
+        if ticket.is_none() {
+            let access = self.accesses.get(place, from, len, false).await?;
+            if let Some(run) = self.fetcher.unverified(&access, from, len).await
+                && let Ok(plaintext) = units.decrypt(&access, &run)
+            {
+                return Ok(plaintext);
+            }
+        }
         let requested = match ticket {
             Some(Ticket::Local(bytes)) => Some(Run { start: from, bytes }),
             Some(Ticket::Flight(flight)) => Some(flight.land().await?),

@@ -3,7 +3,7 @@
 use super::block_cache::Run;
 use super::chunk_locations::{ChunkLocations, ChunkRef};
 use super::replica_selection::{Peer, Peers};
-use super::short_circuit::Locality;
+use super::short_circuit::{Checksums, Locality};
 use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{ChunkAccess, ReadReply, ReadRequest};
@@ -56,6 +56,14 @@ impl Fetcher {
         let short_circuit = self.peers.short_circuit.as_ref()?;
         let (_, files) = self.peers.nearest(chunk, &self.accesses.cached(chunk)?.replicas)?;
         short_circuit.read_at_once(&files, chunk, from, len)
+    }
+
+    /// A short-circuit read of ciphertext, without checksums. None: use [`Fetcher::fetch`], which also reports damage.
+    pub(super) async fn unverified(&self, access: &ChunkAccess, from: u64, len: usize) -> Option<Run> {
+        let (short_circuit, chunk) = (self.peers.short_circuit.as_ref()?, ChunkId(access.chunk));
+        let (_, files) = self.peers.nearest(chunk, &access.replicas)?;
+        let read = short_circuit.read(files, chunk, from, len, Checksums::Skip);
+        tokio::time::timeout(PATIENCE, read).await.ok()?.ok()?
     }
 
     /// As [`Fetcher::fetch`], but tries each known replica only once.
@@ -111,7 +119,7 @@ impl Fetcher {
         let Some((short_circuit, (peer, files))) = near else {
             return self.read_replicas(access, from, len, None).await;
         };
-        let mut read = pin!(short_circuit.read(files, chunk, from, len));
+        let mut read = pin!(short_circuit.read(files, chunk, from, len, Checksums::Verify));
         match tokio::time::timeout(PATIENCE, &mut read).await {
             Ok(Ok(Some(run))) => Ok(run),
             Ok(Ok(None)) => self.read_replicas(access, from, len, None).await,

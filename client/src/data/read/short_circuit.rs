@@ -48,13 +48,31 @@ pub(crate) enum Locality {
 /// A chunk, and the number of the daemon's file set that holds it.
 type FileId = (ChunkId, u64);
 
-/// Verified bytes that cover `[from, from + len)`. None: the chunk is too short.
-fn read_run(records: ChunkFile<'_>, index: &[Entry], from: u64, len: usize) -> FsResult<Option<Run>> {
+/// Whether a read verifies the payload's checksums.
+#[derive(Clone, Copy)]
+pub(crate) enum Checksums {
+    Verify,
+    /// The caller authenticates the bytes before it uses or caches them.
+    Skip,
+}
+
+/// Bytes that cover `[from, from + len)`. None: the chunk is too short.
+fn read_run(
+    records: ChunkFile<'_>,
+    index: &[Entry],
+    from: u64,
+    len: usize,
+    checksums: Checksums,
+) -> FsResult<Option<Run>> {
     let end = from + len as u64;
     if chunk_length(index) < end {
         return Ok(None);
     }
-    let piece = records.units(covering(index, from, end), from, end)?;
+    let entries = covering(index, from, end);
+    let piece = match checksums {
+        Checksums::Verify => records.units(entries, from, end)?,
+        Checksums::Skip => records.unverified_units(entries, from, end)?,
+    };
     Ok(Some(Run { start: piece.start, bytes: piece.data }))
 }
 
@@ -75,11 +93,12 @@ impl Files {
         chunk: ChunkId,
         from: u64,
         len: usize,
+        checksums: Checksums,
     ) -> FsResult<Option<Run>> {
         let Some(file) = self.open_sealed(disk, chunk, OpenMode::Read) else { return Ok(None) };
         let (records, key) = (ChunkFile { file: &*file, chunk }, (chunk, self.number));
         if let Some(index) = indexes.get(&key) {
-            match read_run(records, &index, from, len) {
+            match read_run(records, &index, from, len, checksums) {
                 // A repaired replica may have another index.
                 Err(error) if error.code == ErrorCode::ErrorCorrupt => indexes.forget(&key),
                 read => return read,
@@ -88,7 +107,7 @@ impl Files {
         let Ok(Ok(index)) = records.footer() else { return Ok(None) };
         let index = Arc::new(index);
         indexes.keep(key, Arc::clone(&index));
-        read_run(records, &index, from, len)
+        read_run(records, &index, from, len, checksums)
     }
 }
 
@@ -153,7 +172,7 @@ impl ShortCircuit {
         }
     }
 
-    /// Verified bytes that cover `[from, from + len)` of a chunk. None: read from the daemon instead. The wait for the
+    /// Bytes that cover `[from, from + len)` of a chunk. None: read from the daemon instead. The wait for the
     /// disk is unbounded.
     ///
     /// # Errors
@@ -164,12 +183,13 @@ impl ShortCircuit {
         chunk: ChunkId,
         from: u64,
         len: usize,
+        checksums: Checksums,
     ) -> FsResult<Option<Run>> {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else { return Ok(None) };
         let (disk, indexes, its) =
             (Arc::clone(&self.env.disk), Arc::clone(&self.indexes), Arc::clone(&files));
         let read = self.env.blocking(move || {
-            let read = its.read(&*disk, &indexes, chunk, from, len);
+            let read = its.read(&*disk, &indexes, chunk, from, len, checksums);
             // Release the permit only now: the caller may have stopped waiting earlier.
             drop(place);
             Ok(read)
@@ -195,7 +215,8 @@ impl ShortCircuit {
         }
         let index = self.indexes.get(&id)?;
         let file = files.open_sealed(&*self.env.disk, chunk, OpenMode::ReadCached)?;
-        let run = read_run(ChunkFile { file: &*file, chunk }, &index, from, len).ok()??;
+        let run =
+            read_run(ChunkFile { file: &*file, chunk }, &index, from, len, Checksums::Verify).ok()??;
         self.reads.fetch_add(1, Ordering::Relaxed);
         self.reads_at_once.fetch_add(1, Ordering::Relaxed);
         Some(run)
