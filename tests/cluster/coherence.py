@@ -411,6 +411,31 @@ class Races(Base):
                 seen[who] = turn
             self.assertEqual(seen, [lines - 1] * 4)
 
+    def test_a_maildir_delivers_each_message_once_and_whole(self):
+        names = [f"{number:05}" for number in range(ROUNDS // 4)]
+        for folder in ("tmp", "new", "cur"):
+            os.mkdir(self.at(0, folder))
+
+        def deliver():
+            for name in names:
+                with open(self.at(0, f"tmp/{name}"), "xb", buffering=0) as file:
+                    file.write(name.encode() * 400)
+                    os.fsync(file.fileno())
+                os.link(self.at(0, f"tmp/{name}"), self.at(0, f"new/{name}"))
+                os.unlink(self.at(0, f"tmp/{name}"))
+
+        def collect():
+            messages = []
+            while len(messages) < len(names):
+                time.sleep(0.01)
+                for name in os.listdir(self.at(1, "new")):
+                    os.rename(self.at(1, f"new/{name}"), self.at(1, f"cur/{name}"))
+                    messages.append(read(self.at(1, f"cur/{name}")))
+            return messages
+        _, messages = processes(lambda work: work(), [(deliver,), (collect,)])
+        self.assertEqual(sorted(messages), [name.encode() * 400 for name in names])
+        self.assertEqual([sorted(os.listdir(self.at(0, folder))) for folder in ("tmp", "new", "cur")], [[], [], names])
+
     def test_who_follows_a_file_never_reads_zeroes(self):
         """A kernel that hears of a new end too early shows what its old last page has behind the old one."""
         self.followed(adders=[0, 1, 1], followers=[0, 0, 1], pause=0.01, seconds=6)
