@@ -18,7 +18,7 @@ install_server() { # NAME COMMAND...
     fi
     echo 'reserve = "8MiB"' >>"etc-$name/$role.toml"
     ln -s "etc-$name/$role.toml" "$name.toml"
-    start "$name"
+    [[ ${HOLD:-} ]] || start "$name"
 }
 leader() { status_of 'next("m%d" % m["id"] for m in s["masters"] if m["leader"])'; }
 voters() { [[ $(status_of 'sum(m["voter"] for m in s["masters"])') == "$1" ]]; }
@@ -31,7 +31,12 @@ ready 0
 expiring=$(dfs cluster token --role client --expires 1s)
 dfs access create guest --expires 1s --out guest
 for name in c1 c2; do install_server $name join "$(dfs cluster token --role chunkd)"; done
-for name in m2 m3; do install_server $name join "$(dfs cluster token --role master)"; done
+HOLD=yes install_server m2 join "$(dfs cluster token --role master)"
+printf '%064d\n' 1 >etc-m2/wrapping.key
+start m2
+logs m1 'a joined master is not added yet.*wrapping key.*it is not in'
+cat etc-m1/wrapping.key >etc-m2/wrapping.key
+install_server m3 join "$(dfs cluster token --role master)"
 token=$(dfs cluster token --role client)
 dfs cluster join - --dir client <<<"$token" >/dev/null
 ready 2

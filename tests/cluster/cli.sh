@@ -12,6 +12,9 @@ shows() { # FILE CONTENTS MODE
     wait_for 3 matches "$@" || fail "the mount shows '$(cat "$MNT/$1")', mode $(stat -c %a "$MNT/$1"), as $1"
 }
 
+step "a new home is private"
+prints_nothing find "$HOME_DIR"/{conf,data,log,cluster.key,wrapping.key} -maxdepth 0 -perm /077 || fail "other users can read the home"
+
 step "put and get: a file over several chunks, a sparse one, pipes"
 head -c "$(size 150M 70M)" /dev/urandom >"$WORK/big"
 dfs put "$WORK/big" /

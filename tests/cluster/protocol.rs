@@ -24,7 +24,7 @@ const BOUND: Duration = Duration::from_secs(30);
 struct Cluster {
     master: dfs_master::Master,
     chunkd: dfs_chunkd::Daemon,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Cluster {
@@ -36,7 +36,7 @@ impl Cluster {
         let master = dfs_master::start(Env::real(), config).await.expect("the master starts");
         let config = chunkd_config(dir.path(), master.address());
         let chunkd = dfs_chunkd::Daemon::start(Env::real(), config).await.expect("the chunk daemon starts");
-        let cluster = Self { master, chunkd, _dir: dir };
+        let cluster = Self { master, chunkd, dir };
         cluster.wait_until_usable().await;
         cluster
     }
@@ -404,14 +404,14 @@ async fn an_admin_request_without_a_fresh_signature_is_refused() {
 impl Cluster {
     /// What an earlier leader has obeyed, or could have, the next one does not.
     async fn replays_end_with_the_term(self, order: v1::GcRequest) {
-        let Self { master, chunkd, _dir: dir } = self;
+        let Self { master, chunkd, dir } = self;
         let (address, key) =
             (master.address().to_owned(), ClusterKey::new(KEY.as_bytes()).expect("long enough"));
         master.shutdown().await;
         let mut config = dfs_master::Config::new(1, &address, &dir.path().join("master"), key.clone());
         config.replicas = 1;
         let master = dfs_master::start(Env::real(), config).await.expect("the master starts again");
-        let cluster = Self { master, chunkd, _dir: dir };
+        let cluster = Self { master, chunkd, dir };
         cluster.wait_until_usable().await;
         let channel = connect(&Env::real(), &address, Tuning::default()).await.expect("connected");
         let mut admin = AdminClient::new(channel);

@@ -119,7 +119,7 @@ pub async fn join(context: &Context, args: Join) -> Result {
     };
     let reply = send_join(context, &token, &request).await?;
     let mut issued = reply.certificates.unwrap_or_default();
-    let mut more = "";
+    let mut more = String::new();
     if token.role == Role::Master {
         let secrets = MasterSecrets {
             cluster_key: &reply.cluster_key,
@@ -128,12 +128,16 @@ pub async fn join(context: &Context, args: Join) -> Result {
         };
         files.write_master(reply.master, &secrets, "join = true\n")?;
         issued.masters.push(files.advertise.clone());
-        more =
+        if reply.wrapping_key.is_empty() {
+            more +=
+                "If the other masters set wrapping_key_command, add it to master.toml before the start.\n";
+        }
+        more +=
             "The leader adds this master when it starts, if that is within a day. Use 1, 3 or 5 masters.\n";
     }
     let credential = Credential::new(issued, key).about("the leader's response")?;
     files.write_credential(&credential)?;
-    report(context, &files, &credential, more)
+    report(context, &files, &credential, &more)
 }
 
 /// Tries the token's masters in turn, and follows their redirects.

@@ -9,6 +9,7 @@ use dfs_proto::access::join_token::JoinToken;
 use dfs_proto::access::{digest, id_of_key, is_name_character};
 use dfs_proto::v1::{self, AccessRow, IdentityRow, JoinReply, JoinRequest, JoinTokenRow, Role};
 use prost::Message;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
@@ -174,6 +175,8 @@ pub struct MasterAdder(pub Arc<AccessControl>);
 impl BackgroundJob for MasterAdder {
     async fn run(self) {
         let Self(access) = self;
+        // The last logged cause for each joined master.
+        let mut causes = BTreeMap::new();
         loop {
             tokio::time::sleep(ADD_INTERVAL).await;
             let Ok(row) = state::access::row(&*access.namespace.kv()) else { continue };
@@ -181,8 +184,10 @@ impl BackgroundJob for MasterAdder {
                 if !token.address.is_empty()
                     && access.now_ms() < token.expires_ms + DAY_MS
                     && let Err(status) = access.add_master(&token).await
+                    && causes.insert(token.master, status.message().to_owned()).as_deref()
+                        != Some(status.message())
                 {
-                    tracing::debug!(
+                    tracing::warn!(
                         address = token.address,
                         error = status.message(),
                         "a joined master is not added yet"

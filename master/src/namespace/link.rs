@@ -12,7 +12,11 @@ use tokio::sync::watch;
 
 /// What the session has opened an inode for.
 pub fn opened(link: &SessionLink, ino: u64) -> Result<Access, FsError> {
-    link.namespace.tables().opens.access(link.session, InodeNo(ino)).ok_or_else(|| not_opened(ino))
+    let access = link.namespace.tables().opens.access(link.session, InodeNo(ino));
+    // An open without any access needs no permission, and would still reveal the file's layout.
+    access
+        .filter(|access| access.read || access.write || !link.rule.restricts_reads)
+        .ok_or_else(|| not_opened(ino))
 }
 
 pub fn not_opened(ino: u64) -> FsError {

@@ -232,10 +232,7 @@ fn held_opens(
             .map_err(|error| store_failed("looking at open files", &error))?;
         Ok((ino, open.count, Access { read, write }))
     });
-    let mut held = allowed.collect::<Result<Vec<_>, FsError>>()?;
-    // Even an open without any access would show the file's layout.
-    held.retain(|(_, _, access)| !rule.restricts_reads || access.read || access.write);
-    Ok(held)
+    allowed.collect()
 }
 
 /// The leases that a client reclaims. An inode in both lists has a write lease.

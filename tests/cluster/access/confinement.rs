@@ -1,40 +1,7 @@
 //! A confined client gets no name and no byte that its rule does not allow, and nothing after its revocation.
 
 use super::*;
-use bytes::Bytes;
-use dfs_proto::v1::chunk_client::ChunkClient;
 use futures::StreamExt;
-
-/// A read stream to the chunk daemon.
-struct Reads(mpsc::UnboundedSender<v1::ReadRequest>, tonic::Streaming<v1::ReadReply>);
-
-impl Reads {
-    async fn open(secure: &Secure, env: &Env) -> Self {
-        let (requests, outgoing) = mpsc::unbounded();
-        let mut daemon = ChunkClient::new(channel(env, secure.cluster.chunkd.address()).await);
-        Self(requests, daemon.read(outgoing).await.expect("a stream").into_inner())
-    }
-
-    async fn read(&mut self, chunk: u64, offset: u64, length: u32, token: &Bytes) -> v1::ReadReply {
-        let request = message!(ReadRequest {
-            version: 1,
-            chunk: chunk,
-            offset: offset,
-            length: length,
-            token: token.clone(),
-            files: true
-        });
-        self.0.unbounded_send(request).expect("open");
-        timeout(BOUND, self.1.message()).await.expect("in time").expect("no error").expect("a reply")
-    }
-}
-
-async fn open(session: &mut RawSession, ino: u64) -> v1::Opened {
-    match session.send(op!(hold Open { ino: ino, read: true, beside: true })).await {
-        Ok(Body::Opened(opened)) => opened,
-        other => panic!("{other:?}"),
-    }
-}
 
 fn assert_refused(reply: v1::ReadReply) {
     assert!(reply.data.is_empty());
@@ -194,5 +161,51 @@ async fn an_untrusted_writer_keeps_no_set_id_bit_passes_no_flag_and_blocks_no_lo
         let truncate = op!(mutation SetAttr { ino: ino, size: Some(0), by_handle: true });
         assert_eq!(session.send(truncate).await, Err(ErrorCode::ErrorAccess));
     }
+    secure.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subtree_gets_no_byte_of_a_neighbour_in_its_chunk() {
+    let secure = Secure::start().await;
+    let inside = secure.dir("/inside", 0o777).await;
+    for (path, contents) in [("/before", "SECRET"), ("/inside/own", "public"), ("/after", "SECRET")] {
+        secure.files.write(path, contents).await.expect("written");
+    }
+    let own = secure.set("/inside/own", 0o644, 0).await;
+    let env = secure.identity("tenant", message!(IdentityRow { root: inside }), 0).await;
+    let mut tenant = secure.attach(&env, v1::Hello { takes_leases: true, ..hello() }).await;
+    let opened = open(&mut tenant, own).await;
+    let access = &opened.layout.as_ref().expect("a layout").chunks[0];
+    let [v1::RangeToken { start, token, .. }] = &access.ranges[..] else { panic!("{access:?}") };
+    assert!(opened.beside.is_empty() && access.token.is_empty());
+    let mut reads = Reads::open(&secure, &env).await;
+    assert_eq!(&reads.read(access.chunk, *start, 6, token).await.data[..], b"public");
+    assert_refused(reads.read(access.chunk, start - 6, 6, token).await);
+    assert_refused(reads.read(access.chunk, start + 6, 6, token).await);
+    secure.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_outlasts_a_chmod_and_a_reconnect_but_a_create_shows_no_layout() {
+    let secure = Secure::start().await;
+    secure.files.write("/file", "contents").await.expect("written");
+    let ino = secure.set("/file", 0o644, 2000).await;
+    let env = secure.identity("user", message!(IdentityRow { user: Some(user(1000)) }), 0).await;
+    let first = hello();
+    let mut session = secure.attach(&env, first.clone()).await;
+    open(&mut session, ino).await;
+    secure.set("/file", 0o600, 2000).await;
+    let opens = vec![v1::OpenFile { ino, count: 1, reader: Some(user(1000)), writer: None }];
+    let resumed = secure.attach(&env, v1::Hello { session: session.id, opens, ..first }).await;
+    let layout = op!(query GetSlices { ino: ino, length: 8 });
+    RawSession { seq: session.seq, ..resumed }.send(layout.clone()).await.expect("the file is still open");
+
+    let mut other = secure.attach(&env, hello()).await;
+    let _existing = other
+        .send(
+            op!(mutation Create { parent: 1, name: "file".into(), kind: v1::Kind::File.into(), open: true }),
+        )
+        .await;
+    assert_eq!(other.send(layout).await, Err(ErrorCode::ErrorAccess));
     secure.stop().await;
 }

@@ -1,9 +1,11 @@
 //! Access control (I13), tested by a client that skips the checks of the kernel and of the client library.
 
 mod confinement;
+mod lifetime;
 mod table;
 
 use crate::{BOUND, KEY, hello};
+use bytes::Bytes;
 use dfs_client::{Client, ClientConfig, Cred, FileSystem};
 use dfs_env::Env;
 use dfs_env::rpc::{Tuning, connect};
@@ -13,6 +15,7 @@ use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::access::Authentication;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{self, ErrorCode, IdentityRow, Role, hold, mutation, query, request};
@@ -72,6 +75,11 @@ struct Secure {
 
 impl Secure {
     async fn start() -> Self {
+        Self::start_aged(0).await
+    }
+
+    /// With a chunk daemon whose certificate was issued so long ago.
+    async fn start_aged(daemon_age_ms: u64) -> Self {
         let dir = tempfile::tempdir().expect("temporary directory");
         let key = ClusterKey::new(KEY.as_bytes()).expect("long enough");
         let mut config = dfs_master::Config::new(1, "127.0.0.1:0", &dir.path().join("master"), key);
@@ -81,7 +89,7 @@ impl Secure {
         std::fs::remove_file(&config.cluster_key_file).expect("removed");
         std::fs::write(
             config.credential.insert(dir.path().join("credential")),
-            offline(Role::Chunkd, 0).to_text(),
+            offline(Role::Chunkd, daemon_age_ms).to_text(),
         )
         .expect("written");
         let chunkd = dfs_chunkd::Daemon::start(Env::real(), config).await.expect("the chunk daemon starts");
@@ -91,7 +99,7 @@ impl Secure {
         let files = FileSystem::from_client(client, user(0));
         files.write("/ready", "the daemon is attached").await.expect("written");
         files.sync().await.expect("synced");
-        Self { cluster: crate::Cluster { master, chunkd, _dir: dir }, admin, files }
+        Self { cluster: crate::Cluster { master, chunkd, dir }, admin, files }
     }
 
     async fn identities(&self) -> IdentitiesClient<Channel> {
@@ -125,8 +133,8 @@ impl Secure {
         let mut client = SessionClient::new(channel(env, self.cluster.master.address()).await);
         let mut replies = client.attach(outgoing).await.expect("a stream").into_inner();
         let first = timeout(BOUND, replies.message()).await.expect("in time").expect("no error");
-        assert!(first.is_some_and(|frame| frame.welcome.is_some()));
-        RawSession { frames, replies, seq: 0 }
+        let id = first.and_then(|frame| frame.welcome).expect("admitted").session;
+        RawSession { id, frames, replies, seq: 0 }
     }
 
     /// Sets the mode and owner of a path, and returns its inode.
@@ -151,6 +159,7 @@ impl Secure {
 
 /// A session whose requests all claim to be root's.
 struct RawSession {
+    id: u64,
     frames: mpsc::UnboundedSender<v1::ClientFrame>,
     replies: tonic::Streaming<v1::MasterFrame>,
     seq: u64,
@@ -180,5 +189,36 @@ impl RawSession {
 
     async fn attr(&mut self, op: request::Op) -> v1::Attr {
         *self.send(op).await.expect("allowed").attrs_mut()[0]
+    }
+}
+
+/// A read stream to the chunk daemon.
+struct Reads(mpsc::UnboundedSender<v1::ReadRequest>, tonic::Streaming<v1::ReadReply>);
+
+impl Reads {
+    async fn open(secure: &Secure, env: &Env) -> Self {
+        let (requests, outgoing) = mpsc::unbounded();
+        let mut daemon = ChunkClient::new(channel(env, secure.cluster.chunkd.address()).await);
+        Self(requests, daemon.read(outgoing).await.expect("a stream").into_inner())
+    }
+
+    async fn read(&mut self, chunk: u64, offset: u64, length: u32, token: &Bytes) -> v1::ReadReply {
+        let request = message!(ReadRequest {
+            version: 1,
+            chunk: chunk,
+            offset: offset,
+            length: length,
+            token: token.clone(),
+            files: true
+        });
+        self.0.unbounded_send(request).expect("open");
+        timeout(BOUND, self.1.message()).await.expect("in time").expect("no error").expect("a reply")
+    }
+}
+
+async fn open(session: &mut RawSession, ino: u64) -> v1::Opened {
+    match session.send(op!(hold Open { ino: ino, read: true, beside: true })).await {
+        Ok(Body::Opened(opened)) => opened,
+        other => panic!("{other:?}"),
     }
 }
