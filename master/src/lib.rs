@@ -80,8 +80,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     })?;
     let address = advertised(&config, &bound);
     let node = raft::Node::start(env.clone(), raft_config(&config, &address)).await?;
-    let unlocked = keys.unlock(&*node.kv());
-    if let Err(error) = unlocked {
+    if let Err(error) = leader::keyring::check_at_start(&keys, &node).await {
         node.shutdown().await;
         return Err(error.into());
     }

@@ -48,7 +48,8 @@ impl KeyStore {
         Ok(loaded)
     }
 
-    fn wrapping_key_of(&self, keyring: &KeyringRow) -> Result<WrappingKey, KeyError> {
+    /// The key that wraps this keyring.
+    pub fn wrapping_key_of(&self, keyring: &KeyringRow) -> Result<WrappingKey, KeyError> {
         let (needed, source) = (Fingerprint(keyring.wrapping_key), &self.config.source);
         self.keys().wrapping.get(&needed).cloned().ok_or_else(|| {
             KeyError(format!("the cluster is encrypted, and its wrapping key {needed} is not in {source}: add it from another master or from your copy"))

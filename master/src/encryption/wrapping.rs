@@ -34,12 +34,9 @@ pub fn random_key(env: &Env) -> [u8; KEY_LEN] {
 impl WrappingKey {
     /// Parses one key of 64 hex digits from each line that is neither blank nor a comment. None: there is none, or a line is invalid.
     pub(super) fn parse_all(text: &[u8]) -> Option<Vec<Self>> {
-        let parse = |line: &str| {
-            let digits: Vec<u32> = line.chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
-            (digits.len() == 2 * KEY_LEN)
-                .then(|| Self(std::array::from_fn(|at| (digits[2 * at] * 16 + digits[2 * at + 1]) as u8)))
-        };
-        let lines = str::from_utf8(text).ok()?.lines().map(str::trim);
+        let parse = |line: &str| hex::FromHex::from_hex(line).ok().map(Self);
+        let text = str::from_utf8(text).ok()?.trim_start_matches('\u{feff}');
+        let lines = text.split(['\r', '\n']).map(str::trim);
         let keys: Option<Vec<Self>> =
             lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(parse).collect();
         keys.filter(|keys| !keys.is_empty())

@@ -2,7 +2,8 @@
 
 use super::NotLeading;
 use super::context::MasterContext;
-use crate::encryption::{Fingerprint, KeyError, WrappingKey, random_key};
+use crate::encryption::{Fingerprint, KeyError, KeyStore, WrappingKey, random_key};
+use crate::raft::Node;
 use crate::state::keyring;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::limits::PROOF_MS;
@@ -26,6 +27,28 @@ impl From<KeyError> for Status {
 impl From<KeyError> for FsError {
     fn from(error: KeyError) -> Self {
         Self::new(ErrorCode::ErrorIo, error.0)
+    }
+}
+
+/// Checks that a starting master has the cluster's wrapping key.
+///
+/// After a power failure an acknowledged rotation may lie beyond the recorded commit index, while the operator has already discarded
+/// the old key. So the key of a keyring in that part of the log suffices. [`begin_term`] checks again.
+pub async fn check_at_start(keys: &KeyStore, node: &Node) -> Result<(), KeyError> {
+    if keys.unlock(&*node.kv()).is_ok() {
+        return Ok(());
+    }
+    let sets_known_key = |command: &v1::Command| match &command.body {
+        Some(v1::command::Body::System(v1::System { op: Some(system::Op::SetKeyring(op)) })) => {
+            op.keyring.as_ref().is_some_and(|row| keys.wrapping_key_of(row).is_ok())
+        }
+        _ => false,
+    };
+    match node.has_unapplied(sets_known_key).await {
+        Ok(true) => Ok(()),
+        // A sole voter may have applied the rotation meanwhile.
+        Ok(false) => keys.unlock(&*node.kv()),
+        Err(error) => Err(KeyError(format!("cannot search the Raft log for a key rotation: {error}"))),
     }
 }
 

@@ -8,7 +8,7 @@ use super::membership::bootstrap::form_cluster;
 use super::membership::rollback::{self, Detector};
 use super::proposer::{Proposal, Proposer};
 use super::read_barrier::{self, Reader};
-use super::replay::replay;
+use super::replay::{any_unapplied, replay};
 use super::replica::{ReplicaState, StateExport};
 use super::service::RaftService;
 use super::startup::{Opened, open};
@@ -327,6 +327,11 @@ impl Node {
     /// When Raft has stopped.
     pub async fn snapshot(&self) -> Result<(), NotLeader> {
         self.raft.trigger().snapshot().await.map_err(|_| self.not_leader(false))
+    }
+
+    /// Whether the log has a matching command that is not applied yet.
+    pub(crate) async fn has_unapplied(&self, matches: impl Fn(&Command) -> bool) -> std::io::Result<bool> {
+        any_unapplied(self.log.clone(), &self.shared, matches).await
     }
 
     /// Statistics for the status report.

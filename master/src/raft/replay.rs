@@ -7,8 +7,10 @@ use super::log::LogStore;
 use super::replica::ReplicaState;
 use super::state_machine::StateMachine;
 use crate::storage::raft_meta::LogId;
-use openraft::RaftLogReader;
+use dfs_proto::v1;
 use openraft::storage::RaftStateMachine;
+use openraft::{EntryPayload, RaftLogReader};
+use prost::Message;
 use std::io;
 use std::sync::Arc;
 
@@ -36,4 +38,29 @@ pub async fn replay(mut log: LogStore, shared: &Arc<ReplicaState>, end: Option<L
         machine.apply(entries).await.map_err(io::Error::other)?;
     }
     Ok(())
+}
+
+/// Whether a command matches among the entries that the log has beyond the applied state.
+///
+/// # Errors
+/// When an entry is damaged.
+pub async fn any_unapplied(
+    mut log: LogStore,
+    shared: &ReplicaState,
+    matches: impl Fn(&v1::Command) -> bool,
+) -> io::Result<bool> {
+    let mut next = shared.applied().0.map_or(0, |applied| applied.index + 1);
+    let end = log.ends().map_err(io::Error::other)?.1.map_or(0, |last| last.index + 1);
+    while next < end {
+        let entries = log.limited_get_log_entries(next, end).await.map_err(io::Error::other)?;
+        next = entries.last().map_or(end, |entry| entry.log_id.index + 1);
+        for entry in entries {
+            if let EntryPayload::Normal(batch) = entry.payload
+                && v1::Batch::decode(batch.0)?.commands.iter().any(&matches)
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }

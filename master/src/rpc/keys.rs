@@ -72,6 +72,10 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
         let used = usage(term).await?;
         row.keys.retain(|key| key.id == current || used.contains_key(&key.id));
     }
+    if action == Action::Enable {
+        // A client may have attached while the masters loaded their keys.
+        check_levels(term)?;
+    }
     let op = keyring::successor(master, row, &wrapping, action != Action::Rewrap)?;
     let applied = master.system(op).await.map_err(|_| redirect_to_leader())?;
     applied.map_err(|error| Status::failed_precondition(error.message))?;
@@ -94,6 +98,12 @@ fn check_levels(term: &Subsystems) -> Result<(), Status> {
     let supported =
         term.leader.master.level().and_then(|level| feature_level::require(level, FeatureLevel::V3, FEATURE));
     supported.map_err(|error| Status::failed_precondition(error.message))?;
+    if let Some(absent) = sessions(term, |session| session.max_level.is_none()).first() {
+        return Err(Status::failed_precondition(format!(
+            "session {} on {} has not reconnected to this leader, so its version is unknown: try again, or evict it",
+            absent.session, absent.host
+        )));
+    }
     let old = old_clients(term);
     let Some(first) = old.first() else { return Ok(()) };
     Err(Status::failed_precondition(format!(

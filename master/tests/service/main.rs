@@ -10,6 +10,7 @@ mod fsck;
 mod group;
 mod harness;
 mod holds;
+mod keys;
 mod leases;
 mod program;
 mod sessions;
