@@ -96,6 +96,7 @@ pub fn reason(error: &FsError) -> String {
         ErrorCode::ErrorNotPermitted => "Operation not permitted",
         ErrorCode::ErrorNameTooLong => "File name too long",
         ErrorCode::ErrorNoSpace => "No space left",
+        ErrorCode::ErrorQuota => "Disk quota exceeded",
         ErrorCode::ErrorLoop => "Too many levels of symbolic links",
         ErrorCode::ErrorInvalid => "Invalid argument",
         _ => return error.to_string(),

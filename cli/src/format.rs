@@ -154,6 +154,9 @@ pub fn attr_json(path: &[u8], attr: &Attr, target: Option<&[u8]>) -> Value {
     if attr.min_replicas != 0 {
         value["min_replicas"] = json!(attr.min_replicas);
     }
+    if attr.versions != 0 {
+        value["versions"] = json!(attr.versions);
+    }
     if attr.chunk_size != 0 {
         value["chunk_size"] = json!(attr.chunk_size);
     }

@@ -26,6 +26,7 @@
 //! | [`session`] | the connection to the leading master: requests, retries, reconnects |
 //! | [`leases`] | which inodes this client may cache or buffer writes for |
 //! | `async_meta` | bookkeeping for metadata operations that return before the master has applied them |
+//! | [`history`] | comparing snapshots, and restoring from snapshots, versions and the trash |
 //! | [`cache`] | attributes, names and directory listings |
 //! | [`data`] | file contents: the read and write paths to the chunk daemons |
 
@@ -36,6 +37,7 @@ pub mod config;
 mod credential_search;
 pub mod data;
 mod facade;
+pub mod history;
 pub mod leases;
 pub mod master;
 pub mod session;

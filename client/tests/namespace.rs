@@ -438,3 +438,24 @@ async fn statahead_results_are_current_when_the_traversal_reaches_them() {
     }
     assert!(requests[1] > 4, "{requests:?}: those that follow are asked for with the second");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_buffered_chown_counts_when_a_rename_replaces_the_file_in_a_sticky_directory() {
+    let cluster = Cluster::start(Shape::default()).await;
+    let client = cluster.client().await;
+    let sticky = v1::Create { mode: 0o1777, ..new(ROOT, "sticky", v1::Kind::Dir) };
+    let dir = ino(&client.create(&root(), sticky).await.expect("created").attr);
+    client.create(&user(1000), new(dir, "new", v1::Kind::File)).await.expect("created");
+    let flags = OpenFlags { write: true, ..OpenFlags::default() };
+    let (old, file) =
+        client.create_open(&root(), new(dir, "old", v1::Kind::File), flags).await.expect("created");
+    client.write(&file, 0, b"x", &Privileges::Keep).await.expect("written");
+    client
+        .setattr(&root(), v1::SetAttr { ino: old.attr.ino, uid: Some(1000), ..v1::SetAttr::default() })
+        .await
+        .expect("given away");
+    client
+        .rename(&user(1000), dir, b"new", dir, b"old", false, false)
+        .await
+        .expect("the user owns both files");
+}

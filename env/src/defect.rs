@@ -41,11 +41,13 @@ pub enum Defect {
     QuorumIgnored,
     /// The leader keeps no chunks for a backup.
     BackupNotHeld,
+    /// The leader takes a snapshot without the changes that clients buffer.
+    NoWriteBarrier,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -64,6 +66,7 @@ impl Defect {
         Self::SilentTransfer,
         Self::QuorumIgnored,
         Self::BackupNotHeld,
+        Self::NoWriteBarrier,
     ];
 }
 

@@ -61,6 +61,8 @@ pub struct Config {
     pub dead_after: Duration,
     /// How long the chunk daemons keep deleted data at least, for a restore from a backup.
     pub keep_deleted: Duration,
+    /// The trash retention that a new cluster starts with.
+    pub trash: Duration,
     /// Copies that must be durable before a write is acknowledged; 0: half the replication factor, rounded up.
     pub min_replicas: u32,
     /// The bandwidth limit for compacting sparse chunks, and how long a chunk must go without deletions before it is compacted.
@@ -123,6 +125,8 @@ struct File {
     dead_after_s: u64,
     #[serde(default)]
     keep_deleted_s: u64,
+    #[serde(default = "trash_s")]
+    trash_s: u64,
     min_replicas: Option<u32>,
     #[serde(default)]
     encrypt: bool,
@@ -163,6 +167,10 @@ const fn state_cache() -> ByteSize {
 const fn repair_bandwidth() -> ByteSize {
     ByteSize(limits::REPAIR_BANDWIDTH)
 }
+const fn trash_s() -> u64 {
+    86_400
+}
+
 const fn dead_after_s() -> u64 {
     limits::NODE_DEAD_MS / 1000
 }
@@ -215,6 +223,7 @@ impl Config {
             repair_bandwidth: repair_bandwidth().get(),
             dead_after: Duration::from_secs(dead_after_s()),
             keep_deleted: Duration::ZERO,
+            trash: Duration::from_secs(trash_s()),
             min_replicas: 0,
             compaction_bandwidth: compaction_bandwidth().get(),
             compact_after_ms: compact_after_s() * 1000,
@@ -298,6 +307,12 @@ impl Config {
         let dead_after_ms = self.dead_after.as_secs().saturating_mul(1000);
         within("dead_after_s", dead_after_ms, limits::NODE_DEAD_MS, 86_400_000)?;
         within("keep_deleted_s", self.keep_deleted.as_secs().saturating_mul(1000), 0, KEEP_DELETED_MAX_MS)?;
+        within(
+            "trash_s",
+            self.trash.as_secs().saturating_mul(1000),
+            0,
+            dfs_proto::tree::TRASH_SECONDS_MAX * 1000,
+        )?;
         within("compact_after_s", self.compact_after_ms, 0, 86_400_000)?;
         within("raft_heartbeat_ms", self.raft_heartbeat_ms, 10, 10_000)?;
         within("raft_election_ms", self.raft_election_ms, self.raft_heartbeat_ms * 2, 60_000)?;
@@ -390,6 +405,7 @@ impl File {
             repair_bandwidth: self.repair_bandwidth.get(),
             dead_after: Duration::from_secs(self.dead_after_s),
             keep_deleted: Duration::from_secs(self.keep_deleted_s),
+            trash: Duration::from_secs(self.trash_s),
             min_replicas: self.min_replicas.unwrap_or(0),
             compaction_bandwidth: self.compaction_bandwidth.get(),
             compact_after_ms: compact_after

@@ -24,6 +24,7 @@ mod commands;
 pub mod config;
 pub mod encryption;
 mod fsck;
+mod history;
 mod leader;
 pub mod namespace;
 pub mod raft;
@@ -97,6 +98,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         dead_after: config.dead_after,
         min_replicas: config.min_replicas,
         keep_deleted: config.keep_deleted,
+        trash: config.trash,
         compaction_bandwidth: config.compaction_bandwidth,
         compact_after: Duration::from_millis(config.compact_after_ms),
     };

@@ -114,6 +114,7 @@ impl Term for Subsystems {
         jobs.spawn(HintWriter(namespace()));
         self.access.spawn_jobs(jobs);
         jobs.spawn(OrphanReaper(namespace()));
+        crate::history::spawn_jobs(&self.namespace, jobs);
         jobs.spawn(QueueWorker(chunks(), QueueKind::Seals));
         jobs.spawn(QueueWorker(chunks(), QueueKind::Replicas));
         jobs.spawn(Repairer(chunks()));

@@ -5,7 +5,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use crate::v1::{self, command, mutation, system};
+use crate::v1::{self, command, mutation, system, tree_change};
 use crate::{FeatureLevel, InodeNo};
 use bytes::Bytes;
 
@@ -248,6 +248,7 @@ impl mutation::Op {
                 idempotent: true,
                 execution: SMALL,
             },
+            Self::Tree(op) => op.describe(),
             Self::ReserveInos(_) => Description {
                 names: [None, None],
                 changes: None,
@@ -258,6 +259,30 @@ impl mutation::Op {
                 write_path: false,
                 idempotent: false,
                 execution: SMALL,
+            },
+        }
+    }
+}
+
+impl v1::TreeChange {
+    fn describe(&self) -> Description<'_> {
+        use tree_change::Op;
+        let (ino, op) = (InodeNo(self.ino), self.op.as_ref());
+        let deletes = matches!(op, Some(Op::DeleteSnapshot(_) | Op::PurgeTrash(_)));
+        Description {
+            names: [None, None],
+            // For snapshots and quotas, the leader's write barrier recalls the leases, including the caller's.
+            changes: matches!(op, Some(Op::SetVersions(_) | Op::KeepVersion(_))).then_some(ino),
+            reads: None,
+            needs_open_for_write: matches!(op, Some(Op::KeepVersion(_))).then_some(ino),
+            opens: false,
+            destructive: deletes,
+            write_path: false,
+            idempotent: false,
+            execution: Execution {
+                cost: Cost::Bounded,
+                full_disk: if deletes { FullDisk::Allowed } else { FullDisk::Refused },
+                feature: Some(Feature { level: FeatureLevel::V4, name: crate::tree::FEATURE }),
             },
         }
     }
@@ -311,6 +336,7 @@ impl system::Op {
             Self::Init(v1::Init { level, .. }) | Self::RaiseLevel(v1::RaiseLevel { level }) => {
                 (Cost::Bounded, feature(FeatureLevel::of(*level), "this command"))
             }
+            Self::TreeStep(_) => (Cost::ManyRows, feature(FeatureLevel::V4, crate::tree::FEATURE)),
             Self::SetKeyring(_) => (Cost::Bounded, feature(FeatureLevel::V3, crate::encryption::FEATURE)),
             Self::BeginHold(_) | Self::BoundHold(_) | Self::ReleaseHold(_) => {
                 (Cost::Bounded, feature(FeatureLevel::V2, "keeping the chunks of a backup"))

@@ -40,6 +40,7 @@ LOADS = {
     "cluster/two_mounts": 0.5,
     "cluster/cut": 0.75,
     "cluster/repair": 0.25,
+    "cluster/undo": 0.5,
     "cluster/set": 0.25,
     "posix/promises": 0.5,
     "cluster/rolling_upgrade": 1,

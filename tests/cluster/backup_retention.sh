@@ -2,7 +2,7 @@
 # The cluster keeps what a backup refers to until the backup expires or is released (I14), and a restore says whether it is there.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 . "$(dirname "${BASH_SOURCE[0]}")/daemons_lib.sh"
-configure_master m1 $'session_ttl_s = 3\ncompact_after_s = 1'
+configure_master m1 $'session_ttl_s = 3\ncompact_after_s = 1\ntrash_s = 0'
 export DFS_MASTERS=${ADDRESS[m1]}
 for name in c1 c2 c3; do configure_chunkd "$name"; done
 master() { dfs-master --config "$WORK/m1.toml" "$@"; }

@@ -37,7 +37,7 @@ refused 1 "master 3 at ${ADDRESS[m3]} supports only level 1.*$(node_of c2) at ${
 
 step "all programs are new; going back works until the level is raised"
 replace "$DFS_BIN_DIR" m3 c2
-shows "level 3 is available"
+shows "level 4 is available"
 put_files c
 [[ -s $WORK/c1/HISTORY && -s $WORK/c2/HISTORY ]] || fail "a daemon has not adopted the history at level 1"
 dfs-master --config "$WORK/m1.toml" backup "$WORK/level-1.backup"
@@ -52,7 +52,7 @@ rm -r "$WORK/m5"
 step "the level is raised under an old mount"
 replace "$DFS_BIN_DIR" c1 c2 m1 m2 m3
 mount_from "$OLD"
-shows "level 3 is available"
+shows "level 4 is available"
 NEW_MNT=$WORK/new-mnt
 mkdir "$NEW_MNT"
 (
@@ -67,7 +67,7 @@ cp "$WORK/files/a" "$MNT/copy"
 umount "$MNT"
 "$OLD/dfs" cat /copy | cmp - "$WORK/files/a"
 
-step "an old master refuses a data directory and a backup of level 3"
+step "an old master refuses a data directory and a backup of level 4"
 wait_for 30 grep -q '^format = 3' "$WORK/m3/IDENTITY" || fail "master 3 has not recorded the level"
 stop TERM m3
 checksums "$WORK/m3" >"$WORK/before"
@@ -94,12 +94,12 @@ start m3
 configure_master m4 'join = true'
 start_from "$OLD" m4
 wait_for 30 test -e "$WORK/m4/STATE" || fail "master 4 does not start"
-refused 1 "supports feature level 1, the cluster is at level 3" dfs master add "${ADDRESS[m4]}"
+refused 1 "supports feature level 1, the cluster is at level 4" dfs master add "${ADDRESS[m4]}"
 
 step "an old chunk daemon is refused"
 stop TERM c2
 start_from "$OLD" c2
-logs c2 "supports feature level 1, the cluster is at level 3: upgrade its dfs-chunkd"
+logs c2 "supports feature level 1, the cluster is at level 4: upgrade its dfs-chunkd"
 replace "$DFS_BIN_DIR" c2
 files_are_whole
 dfs fsck --deep
@@ -109,4 +109,4 @@ stop TERM m1 m2 m3
 rm -r "$WORK/m1"
 configure_master m1 ''
 start_from "$OLD" m1
-logs c1 "the master supports only feature level 1, but this daemon's cluster is at level 3"
+logs c1 "the master supports only feature level 1, but this daemon's cluster is at level 4"

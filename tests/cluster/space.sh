@@ -5,6 +5,7 @@ short_sessions
 up --chunkds 4 --replicas 3 --chunk-size 4MiB
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
+dfs set --trash off /
 KEY=(--cluster-key-file "$HOME_DIR/cluster.key")
 
 status() { dfs status --json | python3 -c "import json, sys; s = json.load(sys.stdin); print($1)"; }

@@ -17,6 +17,7 @@ mod env;
 mod faults;
 mod ghost;
 mod group;
+mod history;
 mod linear;
 mod mishaps;
 mod pages;
@@ -38,6 +39,8 @@ use workload::Violation;
 const SEEDS: Count = Count { full: 200, short: 12 };
 const ENCRYPTED_SEEDS: Count = Count { full: 50, short: 2 };
 const ENCRYPTED_POWER_SEEDS: Count = Count { full: 10, short: 1 };
+const SNAPSHOT_SEEDS: Count = Count { full: 60, short: 2 };
+const ENCRYPTED_SNAPSHOT_SEEDS: Count = Count { full: 20, short: 1 };
 const HISTORIES: Count = Count { full: 100, short: 3 };
 /// Each is eight power cuts.
 const POWER_SEEDS: Count = Count { full: 25, short: 5 };
@@ -195,6 +198,18 @@ fn no_encrypted_seed_breaks_an_invariant() {
 }
 
 #[test]
+fn snapshots_show_one_instant_and_give_their_space_back() {
+    let run = |first, count| seeds::all(Scenario::World, seeds::chosen_from(first, count));
+    let report = run(history::FIRST_SEED, SNAPSHOT_SEEDS);
+    println!("{report:?}");
+    seeds::assert_fired(&report, [history::VERIFIED, world::COMPACTED, world::DEFRAGMENTED]);
+    seeds::assert_fired(
+        &run(history::FIRST_ENCRYPTED_SEED, ENCRYPTED_SNAPSHOT_SEEDS),
+        [history::VERIFIED, encryption::ROTATED],
+    );
+}
+
+#[test]
 fn histories_of_shared_names_and_files_are_linearizable() {
     let report = seeds::all(Scenario::Shared, seeds::chosen(HISTORIES));
     println!("{report:?}");
@@ -260,6 +275,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::SilentTransfer => (Scenario::SlowLink, "started elections", 1),
         Defect::HistoryUnchecked => (Scenario::EmptyMaster, "I11:", 1),
         Defect::QuorumIgnored => (Scenario::LostQuorum, "I12:", 1),
+        Defect::NoWriteBarrier => (Scenario::World, "I14:", history::FIRST_SEED),
         Defect::BackupNotHeld => (Scenario::Backup, "I14:", 1),
     }
 }

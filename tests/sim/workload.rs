@@ -45,7 +45,7 @@ pub struct Workload {
 /// What went wrong, in words.
 pub type Violation = String;
 
-fn during<T>(what: &str, result: dfs_proto::FsResult<T>) -> Result<T, Violation> {
+pub fn during<T>(what: &str, result: dfs_proto::FsResult<T>) -> Result<T, Violation> {
     result.map_err(|error| format!("{what} failed: {error}"))
 }
 
@@ -118,6 +118,10 @@ impl Workload {
             self.model.values().any(|file| *file == (*ino, bytes.clone()))
         };
         self.scattered.iter().filter(is_same).map(|(ino, _)| *ino).collect()
+    }
+
+    pub fn model(&self) -> &Model {
+        &self.model
     }
 
     /// What the directory must hold; consumes the workload.

@@ -9,7 +9,7 @@ use crate::faults::Plan;
 use crate::seeds::Report;
 use crate::strikes::{self, Cluster, Machine, Master};
 use crate::workload::{Model, Violation, Workload, verify_dir};
-use crate::{encryption, ghost};
+use crate::{encryption, ghost, history};
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Disk;
 use dfs_master::storage::{SimStorage, Storage};
@@ -70,6 +70,7 @@ struct Progress {
     /// Of each directory, how many changes of its names.
     acknowledged: BTreeMap<InodeNo, u64>,
     finished: u64,
+    history: Arc<history::Shared>,
 }
 
 const KEY: &[u8] = b"a key for simulated clusters";
@@ -116,6 +117,7 @@ pub fn run(seed: u64, faults: Faults) -> Result<Report, Violation> {
     report.insert(ASYNC_OPERATIONS.to_owned(), progress.told_early);
     let identities = dfs_master::state::access::identities(cluster.storages()[0].kv());
     report.insert(authentication::REGISTERED.to_owned(), identities.map_or(0, |all| all.len() as u64));
+    report.insert(history::VERIFIED.to_owned(), progress.history.verified.load(Ordering::Relaxed));
     report.insert(NOTED.to_owned(), progress.noted);
     report.insert(SENT_AGAIN.to_owned(), progress.sent_again);
     report.insert(READ_HERE.to_owned(), progress.reads_here);
@@ -201,6 +203,7 @@ pub fn start_master(
             config.peers = peers;
             config.encryption = encryption::configure(&env, seed);
             config.chunk_size = CHUNK_SIZE;
+            config.trash = history::trash(seed);
             // Snapshots and purges must happen within a short run.
             config.snapshot_every_entries = 200;
             config.compact_after_ms = COMPACT_AFTER_MS;
@@ -301,11 +304,17 @@ fn start_client(
             connect_timeout: Duration::from_secs(60),
             ..ClientConfig::new(addresses())
         };
-        let client = Client::connect(env, config).await?;
+        let client = Client::connect(env.clone(), config.clone()).await?;
         let name = format!("dir-{id}");
         let mut workload = Workload::new(client.clone(), &masters[0], &name, seed ^ id).await?;
+        let (shared, dir) =
+            (Arc::clone(&progress.lock().expect("one thread").history), workload.name_changes().0);
+        let mut historian = history::Historian::start(&client, id, seed, shared, dir).await?;
         while turmoil::sim_elapsed().expect("in the simulation") < FAULTS_END + Duration::from_secs(5) {
             workload.step().await.map_err(|violation| format!("{name}: {violation}"))?;
+            if let Some(historian) = &mut historian {
+                historian.after_step(&workload).await?;
+            }
             // A program thinks between two operations; without this a run is thousands of them and takes minutes.
             tokio::time::sleep(THINK).await;
         }
@@ -317,8 +326,8 @@ fn start_client(
             progress.noted += client.noted();
             progress.sent_again += client.sent_again();
             progress.reads_here += client.reads_here().all;
-            let (dir, changes) = workload.name_changes();
-            progress.acknowledged.insert(dir, changes);
+            // A world with history also changes the directory outside the workload.
+            progress.acknowledged.extend(historian.is_none().then(|| workload.name_changes()));
             progress.models.push((name, workload.into_model()));
             progress.finished += 1;
         }
@@ -338,6 +347,10 @@ fn start_client(
         for ino in scattered {
             let pieces = dfs_master::state::slices(masters[0].kv(), ino, ByteOffset(0), 2)?;
             progress.lock().expect("one thread").defragmented += u64::from(pieces.len() == 1);
+        }
+        if let Some(historian) = historian {
+            historian.finish(Client::connect(env, config).await?, dir, &masters[0]).await?;
+            rest(&masters).await?;
         }
         Ok(())
     });

@@ -3,7 +3,7 @@
 use super::{Context, Each};
 use crate::Result;
 use crate::error::About;
-use crate::file_access::Last;
+use crate::file_access::{Last, Remote};
 use crate::output::Output;
 use crate::transfer::download::Download;
 use crate::transfer::{Options, Progress};
@@ -19,14 +19,7 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let download = Download {
-                remote: remote.clone(),
-                env: context.env.clone(),
-                options: Options { recursive: false, preserve: false, keep_existing: false },
-                // No bar: it would run through the text.
-                progress: Progress::new(Output { quiet: true, ..context.output }, None)
-                    .about("catching signals")?,
-            };
+            let download = download(context, remote)?;
             let mut output = tokio::io::stdout();
             let mut each = Each::new();
             for file in &args.files {
@@ -40,4 +33,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
             each.end()
         })
         .await
+}
+
+/// A download without a progress bar, which would run through the text.
+pub fn download(context: &Context, remote: &Remote) -> Result<Download> {
+    Ok(Download {
+        remote: remote.clone(),
+        env: context.env.clone(),
+        options: Options { recursive: false, preserve: false, keep_existing: false },
+        progress: Progress::new(Output { quiet: true, ..context.output }, None).about("catching signals")?,
+    })
 }

@@ -22,7 +22,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 return context.output.value(&json!({
                     "cluster_id": remote.client.cluster_id(),
                     "total_bytes": stats.total_bytes, "used_bytes": stats.used_bytes,
-                    "free_bytes": stats.free_bytes, "live_bytes": stats.live_bytes,
+                    "free_bytes": stats.free_bytes, "live_bytes": stats.live_bytes, "trash_bytes": stats.trash_bytes,
                     "files": stats.files, "chunks": stats.chunks,
                 }));
             }

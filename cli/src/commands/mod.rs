@@ -9,6 +9,7 @@ mod client;
 mod cluster;
 mod cluster_setup;
 mod df;
+mod du;
 mod fsck;
 mod gc;
 mod get;
@@ -19,12 +20,17 @@ mod mkdir;
 mod mv;
 mod node;
 mod put;
+mod quota;
 mod rm;
 mod set;
+mod snapshot;
 mod stat;
 mod status;
 mod sync;
+mod trash;
 mod tree;
+mod undo;
+mod versions;
 
 use crate::Result;
 use crate::error::{CliError, print_error};
@@ -91,10 +97,24 @@ enum Command {
     Mv(mv::Args),
     /// Show the attributes of files
     Stat(stat::Args),
-    /// Set the storage policy of files and directories: replication factor, minimum replicas, chunk size
+    /// Set the storage policy of files and directories: replication factor, minimum replicas, chunk size, versions, trash
     Set(set::Args),
     /// Show used and free space
     Df(df::Args),
+    /// Show the size of directory trees at once
+    Du(du::Args),
+    /// Take, compare, restore and schedule snapshots of directories
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
+    /// List and restore removed files
+    #[command(subcommand)]
+    Trash(trash::Command),
+    /// List, read and restore earlier contents of a file
+    #[command(subcommand)]
+    Versions(versions::Command),
+    /// Limit the bytes and files below directories
+    #[command(subcommand)]
+    Quota(quota::Command),
     /// Show the state of the cluster
     Status(status::Args),
     /// Show and manage the chunk daemons
@@ -181,6 +201,19 @@ pub async fn run(cli: Cli) -> Result {
         Command::Stat(args) => stat::run(&context, args).await,
         Command::Set(args) => set::run(&context, args).await,
         Command::Df(args) => df::run(&context, args).await,
+        Command::Du(args) => context.with_remote(async |remote| du::run(&context, remote, args).await).await,
+        Command::Snapshot(args) => {
+            context.with_remote(async |remote| snapshot::run(&context, remote, args).await).await
+        }
+        Command::Trash(args) => {
+            context.with_remote(async |remote| trash::run(&context, remote, args).await).await
+        }
+        Command::Versions(args) => {
+            context.with_remote(async |remote| versions::run(&context, remote, args).await).await
+        }
+        Command::Quota(args) => {
+            context.with_remote(async |remote| quota::run(&context, remote, args).await).await
+        }
         Command::Status(args) => status::run(&context, args).await,
         Command::Node(command) => node::run(&context, command).await,
         Command::Master(command) => master::run(&context, command).await,

@@ -1,4 +1,4 @@
-//! `dfs set`: sets the storage policy of files and directories: replication factor, minimum replicas and chunk size.
+//! `dfs set`: sets the storage policy of files and directories: replication factor, minimum replicas, chunk size, versions and trash.
 
 use super::{Context, Each};
 use crate::Result;
@@ -6,15 +6,16 @@ use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, join};
 use crate::format;
 use dfs_client::InodeNo;
-use dfs_client::v1::{Kind, SetAttr};
+use dfs_client::v1::{Kind, SetAttr, SetTrash, tree_change};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};
+use dfs_proto::tree::TRASH_SECONDS_MAX;
 use dfs_proto::units::{format_bytes, parse_bytes};
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 #[derive(clap::Args, Debug)]
-#[command(group(clap::ArgGroup::new("what").required(true).multiple(true).args(["replicas", "min_replicas", "chunk_size"])))]
+#[command(group(clap::ArgGroup::new("what").required(true).multiple(true).args(["replicas", "min_replicas", "chunk_size", "versions", "trash"])))]
 pub struct Args {
     /// The replication factor, or `default` for the cluster's. It also applies to existing data, in the background.
     /// A chunk that several files share gets the highest of their factors
@@ -27,6 +28,12 @@ pub struct Args {
     /// The size of new chunks, such as 64MiB; `default`: the cluster's default
     #[arg(long, value_name = "SIZE", value_parser = chunk_size)]
     chunk_size: Option<u64>,
+    /// Keep the last N contents of each file; 0 deletes all versions. Always applies to everything below a directory
+    #[arg(long, value_name = "N", value_parser = super::snapshot::keep())]
+    versions: Option<u32>,
+    /// How long files that are removed below a directory stay in the trash, such as 7d; `off`; `default`: as its parent directory
+    #[arg(long, value_name = "TIME", value_parser = trash)]
+    trash: Option<SetTrash>,
     /// Apply to directories and everything below them
     #[arg(short, long)]
     recursive: bool,
@@ -55,6 +62,15 @@ fn chunk_size(text: &str) -> std::result::Result<u64, String> {
     }
 }
 
+fn trash(text: &str) -> std::result::Result<SetTrash, &'static str> {
+    match (text.trim(), humantime::parse_duration(text.trim()).map(|time| time.as_secs())) {
+        ("default", _) => Ok(SetTrash { seconds: None }),
+        ("off" | "0" | "0s", _) => Ok(SetTrash { seconds: Some(0) }),
+        (_, Ok(seconds @ 1..=TRASH_SECONDS_MAX)) => Ok(SetTrash { seconds: Some(seconds) }),
+        _ => Err("expected a duration from 1s to 10y, such as 24h or 7d, or 'off' or 'default'"),
+    }
+}
+
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
@@ -65,10 +81,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let mut left = vec![(InodeNo(attr.ino), attr.kind(), path.to_vec())];
                 while let Some((ino, kind, path)) = left.pop() {
                     if matches!(kind, Kind::File | Kind::Dir) {
-                        let done = change(remote, ino, &path, &args).await;
+                        let done = change(remote, ino, &path, &args, ino.get() == attr.ino).await;
                         count += u64::from(each.note(done)?.is_some());
                     }
-                    if args.recursive && kind == Kind::Dir {
+                    if (args.recursive || args.versions.is_some()) && kind == Kind::Dir {
                         left.extend(each.note(below(remote, ino, &path).await)?.unwrap_or_default());
                     }
                 }
@@ -81,9 +97,17 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-async fn change(remote: &Remote, ino: InodeNo, path: &[u8], args: &Args) -> Result {
+/// `is_named`: the command line names this inode.
+async fn change(remote: &Remote, ino: InodeNo, path: &[u8], args: &Args, is_named: bool) -> Result {
+    let trash = args.trash.filter(|_| is_named).map(tree_change::Op::SetTrash);
+    for change in trash.into_iter().chain(args.versions.map(tree_change::Op::SetVersions)) {
+        remote.client.change_tree(&remote.cred, ino, change).await.about(format::name(path))?;
+    }
     let Args { replicas, min_replicas, chunk_size, .. } = *args;
     let change = SetAttr { ino: ino.get(), replicas, min_replicas, chunk_size, ..SetAttr::default() };
+    if !(change.sets_policy() && (is_named || args.recursive)) {
+        return Ok(());
+    }
     let attr = remote.client.setattr(&remote.cred, change).await.about(format::name(path))?;
     // A master of level 1 ignores the field.
     if min_replicas.is_some_and(|wanted| wanted != attr.min_replicas) {

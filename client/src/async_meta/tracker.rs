@@ -244,6 +244,7 @@ impl Needs {
                 mutation::Op::SetAttr(op) => last(op.ino),
                 mutation::Op::SetXattr(op) => last(op.ino),
                 mutation::Op::RemoveXattr(op) => last(op.ino),
+                mutation::Op::Tree(op) => last(op.ino),
                 mutation::Op::Fallocate(op) => last(op.ino),
                 mutation::Op::CopyRange(op) => Self::All([op.from, op.to]),
                 mutation::Op::AllocChunks(_) | mutation::Op::Touch(_) | mutation::Op::ReserveInos(_) => {
@@ -261,7 +262,8 @@ impl Needs {
                 query::Op::GetChunks(op) => one(op.ino),
                 query::Op::Access(op) => one(op.ino),
                 query::Op::ResolvePath(_) => Self::All([0, 0]),
-                query::Op::StatFs(_) => Self::Nothing,
+                query::Op::Tree(op) if op.topic() != v1::tree_query::Topic::Space => Self::All([op.ino, 0]),
+                query::Op::StatFs(_) | query::Op::Tree(_) => Self::Nothing,
             },
             request::Op::Hold(v1::Hold { op: Some(op) }) => match op {
                 hold::Op::Open(op) => one(op.ino),
@@ -271,7 +273,7 @@ impl Needs {
                 hold::Op::GetLock(op) => Self::Opened(op.ino),
                 hold::Op::ReleaseLocks(op) => Self::Opened(op.ino),
                 hold::Op::TakeLease(op) => one(op.ino),
-                hold::Op::SealChunk(_) | hold::Op::CancelLock(_) => Self::Nothing,
+                hold::Op::SealChunk(_) | hold::Op::CancelLock(_) | hold::Op::TakeCredit(_) => Self::Nothing,
             },
             request::Op::Mutation(v1::Mutation { op: None })
             | request::Op::Query(v1::Query { op: None })

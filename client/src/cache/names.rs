@@ -86,6 +86,10 @@ impl Cache {
     /// A name's cached target (`None`: it does not exist) and how long that remains valid.
     #[must_use]
     pub fn name(&self, parent: InodeNo, name: &[u8]) -> Option<(Option<InodeNo>, Duration)> {
+        // Listings omit this name, and only the master knows what it stands for.
+        if name == dfs_proto::tree::SNAPSHOTS_DIR {
+            return None;
+        }
         if !self.in_flight.is_empty() && self.in_flight.touches_name(parent, name, self.leases.now()) {
             return None;
         }

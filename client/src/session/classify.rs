@@ -8,7 +8,7 @@ pub(super) fn attr_in(reply: &Reply) -> Option<v1::Attr> {
     match reply.answer.as_ref()?.body.as_ref()? {
         Body::Entry(v1::Entry { attr, .. })
         | Body::Opened(v1::Opened { attr, .. })
-        | Body::Leased(v1::Leased { attr }) => *attr,
+        | Body::Leased(v1::Leased { attr, .. }) => *attr,
         _ => None,
     }
 }
@@ -41,6 +41,7 @@ pub(super) fn locks_of(op: &request::Op) -> Option<u64> {
             | hold::Op::Close(_)
             | hold::Op::SealChunk(_)
             | hold::Op::CancelLock(_)
+            | hold::Op::TakeCredit(_)
             | hold::Op::TakeLease(_),
         )
         | None => None,

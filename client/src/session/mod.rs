@@ -131,6 +131,11 @@ impl Session {
         self.shared.user.get()
     }
 
+    /// Whether removed files may be kept in the trash.
+    pub(crate) fn uses_trash(&self) -> bool {
+        self.shared.uses_trash.load(Ordering::Relaxed)
+    }
+
     /// The cluster's feature level. A raise arrives with the next response to a keep-alive.
     #[must_use]
     pub fn level(&self) -> dfs_proto::FeatureLevel {

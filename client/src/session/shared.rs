@@ -56,6 +56,7 @@ pub struct Shared {
     pub prepares: AtomicBool,
     /// The cluster's feature level, as in a welcome.
     pub level: AtomicU32,
+    pub uses_trash: AtomicBool,
     /// The cluster's key for hashing names into cookies, if the master shares it with this client.
     pub hash_key: OnceLock<[u8; 16]>,
     /// The greatest Raft term whose leader welcomed this client.
@@ -101,6 +102,8 @@ impl Shared {
             root_squash: AtomicBool::new(false),
             user: OnceLock::new(),
             level: AtomicU32::new(0),
+            // Until the first welcome, which follows a takeover.
+            uses_trash: AtomicBool::new(true),
             prepares: AtomicBool::new(false),
             hash_key: OnceLock::new(),
             newest_term: AtomicU64::new(0),
@@ -356,6 +359,7 @@ impl Shared {
         }
         self.root_squash.store(welcome.root_squash, Ordering::Relaxed);
         self.level.store(welcome.level, Ordering::Relaxed);
+        self.uses_trash.store(welcome.uses_trash, Ordering::Relaxed);
         self.prepares.store(welcome.prepares, Ordering::Relaxed);
         if let Ok(key) = welcome.hash_key.as_ref().try_into() {
             // A cluster keeps its key.

@@ -224,7 +224,7 @@ impl ClientState {
         let mut order = self.async_meta.order();
         let mut dir = self.names_of(cred, parent)?;
         let Named { attr: victim, bytes } = self.loses_name(self.cache.name(parent, name)?.0?)?;
-        if is_dir(&victim) != directory || (directory && victim.size > 0) {
+        if is_dir(&victim) != directory || (directory && victim.size > 0) || victim.has_snapshots {
             return None;
         }
         let now = self.time_after(&[&dir, &victim]);
@@ -271,7 +271,9 @@ impl ClientState {
         // Checking that a directory does not move below itself needs all its new ancestors.
         let moves_dir = is_dir(&moved) && parent != new_parent;
         let same = replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
-        if moves_dir || same || (replaced.is_some() && is_dir(&moved)) {
+        // The master decides which versions a file has after it replaces another, or moves in.
+        let adopts_versions = moved.versions < replaced.map_or(0, |old| old.versions).max(to.versions);
+        if moves_dir || same || adopts_versions || (replaced.is_some() && is_dir(&moved)) {
             return None;
         }
         let now = self.time_after(&[&from, &to, &moved, replaced.as_ref().unwrap_or(&moved)]);

@@ -66,7 +66,7 @@ impl Atimes {
 /// Whether a read at `now` moves the access time: it is not later than the last change, or a day old. It never does
 /// after `chattr +A`.
 fn moves(attr: &Attr, now: Timestamp) -> bool {
-    if attr.flags & FLAG_NOATIME != 0 {
+    if attr.flags & FLAG_NOATIME != 0 || !InodeNo(attr.ino).is_live() {
         return false;
     }
     let Some(atime) = attr.atime else { return true };

@@ -53,7 +53,7 @@ impl CommitObserver {
         };
         let response = self.session.ask_before_commit(&own_cred(), op, ino).await;
         let attr = match response.result? {
-            answer::Body::Leased(v1::Leased { attr: Some(attr) })
+            answer::Body::Leased(v1::Leased { attr: Some(attr), .. })
             | answer::Body::Entry(v1::Entry { attr: Some(attr), .. }) => attr,
             other => return Err(super::unexpected(&other)),
         };

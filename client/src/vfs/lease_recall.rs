@@ -24,6 +24,8 @@ const UNCONFIRMED: Duration = Duration::from_millis(20);
 
 /// How many times the client tries to commit a file's buffered writes during a recall.
 const FLUSHES: usize = 3;
+/// How often a write-back callback checks whether all data is committed.
+const CLEAN_POLL: Duration = Duration::from_millis(2);
 
 /// How long the kernel's write-back under a read lease may delay other clients. It takes a few milliseconds, unless the
 /// waiting client truncates the file: then its kernel writes none of the file back, and it cannot yield either.
@@ -100,6 +102,10 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                     // Data of the inode was committed at the same moment, or this machine's clock is ahead.
                     tracing::debug!(%ino, "an inode differs from the attributes that the client reported to applications");
                     inner.cache.disown_attr(ino);
+                }
+                SessionEvent::Tell(v1::Ask { ask, ino: 0, version: patience_ms }) => {
+                    let settled = inner.write_back_within(Duration::from_millis(patience_ms)).await;
+                    inner.session.tell(v1::Told { ask, attr: None, settled });
                 }
                 SessionEvent::Tell(callback) => {
                     let ino = InodeNo(callback.ino);
@@ -225,6 +231,18 @@ impl ClientState {
         }
     }
 
+    /// Whether the masters have applied everything that this client has acknowledged, after waiting for at most `patience`.
+    async fn write_back_within(&self, patience: Duration) -> bool {
+        let settle = async {
+            while !self.data.is_clean() {
+                self.data.hurry();
+                tokio::time::sleep(CLEAN_POLL).await;
+            }
+            self.session.caught_up().await
+        };
+        matches!(tokio::time::timeout(patience, settle).await, Ok(Ok(())))
+    }
+
     /// The attributes of a leased file as this client's programs see them, including buffered changes.
     async fn attr_with_buffered_changes(&self, ino: InodeNo) -> Option<v1::Attr> {
         let leases = self.session.leases();
@@ -289,6 +307,9 @@ impl ClientState {
         let response = self.session.get(&own_cred(), hold::Op::TakeLease(take)).await;
         match response.result? {
             answer::Body::Leased(leased) => {
+                if kind == LeaseKind::LeaseWrite {
+                    self.reset_credit(ino, leased.credit);
+                }
                 if let Some(attr) = &leased.attr {
                     self.cache.put_attr(&ticket.at(response.seen), attr);
                 }

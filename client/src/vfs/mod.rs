@@ -13,6 +13,7 @@ mod commit_observer;
 mod lease_recall;
 mod open_files;
 mod ops;
+mod quota_credit;
 mod removed_inodes;
 mod statahead;
 mod sync_mutation;

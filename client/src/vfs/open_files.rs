@@ -4,7 +4,7 @@ use crate::data::read::ReadState;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Cred;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// How a file is opened; as in open(2).
@@ -85,12 +85,25 @@ pub(super) struct FileState {
     home: OnceLock<InodeNo>,
     /// One of the opens is for writing.
     pub written: AtomicBool,
+    /// The size up to which its quotas let it grow under the current write lease; the maximum if no quota is near.
+    pub credit: AtomicU64,
+    pub keeps_versions: AtomicBool,
+    /// It was written since its last version was kept.
+    pub modified: AtomicBool,
 }
 
 impl FileState {
     /// The master has answered one of the opens, or never will.
     pub fn was_opened(&self) {
         self.opening.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub fn has_credit(&self, size: u64) -> bool {
+        size <= self.credit.load(Ordering::Relaxed)
+    }
+
+    pub fn is_near_quota(&self) -> bool {
+        !self.has_credit(u64::MAX)
     }
 
     pub fn is_unlinked(&self) -> bool {
@@ -142,7 +155,17 @@ impl OpenFiles {
             let (append, unlinked) = (tokio::sync::Mutex::new(()), AtomicBool::new(false));
             let (home, written) = (OnceLock::new(), AtomicBool::new(false));
             let opening = AtomicUsize::new(0);
-            let state = FileState { ino, append, unlinked, opening, home, written };
+            let state = FileState {
+                ino,
+                append,
+                unlinked,
+                opening,
+                home,
+                written,
+                credit: AtomicU64::new(u64::MAX),
+                keeps_versions: AtomicBool::new(false),
+                modified: AtomicBool::new(false),
+            };
             (Arc::new(state), 0)
         });
         *count += 1;
@@ -182,6 +205,11 @@ impl OpenFiles {
         if let Some((state, _)) = self.lock().get(&ino) {
             state.unlinked.store(false, Ordering::Relaxed);
         }
+    }
+
+    /// The state of an open inode.
+    pub fn state(&self, ino: InodeNo) -> Option<Arc<FileState>> {
+        self.lock().get(&ino).map(|(state, _)| Arc::clone(state))
     }
 
     /// How often an inode is open.

@@ -94,6 +94,8 @@ impl Client {
             sync,
             noatime: file.noatime.load(Ordering::Relaxed),
             unlinked: file.state.is_unlinked(),
+            needs_credit: file.state.is_near_quota(),
+            modified: file.state.modified.load(Ordering::Relaxed),
             attr: self.inner.cache.last_attr(file.ino),
             policy: self.inner.data.saved_policy(file.ino),
         }
@@ -106,6 +108,9 @@ impl Client {
         let takeover::OpenFile { read, write, append, exec, sync, .. } = *saved;
         let flags = OpenFlags { read, write, append, exec, sync, truncate: false };
         let file = OpenFile::new(inner.files.opened(ino), flags);
+        inner.reset_credit(ino, saved.needs_credit.then_some(0));
+        file.state.modified.store(saved.modified, Ordering::Relaxed);
+        file.state.keeps_versions.store(saved.attr.is_some_and(|attr| attr.versions > 0), Ordering::Relaxed);
         if saved.noatime {
             file.leave_atime();
         }

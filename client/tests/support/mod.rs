@@ -93,6 +93,7 @@ impl Cluster {
             repair_bandwidth: 0,
             dead_after: Duration::from_secs(10),
             keep_deleted: Duration::ZERO,
+            trash: Duration::ZERO,
             min_replicas: 0,
             compaction_bandwidth: 0,
             compact_after_ms: 10_000,

@@ -8,6 +8,7 @@ use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ByteLen, FsError};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Chooses daemons for the chunks that are to be allocated.
@@ -61,11 +62,14 @@ fn no_quorum(
 }
 
 /// The error for a failed allocation. `ERROR_NO_SPACE` means that waiting does not help, and applications get it soon. So it
-/// requires that no absent daemon may have space, and that garbage collection is not about to free any. For files removed before
+/// requires that no absent daemon may have space, and that neither the trash nor garbage collection can free any. For files removed before
 /// an election, that is known only once all sessions have reclaimed their opens.
 fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
     let are_full = manager.nodes.are_full(min_free_space(capacity), quorum);
-    if are_full && manager.sessions.is_reclaimed() && !manager.coming.is_imminent(manager.now()) {
+    manager.lacks_space.fetch_or(are_full, Ordering::Relaxed);
+    let has_trash = manager.leader.master.tree().trash_bytes > 0;
+    if are_full && !has_trash && manager.sessions.is_reclaimed() && !manager.coming.is_imminent(manager.now())
+    {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
         // A client that waits in vain reports lack of space only if the daemons reported it.

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::io;
 
 /// Why a pass stopped early. A job that handles refused commands in place leaves `R` empty.
-pub(super) enum JobError<R = Infallible> {
+pub(crate) enum JobError<R = Infallible> {
     NotLeading,
     Store(io::Error),
     /// The state machine refused a command.

@@ -136,7 +136,7 @@ impl ChunkManager {
         let space = self.nodes.space();
         let replicas = u64::from(self.leader.replicas.max(1));
         let total = space.total / replicas;
-        let free = (space.free / replicas).min(total);
+        let free = (space.free / replicas).saturating_add(stats.trash_bytes.min(stats.live_bytes)).min(total);
         stats.total_bytes = total.max(stats.live_bytes).max(LEAST_TOTAL);
         stats.free_bytes = free.min(stats.total_bytes);
         stats.used_bytes = stats.total_bytes - stats.free_bytes;

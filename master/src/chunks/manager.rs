@@ -15,6 +15,7 @@ use crate::leader::store_failed;
 use crate::state;
 use dfs_proto::{ChunkId, InodeNo, SessionId, v1};
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
@@ -51,6 +52,8 @@ pub struct ChunkManager {
     pub strays: StrayReplicas,
     pub compactions: Compactions,
     pub coming: PendingSpace,
+    /// An allocation has found the daemons full, so the trash must give way.
+    pub lacks_space: AtomicBool,
     /// One permit: the leader re-encrypts one chunk at a time.
     pub reencryption: Semaphore,
     /// Files whose layout looked fragmented when a client read it.
@@ -79,6 +82,7 @@ impl ChunkManager {
             strays: StrayReplicas::default(),
             compactions: Compactions::default(),
             coming: PendingSpace::new(elected),
+            lacks_space: AtomicBool::new(false),
             fragmented: Mutex::default(),
             walk: Notify::new(),
             reencryption: Semaphore::new(1),

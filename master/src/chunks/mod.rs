@@ -7,7 +7,7 @@ pub(crate) mod allocate;
 pub mod compact;
 pub mod defragment;
 pub(crate) mod gc;
-mod job_error;
+pub(crate) mod job_error;
 pub(crate) mod locations;
 pub(crate) mod manager;
 pub(crate) mod nodes;

@@ -40,6 +40,11 @@ pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
     for (ino, (chunk, may_return)) in files {
         let path = paths.get(&ino).filter(|path| path.len() <= PATH_MAX);
         let name = path.map_or_else(String::new, |path| format!(" {:?}", String::from_utf8_lossy(path)));
+        let name = match state::attr(kv, ino)? {
+            Some(holder) if !ino.is_live() => format!(" in a snapshot or version of inode {}", holder.parent),
+            Some(attr) if attr.nlink == 0 && !state::is_orphan(kv, ino)? => " in the trash".to_owned(),
+            _ => name,
+        };
         let what = if may_return {
             format!("may lack bytes: no available chunk daemon has all of chunk {chunk}")
         } else {

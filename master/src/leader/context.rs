@@ -58,6 +58,8 @@ pub struct Settings {
     pub dead_after: Duration,
     /// The minimum time that unused chunks are kept.
     pub keep_deleted: Duration,
+    /// The trash retention that a new cluster starts with.
+    pub trash: Duration,
     /// The write quorum of files that have none of their own; 0: the default of their replication factor.
     pub min_replicas: u32,
     /// The bandwidth limit for compaction, and how long a chunk must have lost no bytes before it is compacted.
@@ -123,6 +125,11 @@ impl MasterContext {
     pub fn cluster(&self) -> FsResult<v1::ClusterRow> {
         let row = state::cluster_row(&*self.node.kv());
         row.map(Option::unwrap_or_default).map_err(|error| store_failed("reading the cluster's row", &error))
+    }
+
+    /// The state of snapshots, trash and usage counters; the default below level 4, or if it cannot be read.
+    pub fn tree(&self) -> v1::TreeState {
+        self.cluster().ok().and_then(|cluster| cluster.tree).unwrap_or_default()
     }
 
     /// The feature level of the applied state.

@@ -91,6 +91,7 @@ pub async fn load_or_init_cluster(master: &MasterContext) -> Result<FsResult<v1:
             chunk_size: master.settings.chunk_size,
             root_uid: master.settings.root_owner.0,
             root_gid: master.settings.root_owner.1,
+            trash_s: if level >= FeatureLevel::V4 { master.settings.trash.as_secs() } else { 0 },
             level: if level == FeatureLevel::V1 { 0 } else { level.get() },
         };
         if let Err(error) = master.system(system::Op::Init(init)).await? {

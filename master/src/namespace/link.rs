@@ -33,6 +33,7 @@ pub struct SessionLink {
     /// Orders the session's asynchronous metadata operations: each holds it until it is queued for the log.
     pub async_order: Arc<tokio::sync::Mutex<()>>,
     pub quorum_retries: write_quorum::Retries,
+    pub quota_sampler: super::quotas::Sampler,
 }
 
 impl SessionLink {
@@ -51,6 +52,7 @@ impl SessionLink {
             replaced,
             async_order: Arc::default(),
             quorum_retries: Default::default(),
+            quota_sampler: Default::default(),
         }
     }
 

@@ -65,9 +65,8 @@ async fn reap(namespace: &Arc<Namespace>, batch: &[InodeNo]) -> Result<(), NotLe
             break;
         }
         let kv = namespace.kv();
-        left.retain(|ino| match state::attr(&*kv, *ino) {
-            // One that was given a name again in between is no orphan any more.
-            Ok(attr) => attr.is_some_and(|attr| attr.nlink == 0),
+        left.retain(|ino| match state::is_orphan(&*kv, *ino) {
+            Ok(is_orphan) => is_orphan,
             Err(error) => {
                 store_failed("reading an inode", &error);
                 false
@@ -102,5 +101,13 @@ async fn scan_orphans(namespace: &Namespace) {
         let Some(last) = page.last().filter(|_| page.len() == ORPHAN_PAGE) else { return };
         after = *last;
         tokio::task::yield_now().await;
+    }
+}
+
+/// Queues the inodes that have left the trash.
+pub fn purged(namespace: &Namespace, report: &v1::TreeReport) {
+    let mut tables = namespace.tables();
+    for ino in &report.orphans {
+        tables.opens.orphaned(InodeNo(*ino));
     }
 }

@@ -5,14 +5,16 @@ use super::leases::table::{Clock, Kind};
 use super::link::{SessionLink, not_opened, opened};
 use super::locks::table::Owner;
 use super::opens::Access;
-use super::recall_guard;
 use super::reply::{Done, Shown, answer, empty, failed, leased, reply};
+use super::{quotas, recall_guard, write_barrier};
 use crate::chunks::locations::Appends;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
+use crate::state::history::views;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::chunk_state::Phase;
+use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Answer, Attr, Cred, ErrorCode, Query, hold, query};
 use dfs_proto::{ChunkId, FsError, InodeNo, NodeId};
 use futures::FutureExt;
@@ -34,6 +36,8 @@ const READS_IN_A_ROW: usize = 64;
 /// A directory page with this many entries that lack a lease hint waits for the hints, but no longer than `HINT_WAIT`.
 const UNHINTED: usize = 8;
 const HINT_WAIT: Duration = Duration::from_secs(1);
+/// How long a report of usage or trash waits for the changes that clients buffer.
+const WRITE_BACK_WAIT: Duration = Duration::from_millis(250);
 
 /// A query or a hold that is answered from memory.
 pub struct Read {
@@ -71,6 +75,17 @@ pub async fn read(link: Arc<SessionLink>, reads: Vec<Read>) -> Result<Done, NotL
         }
     }
     Ok(Done::Replies(replies, waiting))
+}
+
+/// Whether a query reports on a whole tree, and should include what clients have just done there.
+pub fn surveys_tree(query: &Query) -> bool {
+    matches!(&query.op, Some(query::Op::Tree(op)) if op.cursor.is_empty() && matches!(op.topic(), Topic::Usage | Topic::Trash | Topic::Quotas))
+}
+
+/// Answers such a query. It recalls no lease, so a client that keeps writing delays it only briefly.
+pub async fn survey(link: Arc<SessionLink>, query: Read) -> Result<Done, NotLeading> {
+    write_barrier::write_back(&link.namespace, WRITE_BACK_WAIT).await;
+    read(link, vec![query]).await
 }
 
 /// Why a response must wait.
@@ -302,6 +317,9 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
             if reads {
                 add_tokens(link, query, &mut answer);
             }
+            if let (Some(query::Op::Tree(op)), Some(Body::StatFs(stats))) = (&query.op, &mut answer.body) {
+                quotas::limit_stats(&link.namespace, InodeNo(op.ino), stats);
+            }
             answer
         }
         Err(error) => failed(store_failed("answering a query", &error)),
@@ -338,6 +356,13 @@ fn lease_returned_inodes(
     wait_policy: WaitPolicy,
 ) -> Result<Vec<InodeNo>, Unready> {
     use query::Op;
+    // The client is about to change this directory's entries one after another.
+    let taken = match &query.op {
+        Some(Op::ReadDir(read)) if read.take => {
+            Some(InodeNo(read.ino)).filter(|dir| !quotas::is_near(&link.namespace, *dir))
+        }
+        _ => None,
+    };
     let (mut tables, session) = (link.namespace.tables(), link.session);
     let dir = match &query.op {
         Some(Op::Lookup(lookup)) => Some(lookup.parent),
@@ -373,11 +398,6 @@ fn lease_returned_inodes(
     }
     let now = link.namespace.now();
     granted.retain(|ino| !tables.shared.is_shared(*ino, now));
-    // The client is about to change this directory's entries one after another.
-    let taken = match &query.op {
-        Some(Op::ReadDir(read)) if read.take => Some(InodeNo(read.ino)),
-        _ => None,
-    };
     let taken = taken.filter(|dir| !tables.shared.is_shared(*dir, now));
     let wanted = if taken.is_some() { Kind::Write } else { Kind::Read };
     // A replaced stream cannot deliver a lease.
@@ -428,9 +448,11 @@ fn hold_now(link: &SessionLink, hold: &hold::Op) -> Answer {
         }
         hold::Op::SealChunk(seal) => seal_chunk(link, seal),
         // These may wait, and run separately.
-        hold::Op::Open(_) | hold::Op::Lock(_) | hold::Op::GetLock(_) | hold::Op::TakeLease(_) => {
-            failed(ErrorCode::ErrorInvalid)
-        }
+        hold::Op::Open(_)
+        | hold::Op::Lock(_)
+        | hold::Op::GetLock(_)
+        | hold::Op::TakeLease(_)
+        | hold::Op::TakeCredit(_) => failed(ErrorCode::ErrorInvalid),
     }
 }
 
@@ -468,6 +490,7 @@ impl Opening {
             Ok(Err(error)) => return refused(error),
             Err(error) => return refused(store_failed("opening a file", &error)),
         };
+        let buffers = open.write && !quotas::is_near(&self.link.namespace, self.ino);
         let mut leases = {
             let mut tables = self.link.namespace.tables();
             if tables.leases.is_hidden(session, self.ino) {
@@ -480,7 +503,7 @@ impl Opening {
                 tables.opens.orphaned(self.ino);
             }
             let granted = tables.serves(session, self.link.generation)
-                && ((open.write && tables.leases.grant(session, self.ino, Kind::Write, seen))
+                && ((buffers && tables.leases.grant(session, self.ino, Kind::Write, seen))
                     || tables.leases.grant(session, self.ino, Kind::Read, seen));
             tables.dispatch();
             if granted { vec![self.ino] } else { Vec::new() }
@@ -556,7 +579,7 @@ pub async fn take_lease(link: Arc<SessionLink>, seq: u64, take: v1::TakeLease) -
             return refused(access.err().unwrap_or_else(|| not_opened(take.ino)));
         }
     }
-    match state::attr(&*link.namespace.kv(), ino) {
+    match views::attr(&*link.namespace.kv(), ino) {
         Ok(Some(_)) => {}
         Ok(None) => return refused(gone(ino)),
         Err(error) => return refused(store_failed("reading an inode", &error)),
@@ -566,11 +589,20 @@ pub async fn take_lease(link: Arc<SessionLink>, seq: u64, take: v1::TakeLease) -
         let code = if kind == Kind::Read { ErrorCode::ErrorNoLocks } else { ErrorCode::ErrorUnavailable };
         return refused(FsError::new(code, "the lease table is full; recalling some leases"));
     }
+    if !ino.is_leasable() {
+        return refused(FsError::new(ErrorCode::ErrorNoLocks, "this inode cannot be cached"));
+    }
+    let pass = if kind == Kind::Write {
+        Some(write_barrier::Pass::take(&link.namespace, vec![ino]).await)
+    } else {
+        None
+    };
     recall_guard::take(&link, ino, kind).await?;
+    let credit = pass.and_then(|_| quotas::initial_credit(&link, ino));
     link.namespace.leader.master.confirm().await?;
     let seen = link.namespace.tables().leases.clock();
-    let answer = match state::attr(&*link.namespace.kv(), ino) {
-        Ok(Some(attr)) => answer(Body::Leased(v1::Leased { attr: Some(attr) })),
+    let answer = match views::attr(&*link.namespace.kv(), ino) {
+        Ok(Some(attr)) => answer(Body::Leased(v1::Leased { attr: Some(attr), credit })),
         Ok(None) => failed(gone(ino)),
         Err(error) => failed(store_failed("reading an inode", &error)),
     };

@@ -24,6 +24,11 @@ impl Claim {
         Self::of(namespace, SessionId(0), What::Names, inos.to_vec()).await
     }
 
+    /// A claim by the leader itself: waits until no session buffers changes of an inode.
+    pub async fn to_flush(namespace: &Arc<Namespace>, ino: InodeNo) -> Result<Self, NotLeading> {
+        Self::of(namespace, SessionId(0), What::See, vec![ino]).await
+    }
+
     async fn of(
         namespace: &Arc<Namespace>,
         session: SessionId,

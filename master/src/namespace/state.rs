@@ -1,8 +1,10 @@
 //! The leader's namespace state: the session tables, the reclaim gate, and the opening and closing of sessions.
 
 use super::leases::table::{Kind, LeaseHints};
+use super::quotas::Quotas;
 use super::sessions::Session;
 use super::tables::SessionTables;
+use super::write_barrier::Barriers;
 use crate::chunks::manager::{ChunkManager, SessionView};
 use crate::leader::state::LeaderState;
 use crate::leader::{NotLeading, store_failed};
@@ -77,12 +79,14 @@ pub struct Namespace {
     pub leader: Arc<LeaderState>,
     /// Places and locates chunks, and seals those of ended sessions.
     pub chunks: Arc<ChunkManager>,
+    pub barriers: Barriers,
+    pub quotas: Quotas,
     sessions: Arc<SessionState>,
 }
 
 impl Namespace {
     pub fn new(leader: Arc<LeaderState>, chunks: Arc<ChunkManager>, sessions: Arc<SessionState>) -> Self {
-        Self { leader, chunks, sessions }
+        Self { leader, chunks, barriers: Barriers::default(), quotas: Quotas::default(), sessions }
     }
 
     /// Locks the session tables.

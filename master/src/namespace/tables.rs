@@ -327,6 +327,16 @@ impl SessionTables {
         version: u64,
     ) -> Option<oneshot::Receiver<v1::Told>> {
         let writer = self.leases.writer(ino).filter(|writer| *writer != session)?;
+        self.call_back(writer, ino, version)
+    }
+
+    /// Sends a callback to a session. None: the session has ended.
+    pub fn call_back(
+        &mut self,
+        writer: SessionId,
+        ino: InodeNo,
+        version: u64,
+    ) -> Option<oneshot::Receiver<v1::Told>> {
         let holder = self.sessions.get_mut(&writer)?;
         let ask = self.callbacks.next_number();
         holder.asks.push(v1::Ask { ask, ino: ino.get(), version });

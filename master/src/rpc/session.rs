@@ -176,6 +176,7 @@ async fn attach(
         chunk_size: namespace.leader.chunk_size,
         version,
         level: master.level()?.get(),
+        uses_trash: master.tree().uses_trash,
         term: namespace.leader.number,
         root_squash: link.rule.maps_users(),
         user: link.rule.user().cloned(),

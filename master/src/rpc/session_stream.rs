@@ -19,7 +19,7 @@ use crate::namespace::locks::table::Lock;
 use crate::namespace::mutations::change::Names;
 use crate::namespace::reply::{self, Answered, Done, Running};
 use crate::namespace::state::Answers;
-use crate::namespace::{mutations, queries};
+use crate::namespace::{mutations, queries, quotas};
 use crate::state::feature_level;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, SESSION_WINDOW};
@@ -204,12 +204,19 @@ impl Connection {
                     Some(hold::Op::GetLock(lock)) => {
                         self.running.push(requests::get_lock(link, seq, lock).boxed());
                     }
+                    Some(hold::Op::TakeCredit(take)) => {
+                        self.running.push(quotas::take_credit(link, seq, take).boxed());
+                    }
                     Some(hold::Op::TakeLease(take)) => {
                         self.running.push(queries::take_lease(link, seq, take).boxed());
                     }
                     Some(op) => reads.push(queries::Read { seq, cred, op: queries::ReadOp::Hold(op) }),
                     None => self.replies.push_back(reply::not_understood(seq)),
                 },
+                Some(request::Op::Query(query)) if queries::surveys_tree(&query) => {
+                    let op = queries::ReadOp::Query(query);
+                    self.running.push(queries::survey(link, queries::Read { seq, cred, op }).boxed());
+                }
                 Some(request::Op::Query(query)) => {
                     let op = queries::ReadOp::Query(query);
                     reads.push(queries::Read { seq, cred, op });
@@ -240,7 +247,8 @@ impl Connection {
         let session = self.link.session;
         let masters =
             if self.keep_alive == 0 { Vec::new() } else { self.link.namespace.leader.master.node.voters() };
-        let level = (self.keep_alive != 0).then(|| self.link.namespace.leader.master.level().ok()).flatten();
+        let cluster =
+            (self.keep_alive != 0).then(|| self.link.namespace.leader.master.cluster().ok()).flatten();
         let mut tables = self.link.namespace.tables();
         if !tables.serves(session, self.link.generation) {
             // Pending recalls and callbacks belong to the stream that replaced this one.
@@ -255,7 +263,8 @@ impl Connection {
         let mut frame = MasterFrame {
             now: Some(Timestamp::from_system(self.link.namespace.leader.master.env.clock.system())),
             masters,
-            level: level.map_or(0, dfs_proto::FeatureLevel::get),
+            level: cluster.as_ref().map_or(0, |cluster| cluster.format),
+            uses_trash: cluster.and_then(|cluster| cluster.tree).is_some_and(|tree| tree.uses_trash),
             keep_alive: std::mem::take(&mut self.keep_alive),
             asks,
             return_leases: surplus,

@@ -4,6 +4,7 @@
 use super::keys;
 use super::kv::Tx;
 use super::rows::{Inode, OpResult, corrupt, refused};
+use super::usage::Directories;
 use dfs_proto::limits::NAME_MAX;
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp};
 use dfs_proto::{FeatureLevel, InodeNo, SessionId, cookie};
@@ -20,6 +21,8 @@ pub struct ApplyContext<'k> {
     pub tracks_replication: bool,
     /// A long operation does part of its work and leaves the rest to later commands.
     pub takes_steps: bool,
+    /// The directory rows that this batch has used. They are written once, at its end.
+    pub directories: Directories,
 }
 
 /// The caller on whose behalf a mutation runs.
@@ -34,6 +37,8 @@ pub struct Caller<'c> {
     pub begun: bool,
     /// Further steps follow.
     pub goes_on: bool,
+    /// The directory that the session is confined to.
+    pub root: InodeNo,
 }
 
 impl Caller<'_> {
@@ -74,6 +79,11 @@ impl ApplyContext<'_> {
     pub fn cred(&self, cred: Option<&Cred>) -> Cred {
         let cred = cred.cloned().unwrap_or_else(Cred::nobody);
         if self.level() >= FeatureLevel::V2 { cred } else { cred.at_level_1() }
+    }
+
+    /// The state of level 4's features. Callers have checked that it exists.
+    pub fn tree(&mut self) -> &mut v1::TreeState {
+        self.cluster.tree.get_or_insert_default()
     }
 
     pub fn find(&self, dir: InodeNo, name: &[u8]) -> io::Result<Option<v1::DentryRow>> {

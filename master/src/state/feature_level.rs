@@ -9,9 +9,10 @@ use dfs_proto::v1::{self, ErrorCode, command, system};
 use dfs_proto::{FeatureLevel, FsError, FsResult};
 use std::io;
 
-/// The last batch versions of levels 1 and 2.
+/// The last batch versions of levels 1 to 3.
 const LEVEL_1_BATCH: u32 = 8;
 const LEVEL_2_BATCH: u32 = 9;
+const LEVEL_3_BATCH: u32 = 10;
 
 /// The version of the batches that a leader writes at a level.
 #[must_use]
@@ -19,6 +20,7 @@ pub fn batch_version(level: FeatureLevel) -> u32 {
     match level {
         FeatureLevel::V1 => LEVEL_1_BATCH,
         FeatureLevel::V2 => LEVEL_2_BATCH,
+        FeatureLevel::V3 => LEVEL_3_BATCH,
         _ => BATCH_VERSION,
     }
 }
@@ -29,7 +31,8 @@ pub const fn of_batch(version: u32) -> FeatureLevel {
     match version {
         ..=LEVEL_1_BATCH => FeatureLevel::V1,
         LEVEL_2_BATCH => FeatureLevel::V2,
-        _ => FeatureLevel::V3,
+        LEVEL_3_BATCH => FeatureLevel::V3,
+        _ => FeatureLevel::V4,
     }
 }
 

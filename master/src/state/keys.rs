@@ -33,6 +33,15 @@
 //! 1b   id                                      IdentityRow, from level 3
 //! 1c   ino, parent, name                       nothing: the parent index, from level 3; parent 0: an orphan's last ancestors
 //! 20                                           KeyringRow: the wrapped data keys
+//! 21   directory                               DirectoryRow, from level 4 like all below: usage, quota, trash retention, schedule
+//! 22   directory                               nothing: it has a quota or a schedule
+//! 23   id                                      SnapshotRow, of a snapshot or a version
+//! 24   root, id                                nothing: the snapshots taken of an inode
+//! 25   owner, hash(name) or number, name       DentryRow: an entry of `.snapshots`, or a file's version
+//! 26   key of table 02, 03, 04, 07, 1c; 00, id HistoryRow: what the snapshots up to `id` see in place of that row
+//! 27   id, that key                            nothing: the history rows by snapshot
+//! 28   id                                      the last key that was released: the snapshot is deleted
+//! 29   retention in seconds, number            TrashRow
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -71,12 +80,21 @@ pub mod tag {
     pub const IDENTITY: u8 = 0x1b;
     pub const PARENT: u8 = 0x1c;
     pub const KEYRING: u8 = 0x20;
+    pub const DIRECTORY: u8 = 0x21;
+    pub const POLICY: u8 = 0x22;
+    pub const SNAPSHOT: u8 = 0x23;
+    pub const SNAPSHOT_ROOT: u8 = 0x24;
+    pub const SNAPSHOT_NAME: u8 = 0x25;
+    pub const HISTORY: u8 = 0x26;
+    pub const HISTORY_BY_ID: u8 = 0x27;
+    pub const RELEASE: u8 = 0x28;
+    pub const TRASH: u8 = 0x29;
 }
 
 /// A half-open range of keys: the first is included, the second is not.
 pub type KeyRange = (Vec<u8>, Vec<u8>);
 
-fn key(tag: u8, numbers: &[u64], tail: &[u8]) -> Vec<u8> {
+pub(super) fn key(tag: u8, numbers: &[u64], tail: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + 8 * numbers.len() + tail.len());
     key.push(tag);
     for number in numbers {
@@ -134,7 +152,7 @@ pub fn after(prefix: &[u8]) -> Vec<u8> {
     vec![u8::MAX; prefix.len() + 1]
 }
 
-fn all_with(prefix: Vec<u8>) -> KeyRange {
+pub(super) fn all_with(prefix: Vec<u8>) -> KeyRange {
     let end = after(&prefix);
     (prefix, end)
 }

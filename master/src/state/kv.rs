@@ -144,6 +144,13 @@ impl Kv for MemKv {
     }
 }
 
+/// A point in a transaction to which it can roll back.
+#[derive(Clone, Copy)]
+pub struct Savepoint(usize);
+
+/// Changed rows, each with its previous value.
+pub type Changes = BTreeMap<Key, Option<Vec<u8>>>;
+
 /// A transaction: reads the store through its own writes, and can roll back those of the current command.
 pub struct Tx<'k> {
     base: &'k dyn Kv,
@@ -193,7 +200,29 @@ impl<'k> Tx<'k> {
 
     /// Undoes the writes since the last [`Tx::keep`].
     pub fn rollback(&mut self) {
-        while let Some((key, before)) = self.undo.pop() {
+        self.rollback_to(Savepoint(0));
+    }
+
+    /// The current point among the writes since the last [`Tx::keep`].
+    pub fn savepoint(&self) -> Savepoint {
+        Savepoint(self.undo.len())
+    }
+
+    /// The `wanted` rows that differ from their state at a savepoint.
+    pub fn changes_since(&self, point: Savepoint, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Changes> {
+        let mut changes = Changes::new();
+        for (key, before) in self.undo[point.0..].iter().filter(|(key, _)| wanted(key)) {
+            if !changes.contains_key(key) {
+                changes.insert(Key::from_slice(key), before.clone().map_or_else(|| self.base.get(key), Ok)?);
+            }
+        }
+        changes.retain(|key, before| self.writes.get(key) != Some(before));
+        Ok(changes)
+    }
+
+    /// Undoes the writes since a savepoint.
+    pub fn rollback_to(&mut self, point: Savepoint) {
+        for (key, before) in self.undo.drain(point.0..).rev() {
             match before {
                 Some(value) => self.writes.insert(key, value),
                 None => self.writes.remove(&key),

@@ -12,6 +12,7 @@ mod context;
 mod dedup;
 pub mod feature_level;
 mod footprint;
+pub mod history;
 pub mod keyring;
 pub mod keys;
 pub mod kv;
@@ -27,11 +28,13 @@ pub mod retention;
 mod rows;
 #[cfg(test)]
 mod tests;
+mod tree_query;
+pub mod usage;
 pub mod write_quorum;
 
 use context::{ApplyContext, Caller};
 use dfs_proto::v1::{self, ErrorCode, Timestamp, answer, command, mutation, system, system_answer};
-use dfs_proto::{FsError, SessionId};
+use dfs_proto::{FsError, InodeNo, SessionId};
 use ops::chunks::{compact, defragment, lifecycle, nodes};
 use ops::data::{self, replication_factor};
 use ops::namespace::{attr, create, orphan, remove, rename, xattr};
@@ -49,7 +52,7 @@ pub use read::*;
 /// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the replication factors of
 /// their files, and the first in which long operations run in steps. Entries of earlier versions keep their original behaviour,
 /// because another master may have applied them already.
-pub const BATCH_VERSION: u32 = 10;
+pub const BATCH_VERSION: u32 = 11;
 const REPLICATION_CHANGES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
 
@@ -85,6 +88,7 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
         });
     }
     let Some(mut state) = state else { return Ok((WriteSet::new(), results)) };
+    state.directories.flush(&mut state.tx);
     state.tx.put_row(keys::cluster(), &state.cluster);
     Ok((state.tx.into_writes(), results))
 }
@@ -107,7 +111,15 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
     let hash_key =
         cluster.hash_key.as_ref().try_into().map_err(|_| corrupt(&key, "a hash key of the wrong length"))?;
     let now = cluster.now.unwrap_or_default();
-    let mut state = ApplyContext { tx, cluster, now, hash_key, tracks_replication, takes_steps };
+    let mut state = ApplyContext {
+        tx,
+        cluster,
+        now,
+        hash_key,
+        tracks_replication,
+        takes_steps,
+        directories: usage::Directories::default(),
+    };
     if let Some(init) = init_of(command).filter(|_| fresh) {
         session::init(&mut state, init);
         state.tx.keep();
@@ -150,7 +162,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
     }
     match &command.body {
         Some(command::Body::System(op)) => {
-            let body = match attempt(state, |state| apply_system(state, op))? {
+            let body = match attempt(state, command, |state| apply_system(state, op))? {
                 Ok(body) => body,
                 Err(error) => system_answer::Body::Failure(error.into()),
             };
@@ -165,11 +177,12 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
                 behind: command.behind.as_ref(),
                 begun: command.begun,
                 goes_on: command.goes_on,
+                root: command.scope.as_ref().map_or(InodeNo::ROOT, |scope| InodeNo(scope.root)),
             };
             let answer = dedup::once(state, command, |state| {
                 let now = state.now;
                 state.now = by.behind.and_then(|behind| past(behind.made, now)).unwrap_or(now);
-                let result = attempt(state, |state| {
+                let result = attempt(state, command, |state| {
                     if let (Some(scope), Some(op)) = (&command.scope, &op.op) {
                         access::scope::check(&state.tx, scope, op)?;
                     }
@@ -205,10 +218,11 @@ fn advance_time(state: &mut ApplyContext<'_>, now: Option<Timestamp>) {
 /// Runs an operation, and rolls back its writes if it is refused.
 fn attempt<T>(
     state: &mut ApplyContext<'_>,
-    operation: impl FnOnce(&mut ApplyContext<'_>) -> OpResult<T>,
+    command: &v1::Command,
+    operation: impl Fn(&mut ApplyContext<'_>) -> OpResult<T>,
 ) -> io::Result<Result<T, FsError>> {
     let cluster = state.cluster.clone();
-    let result = answered(operation(state))?;
+    let result = answered(ops::tree::run_tracked(state, &cluster, command, operation))?;
     if result.is_err() {
         state.tx.rollback();
         state.cluster = cluster;
@@ -219,7 +233,9 @@ fn attempt<T>(
 }
 
 fn apply_mutation(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Mutation) -> OpResult<answer::Body> {
+    op.op.as_ref().map_or(Ok(()), history::views::check_writable)?;
     match op.op.as_ref() {
+        Some(mutation::Op::Tree(op)) => ops::tree::change(s, by, op).map(answer::Body::Tree),
         Some(mutation::Op::Create(op)) => create::create(s, by, op),
         Some(mutation::Op::Unlink(op)) => remove::unlink(s, by, op),
         Some(mutation::Op::Rename(op)) => rename::rename(s, by, op),
@@ -266,6 +282,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         Some(system::Op::Reviewed(op)) => replication_factor::complete(s, op),
         Some(system::Op::Relocate(op)) => compact::relocate(s, op),
         Some(system::Op::Defragment(op)) => defragment::defragment(s, op),
+        Some(system::Op::TreeStep(op)) => ops::tree::step(s, op).map(system_answer::Body::Tree),
         Some(system::Op::SetKeyring(op)) => keyring::set(s, op),
         Some(system::Op::BeginHold(op)) => retention::begin(s, op),
         Some(system::Op::BoundHold(op)) => retention::bound(s, op),

@@ -1,6 +1,8 @@
 //! Queries: read-only client requests, answered from the applied state.
 
+use super::access::view_scope;
 use super::context::{directory, find_dentry};
+use super::history::views;
 use super::keys;
 use super::kv::{Kv, Tx, at_one_moment};
 use super::ops::data::slices;
@@ -12,9 +14,11 @@ use dfs_proto::attr::FLAG_APPEND;
 use dfs_proto::limits::{
     DIR_PAGE_MAX, FILE_SIZE_MAX, GET_CHUNKS_MAX, INODES_BESIDE, LAYOUT_SLICES_MAX, NAME_MAX, PATH_MAX,
 };
+use dfs_proto::tree::{InodeClass, SNAPSHOTS_DIR};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::query::Op;
+use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Attr, ChunkAccess, ChunkState, Cred, ErrorCode, Kind};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult, InodeNo, NodeId, cookie};
 use std::collections::BTreeSet;
@@ -41,7 +45,7 @@ pub fn query(kv: &dyn Kv, cred: &Cred, query: &v1::Query) -> io::Result<v1::Answ
 
 /// As [`query()`], for a session whose root is this directory.
 pub fn query_below(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> io::Result<v1::Answer> {
-    let body = match answered(at_one_moment(kv, |kv| answer(kv, root, cred, query)))? {
+    let body = match answered(views::read(kv, |kv| answer(kv, root, cred, query)))? {
         Ok(body) => body,
         Err(error) => Body::Failure(error.into()),
     };
@@ -69,15 +73,17 @@ fn answer(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> OpResul
                 &mut BTreeSet::new(),
             )?))
         }
-        Some(Op::StatFs(_)) => Ok(Body::StatFs(v1::FsStats {
-            files: reader.cluster.files,
-            chunks: reader.cluster.chunks,
-            live_bytes: reader.cluster.live_bytes,
-            ..Default::default()
-        })),
+        Some(Op::StatFs(_)) => Ok(reader.stat_fs()),
+        Some(Op::Tree(op)) if op.topic() == Topic::Space => Ok(reader.stat_fs()),
+        Some(Op::Tree(op)) => {
+            super::tree_query::answer(tx, &reader.cluster, &reader.hash_key, cred, op).map(Body::Tree)
+        }
         Some(Op::GetChunks(op)) => get_chunks(tx, op),
         Some(Op::Access(op)) => {
             let inode = tx.inode(InodeNo(op.ino))?;
+            if op.mask & permissions::WRITE != 0 && !inode.ino().is_live() {
+                return Err(views::read_only().into());
+            }
             permissions::require(tx, cred, &inode, op.mask & 7)?;
             Ok(entry(&inode))
         }
@@ -105,6 +111,17 @@ impl<'k> Reader<'k> {
         Ok(Self { tx, cluster, hash_key, root })
     }
 
+    fn stat_fs(&self) -> Body {
+        let tree = self.cluster.tree.clone().unwrap_or_default();
+        Body::StatFs(v1::FsStats {
+            files: self.cluster.files.saturating_sub(tree.retained_inodes),
+            chunks: self.cluster.chunks,
+            live_bytes: self.cluster.live_bytes,
+            trash_bytes: tree.trash_bytes,
+            ..Default::default()
+        })
+    }
+
     fn lookup(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> OpResult<Inode> {
         let dir = directory(&self.tx, parent)?;
         self.step(cred, dir, name)
@@ -126,6 +143,9 @@ impl<'k> Reader<'k> {
             b".." => self.tx.inode(InodeNo(dir.attr.parent)),
             name => match find_dentry(&self.tx, &self.hash_key, dir.ino(), name)? {
                 Some(dentry) => self.named(InodeNo(dentry.ino)),
+                None if dir.attr.has_snapshots && name == SNAPSHOTS_DIR => {
+                    self.tx.inode(InodeClass::Listing(dir.ino()).number())
+                }
                 None => Err(ErrorCode::ErrorNotFound.into()),
             },
         }
@@ -312,7 +332,7 @@ pub fn layout(
     length: u64,
     max: u32,
 ) -> io::Result<FsResult<v1::Layout>> {
-    at_one_moment(kv, |kv| {
+    views::read(kv, |kv| {
         let tx = Tx::new(kv);
         let layout = |inode| layout_of(&tx, &inode, offset, length, max, &mut BTreeSet::new());
         answered(tx.inode(ino).and_then(layout))
@@ -405,10 +425,14 @@ pub fn access_of_holder(
     reader: Option<&Cred>,
     writer: Option<&Cred>,
 ) -> io::Result<(bool, bool)> {
-    at_one_moment(kv, |kv| {
+    views::read(kv, |kv| {
         let tx = Tx::new(kv);
-        let Some(inode) = tx.find_inode(ino)? else { return Ok((false, false)) };
+        let Some(inode) = tx.find_inode(ino)?.filter(|inode| !inode.is_retained()) else {
+            return Ok((false, false));
+        };
+        let writer = writer.filter(|_| ino.is_live());
         let may = |cred: Option<&Cred>, mask| match cred {
+            Some(cred) if !view_scope::may_open(&tx, cred, ino)? => Ok(false),
             Some(cred) if permissions::owns(cred, &inode.attr) => Ok(true),
             Some(cred) => permissions::permits(&tx, cred, &inode, mask),
             None => Ok(false),
@@ -420,7 +444,7 @@ pub fn access_of_holder(
 
 /// Whether the caller may open the inode like this: open(2)'s own checks.
 pub fn check_open(kv: &dyn Kv, cred: &Cred, open: &v1::Open) -> io::Result<FsResult<Attr>> {
-    answered(at_one_moment(kv, |kv| may_open(&Tx::new(kv), cred, open)))
+    answered(views::read(kv, |kv| may_open(&Tx::new(kv), cred, open)))
 }
 
 fn may_open(tx: &Tx<'_>, cred: &Cred, open: &v1::Open) -> OpResult<Attr> {
@@ -432,6 +456,12 @@ fn may_open(tx: &Tx<'_>, cred: &Cred, open: &v1::Open) -> OpResult<Attr> {
     }
     if !open.read && !open.write && !open.exec {
         return refused(ErrorCode::ErrorInvalid, "an open for neither reading nor writing");
+    }
+    if open.write && !inode.ino().is_live() {
+        return Err(views::read_only().into());
+    }
+    if !view_scope::may_open(tx, cred, inode.ino())? {
+        return Err(ErrorCode::ErrorAccess.into());
     }
     // Executing a file does not require read permission.
     let read = open.read && !open.exec;

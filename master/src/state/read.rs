@@ -355,6 +355,11 @@ pub fn orphans(kv: &dyn Kv, after: InodeNo, limit: usize) -> io::Result<Vec<Inod
     Tx::new(kv).collect(&range, limit, |key, _| Ok(InodeNo(number(key, 0)?)))
 }
 
+/// Whether an inode waits to be freed.
+pub fn is_orphan(kv: &dyn Kv, ino: InodeNo) -> io::Result<bool> {
+    Ok(kv.get(&keys::orphan(ino))?.is_some())
+}
+
 /// An inode's attributes, without any check.
 pub fn attr(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<v1::Attr>> {
     Ok(Tx::new(kv).find_inode(ino)?.map(|inode| inode.attr))

@@ -23,6 +23,8 @@ use std::io;
 const PER_SECOND: u64 = 1 << 20;
 /// An upper bound on how often a chunk is ever fenced.
 const EPOCHS: u32 = 1024;
+/// The fewest snapshot ids that a restore skips. They determine the inode numbers in snapshots.
+const SNAPSHOTS_SKIPPED: u64 = 1 << 16;
 
 /// A bound above all numbers assigned up to some time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,6 +111,11 @@ impl Restoring {
         row.next_ino = self.base.lift(row.next_ino);
         row.next_chunk = self.base.lift(row.next_chunk);
         row.next_session = self.base.lift(row.next_session);
+        if let Some(tree) = &mut row.tree {
+            // Snapshot ids have too few bits for `lift`. The lost history took far less than one snapshot in 8 s on average.
+            let epoch = (self.base.0 / PER_SECOND / 8).max((tree.last_snapshot >> 32) + SNAPSHOTS_SKIPPED);
+            tree.last_snapshot = epoch << 32;
+        }
         if self.discard_newer {
             row.newer.clear();
         } else {

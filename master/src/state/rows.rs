@@ -4,6 +4,7 @@ use super::keys;
 use super::kv::Tx;
 use super::preallocation::Preallocation;
 use bytes::Bytes;
+use dfs_proto::tree::InodeClass;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind, Timestamp};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsError, InodeNo, NodeId, SessionId};
 use prost::Message;
@@ -117,8 +118,8 @@ impl Tx<'_> {
     /// The inode; its absence is ESTALE, as it is for a handle whose file is gone: the kernel walks the path again.
     pub fn inode(&self, ino: InodeNo) -> OpResult<Inode> {
         match self.find_inode(ino)? {
-            Some(inode) => Ok(inode),
-            None => refused(ErrorCode::ErrorStale, format!("inode {ino} does not exist")),
+            Some(inode) if !inode.is_retained() => Ok(inode),
+            _ => refused(ErrorCode::ErrorStale, format!("inode {ino} does not exist")),
         }
     }
 
@@ -179,18 +180,41 @@ pub struct Inode {
     pub preallocation: Preallocation,
     /// A commit that is stored but not yet applied: see `ops/data/prepared.rs`.
     pub prepared: Option<v1::Commit>,
+    /// See `history/coverage.rs`.
+    pub coverage: v1::Coverage,
+    pub trash_entries: u64,
+    /// Only its trash entries keep it.
+    pub trashed: bool,
 }
 
 impl Inode {
     /// An inode without data.
     pub fn new(attr: Attr, target: Bytes) -> Self {
-        Self { attr, target, mapped: ByteLen(0), preallocation: Preallocation::default(), prepared: None }
+        Self {
+            attr,
+            target,
+            mapped: ByteLen(0),
+            preallocation: Preallocation::default(),
+            prepared: None,
+            coverage: v1::Coverage::default(),
+            trash_entries: 0,
+            trashed: false,
+        }
     }
 
     pub fn from_row(key: &[u8], row: v1::InodeRow) -> io::Result<Self> {
         let attr = row.attr.ok_or_else(|| corrupt(key, "an inode without attributes"))?;
         let (mapped, preallocation) = (ByteLen(row.mapped_bytes), Preallocation::from_row(row.preallocation));
-        Ok(Self { attr, target: row.target, mapped, preallocation, prepared: row.prepared })
+        Ok(Self {
+            attr,
+            target: row.target,
+            mapped,
+            preallocation,
+            prepared: row.prepared,
+            coverage: row.coverage.unwrap_or_default(),
+            trash_entries: row.trash_entries,
+            trashed: row.trashed,
+        })
     }
 
     pub fn to_row(&self) -> v1::InodeRow {
@@ -200,11 +224,19 @@ impl Inode {
             mapped_bytes: self.mapped.get(),
             prepared: self.prepared.clone(),
             preallocation: self.preallocation.to_row(),
+            coverage: Some(self.coverage).filter(|coverage| *coverage != v1::Coverage::default()),
+            trash_entries: self.trash_entries,
+            trashed: self.trashed,
         }
     }
 
     pub fn ino(&self) -> InodeNo {
         InodeNo(self.attr.ino)
+    }
+
+    /// Whether it exists only for the trash or for snapshots. Clients cannot address it, and it is not an orphan.
+    pub fn is_retained(&self) -> bool {
+        self.trashed || matches!(self.ino().class(), InodeClass::Holder(_))
     }
 
     pub fn kind(&self) -> Kind {

@@ -133,7 +133,7 @@ async fn what_a_writer_buffers_is_flushed_before_others_look() {
     let made = a.create("f", true).await;
     let ino = made.ino;
     assert_eq!(code(&b.hold(take(ino, LeaseKind::LeaseWrite)).await), ErrorCode::ErrorAccess);
-    let Body::Leased(Leased { attr: Some(_) }) = a.hold(take(ino, LeaseKind::LeaseWrite)).await else {
+    let Body::Leased(Leased { attr: Some(_), .. }) = a.hold(take(ino, LeaseKind::LeaseWrite)).await else {
         panic!("nobody else has it open")
     };
     assert_eq!(a.holds(ino), LeaseKind::LeaseWrite);

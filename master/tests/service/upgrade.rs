@@ -75,7 +75,7 @@ async fn a_gated_command_stays_out_of_the_log_until_the_upgrade() {
     master.shutdown().await;
 
     let master = start_with(Config { initial_level: FeatureLevel::V1, ..config(dir.path()) }).await;
-    assert_eq!(status(master.address()).await.level, 3, "the setting is for new clusters only");
+    assert_eq!(status(master.address()).await.level, 4, "the setting is for new clusters only");
     master.shutdown().await;
 }
 

@@ -468,8 +468,8 @@ impl Filesystem for Dfs {
         });
     }
 
-    fn statfs(&self, request: &Request, _node: fuser::INodeNo, reply: ReplyStatfs) {
-        self.serve_statfs(request, reply);
+    fn statfs(&self, request: &Request, node: fuser::INodeNo, reply: ReplyStatfs) {
+        self.serve_statfs(request, node, reply);
     }
 
     fn setxattr(

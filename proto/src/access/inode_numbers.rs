@@ -15,6 +15,7 @@ macro_rules! inodes_of_mutation {
             | Self::SetXattr(v1::SetXattr { ino, .. })
             | Self::RemoveXattr(v1::RemoveXattr { ino, .. })
             | Self::Commit(v1::Commit { ino, .. })
+            | Self::Tree(v1::TreeChange { ino, .. })
             | Self::Fallocate(v1::Fallocate { ino, .. }) => vec![ino],
             Self::Rename(v1::Rename { parent: from, new_parent: to, .. })
             | Self::Link(v1::Link { ino: from, new_parent: to, .. })
@@ -50,6 +51,7 @@ impl query::Op {
             | Self::ListXattr(v1::ListXattr { ino })
             | Self::GetSlices(v1::GetSlices { ino, .. })
             | Self::GetChunks(v1::GetChunks { ino, .. })
+            | Self::Tree(v1::TreeQuery { ino, .. })
             | Self::Access(v1::Access { ino, .. }) => Some(ino),
             Self::StatFs(_) | Self::ResolvePath(_) => None,
         }
@@ -65,6 +67,7 @@ impl hold::Op {
             | Self::Lock(v1::Lock { ino, .. })
             | Self::GetLock(v1::GetLock { ino, .. })
             | Self::ReleaseLocks(v1::ReleaseLocks { ino, .. })
+            | Self::TakeCredit(v1::TakeCredit { ino, .. })
             | Self::TakeLease(v1::TakeLease { ino, .. }) => Some(ino),
             Self::SealChunk(_) | Self::CancelLock(_) => None,
         }
@@ -79,7 +82,7 @@ impl answer::Body {
             | Self::Layout(v1::Layout { attr, .. })
             | Self::Opened(v1::Opened { attr, .. })
             | Self::Unlinked(v1::Unlinked { attr })
-            | Self::Leased(v1::Leased { attr }) => attr.iter_mut().collect(),
+            | Self::Leased(v1::Leased { attr, .. }) => attr.iter_mut().collect(),
             Self::Renamed(v1::Renamed { moved, replaced }) => moved.iter_mut().chain(replaced).collect(),
             Self::DirPage(page) => page.entries.iter_mut().filter_map(|entry| entry.attr.as_mut()).collect(),
             Self::Empty(_)
@@ -90,6 +93,8 @@ impl answer::Body {
             | Self::Lock(_)
             | Self::Copied(_)
             | Self::Failure(_)
+            | Self::Tree(_)
+            | Self::Credit(_)
             | Self::Inos(_) => Vec::new(),
         }
     }

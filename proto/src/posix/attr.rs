@@ -114,6 +114,8 @@ impl Attr {
             flags: 0,
             replicas: self.replicas,
             min_replicas: self.min_replicas,
+            versions: self.versions,
+            has_snapshots: false,
             chunk_size: self.chunk_size,
             parent: if kind == Kind::Dir { self.ino } else { 0 },
             has_acl: false,

@@ -1,6 +1,7 @@
 //! Access control (I13), tested by a client that skips the checks of the kernel and of the client library.
 
 mod confinement;
+mod history;
 mod lifetime;
 mod table;
 
@@ -42,6 +43,16 @@ macro_rules! op {
     (hold $($rest:tt)*) => { op!(Hold hold $($rest)*) };
 }
 use {message, op};
+
+fn change(ino: u64, op: v1::tree_change::Op) -> request::Op {
+    request::Op::Mutation(v1::Mutation { op: Some(op.on(dfs_proto::InodeNo(ino))) })
+}
+
+fn report(ino: u64, topic: v1::tree_query::Topic, name: &'static str) -> request::Op {
+    request::Op::Query(v1::Query {
+        op: Some(query::Op::Tree(message!(TreeQuery { ino: ino, topic: topic.into(), name: name.into() }))),
+    })
+}
 
 fn authorities() -> Authorities {
     Authorities::new(&ClusterKey::new(KEY.as_bytes()).expect("long enough"), v1::Authorities::default())

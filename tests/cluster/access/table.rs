@@ -1,6 +1,8 @@
 //! Every RPC and every operation, with every kind of credential. The lists are compared with the `.proto` files.
 
 use super::*;
+use dfs_proto::v1::tree_change::Op as Change;
+use dfs_proto::v1::tree_query::Topic;
 use std::collections::BTreeSet;
 use tonic::Code;
 
@@ -128,7 +130,7 @@ async fn every_rpc_admits_exactly_its_roles() {
 
 /// Root's own directory (0755) with a file (0600) and a symlink. The results are for an admin, a machine, a machine confined to this
 /// directory, a read-only one, one with root squash, a user, and a machine confined to another directory: `.` succeeds, `r` EROFS,
-/// `a` EACCES, `p` EPERM, `s` ESTALE, `d` ENODATA.
+/// `a` EACCES, `p` EPERM, `s` ESTALE, `d` ENODATA, `n` ENOENT.
 fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static str)> {
     vec![
         (op!(hold Open { ino: file, read: true }), "....aas"),
@@ -160,6 +162,22 @@ fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static s
         (op!(mutation ReserveInos { buckets: 1 }), "...r..."),
         (op!(mutation Touch { items: vec![message!(TouchItem { ino: file })] }), "......."),
         (op!(hold TakeLease { ino: file, kind: v1::LeaseKind::LeaseWrite.into() }), "...aaas"),
+        (op!(hold TakeCredit { ino: file }), "......s"),
+        (change(dir, Change::CreateSnapshot(message!(CreateSnapshot { name: "s".into() }))), "...rpps"),
+        (change(dir, Change::LockSnapshot(message!(LockSnapshot { name: "s".into() }))), "..prpps"),
+        (report(dir, Topic::ExclusiveBytes, "s"), "...nnns"),
+        (change(dir, Change::DeleteSnapshot("s".into())), "...rpps"),
+        (change(dir, Change::SetSchedule(message!(Schedule {}))), "...rpps"),
+        (change(dir, Change::SetQuota(message!(Quota {}))), "..prpps"),
+        (change(dir, Change::SetTrash(message!(SetTrash {}))), "...rpps"),
+        (change(dir, Change::PurgeTrash(message!(TrashKeys {}))), "...r..s"),
+        (change(file, Change::SetVersions(1)), "...rpps"),
+        (change(file, Change::KeepVersion(message!(KeepVersion {}))), "...raas"),
+        (report(file, Topic::Snapshots, ""), "....aas"),
+        (report(dir, Topic::Usage, ""), "......s"),
+        (report(dir, Topic::Space, ""), "......s"),
+        (report(dir, Topic::Trash, ""), "......s"),
+        (report(dir, Topic::Quotas, ""), "......s"),
         (op!(hold Lock { ino: file }), "......s"),
         (op!(hold GetLock { ino: file }), "......s"),
         (op!(hold ReleaseLocks { ino: file }), "......."),
@@ -173,13 +191,17 @@ fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static s
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_operation_follows_the_rule_of_its_identity() {
     let (words, listed) = (definitions(), format!("{:?}", operations(0, 0, 0)));
-    for kind in ["Mutation", "Query", "Hold"] {
-        let at =
-            words.windows(4).position(|words| words == ["message", kind, "oneof", "op"]).expect("defined");
-        for name in words[at + 4..].iter().take_while(|word| *word != "}").step_by(4) {
-            assert!(listed.contains(&format!("({name}(")), "{name} needs a row");
+    for kind in ["Mutation", "Query", "Hold", "TreeChange"] {
+        let at = words.windows(2).position(|words| words == ["message", kind]).expect("defined");
+        let fields = words[at..].iter().skip_while(|word| *word != "oneof").take_while(|word| *word != "}");
+        for name in fields.skip(3).step_by(4) {
+            assert!(
+                listed.to_lowercase().contains(&format!("({}(", name.replace('_', ""))),
+                "{name} needs a row"
+            );
         }
     }
+
     let secure = Secure::start().await;
     let elsewhere = secure.dir("/elsewhere", 0o755).await;
     for column in 0..7 {
@@ -208,6 +230,7 @@ async fn every_operation_follows_the_rule_of_its_identity() {
                 b'a' => Some(ErrorCode::ErrorAccess),
                 b'p' => Some(ErrorCode::ErrorNotPermitted),
                 b's' => Some(ErrorCode::ErrorStale),
+                b'n' => Some(ErrorCode::ErrorNotFound),
                 b'd' => Some(ErrorCode::ErrorNoData),
                 _ => None,
             };

@@ -37,6 +37,7 @@ impl Opens {
                     | query::Op::GetXattr(_)
                     | query::Op::ListXattr(_)
                     | query::Op::StatFs(_)
+                    | query::Op::Tree(_)
                     | query::Op::Access(_)
                     | query::Op::ResolvePath(_),
                 )
@@ -49,6 +50,7 @@ impl Opens {
                     hold::Op::Open(_)
                     | hold::Op::Close(_)
                     | hold::Op::SealChunk(_)
+                    | hold::Op::TakeCredit(_)
                     | hold::Op::ReleaseLocks(_)
                     | hold::Op::CancelLock(_)
                     | hold::Op::TakeLease(_),

@@ -190,6 +190,10 @@ impl Client {
             self.inner.attr_now(ino).await?;
             self.inner.check_mutable(ino, 0).await?;
         }
+        // A shell closes a duplicate descriptor between O_TRUNC and the first write. That is no version.
+        if change.size > Some(0) {
+            self.inner.mark_modified(ino);
+        }
         let lighter = self.inner.without_size(&change).unwrap_or(change);
         if let Some(attr) = self.inner.set_with_bytes(cred, &lighter) {
             return Ok(attr);

@@ -102,6 +102,7 @@ impl Client {
         }
         if flags.write || flags.append {
             inner.follow_policy(&attr);
+            file.state.keeps_versions.store(attr.versions > 0, Ordering::Relaxed);
         }
         if flags.truncate {
             let cut =
@@ -158,7 +159,10 @@ impl Client {
     ) -> Option<FsResult<()>> {
         let inner = &self.inner;
         let waits = file.flags.append || file.flags.sync || inner.was_fixed(file.ino);
-        if waits || inner.loses_privileges(file, privileges) {
+        if waits
+            || !file.state.has_credit(offset.saturating_add(data.len() as u64))
+            || inner.loses_privileges(file, privileges)
+        {
             return None;
         }
         if let Err(error) = check_writable(file).and_then(|()| check_end(offset, data.len() as u64)) {
@@ -189,6 +193,7 @@ impl Client {
         if let Err(error) = check_end(offset, data.len() as u64) {
             return Some(Err(error));
         }
+        self.inner.mark_modified(ino);
         let leases = self.inner.session.leases();
         leases.keeping(ino, || self.inner.data.try_write(ino, offset, data)).flatten()
     }
@@ -201,6 +206,7 @@ impl Client {
     pub async fn write_back(&self, ino: InodeNo, offset: u64, data: &[u8]) -> FsResult<()> {
         check_end(offset, data.len() as u64)?;
         let leases = self.inner.session.leases();
+        self.inner.mark_modified(ino);
         self.inner.write_under(ino, offset, data, Under::AnyLease(leases)).await
     }
 
@@ -249,6 +255,7 @@ impl Client {
             let term = leases.term(ino);
             let offset = inner.attr_now(ino).await?.size;
             check_end(offset, data.len() as u64)?;
+            inner.take_credit(ino, offset + data.len() as u64).await?;
             let write = || {
                 let marked = mark();
                 inner.data.try_write(ino, offset, data).map(|result| result.map(|()| marked))
@@ -296,7 +303,13 @@ impl Client {
             return;
         }
         let inner = &self.inner;
-        let may_leave = !inner.config.flush_on_close && inner.background.count() < LEFT_MAX;
+        if let Err(error) = self.keep_version(file).await {
+            inner.deliver(file.ino, Err(error), report);
+            return;
+        }
+        let may_leave = !inner.config.flush_on_close
+            && !file.state.is_near_quota()
+            && inner.background.count() < LEFT_MAX;
         if may_leave && inner.session.is_connected() {
             let dirty = inner.data.dirty(file.ino);
             // A program that knows a file's final size may extend the file first and then fill it.
@@ -358,6 +371,10 @@ impl Client {
     /// # Errors
     /// When the session is broken for good.
     pub async fn release(&self, file: Arc<OpenFile>) -> FsResult<()> {
+        // Not every caller closes a file before it releases it.
+        if let Err(error) = self.keep_version(&file).await {
+            tracing::warn!(ino = %file.ino, %error, "a version of a file was not kept");
+        }
         let inner = &self.inner;
         let ino = file.ino;
         let remains = inner.files.closed(ino, || inner.data.keep_priv(ino));
@@ -459,7 +476,9 @@ impl ClientState {
 
     /// The inode's size at the masters, if it has no holes and the write lease keeps other clients from seeing it.
     fn plain(&self, ino: InodeNo) -> Option<u64> {
-        let may_prepare = self.session.leases().may_write(ino) && self.session.may_prepare();
+        let may_prepare = self.session.leases().may_write(ino)
+            && self.session.may_prepare()
+            && !self.files.state(ino).is_some_and(|file| file.is_near_quota());
         // Only the master knows how much of a sparse file is allocated, once it has applied the commit.
         let plain = self.cache.last_attr(ino).filter(|attr| may_prepare && is_dense(attr) && attr.flags == 0);
         plain.map(|attr| attr.size)
@@ -469,6 +488,9 @@ impl ClientState {
     async fn write_under(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<()> {
         let mut done = 0;
         loop {
+            if matches!(under, Under::WriteLease(_)) {
+                self.take_credit(ino, offset + data.len() as u64).await?;
+            }
             done += self.data.write(ino, offset + done as u64, &data[done..], under).await?;
             if done == data.len() {
                 return Ok(());
@@ -523,6 +545,7 @@ impl ClientState {
     /// Marks the data of a write that clears privileges. This applies to a write that finds some, and to the first
     /// write through each open, because the cached attributes may be stale.
     fn mark_written(&self, file: &OpenFile, privileges: &Privileges, loses: bool) {
+        file.state.modified.store(true, Ordering::Relaxed);
         if self.ends_privileges(privileges) && (!file.dropped.swap(true, Ordering::Relaxed) || loses) {
             let writer = match privileges {
                 Privileges::Keep => Cred::nobody(),

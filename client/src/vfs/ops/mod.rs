@@ -8,4 +8,5 @@ pub(super) mod namespace;
 pub(super) mod ranges;
 pub(super) mod resolve;
 pub(super) mod statfs;
+mod tree;
 pub(super) mod xattr;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Cred, answer, mutation, query};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// What [`Client::create`] made or found.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -102,6 +103,7 @@ impl Client {
         if made.created {
             let state = self.inner.files.opened(ino);
             state.made_in(home);
+            state.keeps_versions.store(made.attr.versions > 0, Ordering::Relaxed);
             if made.attr.nlink == 0 {
                 self.inner.files.unlinked(ino);
                 self.inner.session.leases().made_unseen(ino);
@@ -215,6 +217,7 @@ impl Client {
     }
 
     async fn rename_sync(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
+        self.inner.settle_owner(cred, InodeNo(change.new_parent), &change.new_name).await;
         let renamed = self.rename_at_master(cred, change).await;
         self.inner.know_dir(InodeNo(change.parent)).await;
         self.inner.know_dir(InodeNo(change.new_parent)).await;
@@ -323,14 +326,20 @@ impl ClientState {
         removed
     }
 
-    async fn remove_sync(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
+    /// Commits a buffered chown of a file that is about to lose its name: in a sticky directory, the master checks the owner.
+    async fn settle_owner(&self, cred: &Cred, parent: InodeNo, name: &[u8]) {
         if cred.uid != 0
-            && let Some((Some(ino), _)) = self.cache.name(parent, name)
+            && !self.data.is_clean()
+            && let Some(ino) = self.maybe_dirty(cred, parent, name).await
             && let Err(error) = self.settle_attrs(ino).await
         {
-            // In a sticky directory the owner counts. What cannot be written can be removed all the same.
+            // A file that cannot be written can still be removed.
             tracing::debug!(%ino, %error, "removing a file whose attributes could not be set");
         }
+    }
+
+    async fn remove_sync(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
+        self.settle_owner(cred, parent, name).await;
         let change = v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory };
         let known = self.cache.name(parent, name).and_then(|(ino, _)| ino);
         let touched = Touched::name(parent, name).and(known);
@@ -412,10 +421,10 @@ impl ClientState {
         }
     }
 
-    /// Drops the unstored data of a file that has no name and is not open here, unless other clients may have it open.
+    /// Drops the unstored data of a file that has no name and is not open here, unless other clients or the trash may need it.
     /// If there is no space for the data, it is dropped anyway, because removing files is how users free space.
     pub(in crate::vfs) fn abandon(&self, ino: InodeNo) {
-        let is_unshared = self.session.leases().is_ours_alone(ino);
+        let is_unshared = self.session.leases().is_ours_alone(ino) && !self.session.uses_trash();
         if is_unshared || self.data.dirty(ino).is_none() || self.data.lacks_room(ino) {
             self.data.abandon(ino);
         } else {
@@ -426,16 +435,20 @@ impl ClientState {
     /// Flushes the buffered data of the inode that a name refers to. Usually no inode has any, and no query is needed.
     /// The next operation reports a missing name. False: there was nothing to flush.
     async fn flush_named(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<bool> {
-        if self.files.is_empty() && self.background.is_idle() && self.data.is_clean() {
-            return Ok(false);
-        }
-        let ino = match self.cache.name(parent, name) {
-            Some((ino, _)) => ino,
-            None => self.lookup_at_master(cred, parent, name).await.ok().map(|attr| InodeNo(attr.ino)),
-        };
-        match ino {
+        match self.maybe_dirty(cred, parent, name).await {
             Some(ino) => self.flush_for_names(ino).await,
             None => Ok(false),
+        }
+    }
+
+    /// The inode that a name refers to, unless this client certainly buffers nothing.
+    async fn maybe_dirty(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> Option<InodeNo> {
+        if self.files.is_empty() && self.background.is_idle() && self.data.is_clean() {
+            return None;
+        }
+        match self.cache.name(parent, name) {
+            Some((ino, _)) => ino,
+            None => self.lookup_at_master(cred, parent, name).await.ok().map(|attr| InodeNo(attr.ino)),
         }
     }
 }

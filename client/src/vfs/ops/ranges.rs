@@ -50,6 +50,7 @@ impl Client {
         if !punch_hole && !zero_range {
             self.check_free_space(file.ino, length).await?;
         }
+        inner.mark_modified(file.ino);
         let change = v1::Fallocate { ino: file.ino.get(), offset, length, keep_size, punch_hole, zero_range };
         let touched = Touched::inode(file.ino);
         let (made, answer) = inner.change(cred, mutation::Op::Fallocate(change), touched).await;
@@ -156,6 +157,21 @@ impl Client {
             self.write(to, to_offset, &bytes, &Privileges::of_writer(cred)).await?;
             return Ok(bytes.len() as u64);
         }
+        self.clone_range(cred, from, from_offset, to, to_offset, length).await
+    }
+
+    /// Copies a range of any length by reference. Returns how many bytes were copied.
+    pub(crate) async fn clone_range(
+        &self,
+        cred: &Cred,
+        from: &OpenFile,
+        from_offset: u64,
+        to: &OpenFile,
+        to_offset: u64,
+        length: u64,
+    ) -> FsResult<u64> {
+        let inner = &self.inner;
+        inner.mark_modified(to.ino);
         inner.flush_if_dirty(from.ino).await?;
         inner.flush_if_dirty(to.ino).await?;
         let change = v1::CopyRange {

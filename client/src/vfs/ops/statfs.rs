@@ -1,10 +1,32 @@
 //! File system statistics (statfs): space and file counts.
 
 use crate::vfs::{Client, own_cred, unexpected};
-use dfs_proto::FsResult;
 use dfs_proto::v1::{self, answer, query};
+use dfs_proto::{FeatureLevel, FsResult, InodeNo};
 
 impl Client {
+    /// The space that is available at an inode: the cluster's, limited by the quotas above the inode.
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn statfs_at(&self, ino: InodeNo) -> FsResult<v1::FsStats> {
+        if self.inner.session.level() < FeatureLevel::V4 {
+            return self.statfs().await;
+        }
+        let query = v1::TreeQuery {
+            ino: ino.get(),
+            topic: v1::tree_query::Topic::Space.into(),
+            ..v1::TreeQuery::default()
+        };
+        match self.inner.master.query(&own_cred(), query::Op::Tree(query)).await {
+            Ok(answer::Body::StatFs(stats)) => Ok(stats),
+            Ok(other) => Err(unexpected(&other)),
+            // The inode is outside this identity's subtree by now, or its creation is still in flight.
+            Err(error) if error.code == v1::ErrorCode::ErrorStale => self.statfs().await,
+            Err(error) => Err(error),
+        }
+    }
+
     /// The cluster's space, as statfs(2) shows it.
     ///
     /// # Errors

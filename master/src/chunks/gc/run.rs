@@ -39,6 +39,11 @@ impl PendingSpace {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Records that space is being freed now.
+    pub fn expect(&self, now: Duration) {
+        *self.until() = now + SHOWN;
+    }
+
     /// Whether a client that finds the cluster full should wait.
     pub fn is_imminent(&self, now: Duration) -> bool {
         now < *self.until()
@@ -80,7 +85,7 @@ impl BackgroundJob for GarbageCollector {
                     }
                 }
                 if coming >= USEFUL_BYTES_MIN {
-                    *manager.coming.until() = now.1 + SHOWN;
+                    manager.coming.expect(now.1);
                 }
                 // No backup refers to a chunk that never held a byte.
                 let grace_of =

@@ -66,7 +66,7 @@ impl Confinement<'_> {
         let Some(op) = query.op.as_ref().filter(|_| self.rule.scope.is_some()) else { return Ok(()) };
         match op.clone().inode_mut().map(|ino| InodeNo(*ino)) {
             // An open directory that has left the subtree must not lead further.
-            Some(dir) if matches!(op, query::Op::Lookup(_) | query::Op::ReadDir(_)) => {
+            Some(dir) if matches!(op, query::Op::Lookup(_) | query::Op::ReadDir(_) | query::Op::Tree(_)) => {
                 self.check_reachable(dir)
             }
             Some(ino) => self.check_usable(ino),
@@ -179,6 +179,7 @@ impl Confinement<'_> {
                 hold::Op::Lock(lock) if lock.r#type() == v1::lock::Type::Unlock => false,
                 hold::Op::Lock(v1::Lock { ino, .. })
                 | hold::Op::GetLock(v1::GetLock { ino, .. })
+                | hold::Op::TakeCredit(v1::TakeCredit { ino, .. })
                 | hold::Op::TakeLease(v1::TakeLease { ino, .. }) => {
                     return self.check_usable(InodeNo(*ino));
                 }

@@ -1,12 +1,15 @@
 //! An in-flight mutation: takes its name locks, claims its inodes, is proposed, and releases both once it is applied.
 
+use super::admission::Admission;
 use super::name_locks::Turn;
 use crate::leader::{NotLeading, store_failed};
 use crate::namespace::leases::table::{ClaimId, Clock, Kind, What};
 use crate::namespace::link::SessionLink;
+use crate::namespace::quotas;
 use crate::namespace::recall_guard::see;
 use crate::namespace::tables::SessionTables;
 use crate::state::{self, Applied};
+use dfs_proto::operation::Cost;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Answer, Command, mutation};
 use dfs_proto::{FsResult, InodeNo};
@@ -27,6 +30,9 @@ pub struct Change {
     parents: Vec<InodeNo>,
     /// The lease that the session gets on the directories whose entries it changed, if nothing conflicts.
     on_parents: Option<Kind>,
+    admission: Admission,
+    /// A file that it may enlarge by any amount.
+    resized: Option<InodeNo>,
 }
 
 /// The lease that a session wants on the directories whose entries it changes.
@@ -59,7 +65,16 @@ impl Change {
         }
         drop(tables);
         let claim = Some(claim);
-        Some(Self { link: Arc::clone(link), turn: None, claim, seen, parents: Vec::new(), on_parents: None })
+        Some(Self {
+            link: Arc::clone(link),
+            turn: None,
+            claim,
+            seen,
+            parents: Vec::new(),
+            on_parents: None,
+            admission: Admission::default(),
+            resized: None,
+        })
     }
 
     /// Waits until no other session caches or buffers what the change touches. Bounded: a session that does not return its leases
@@ -69,12 +84,29 @@ impl Change {
         op: &mutation::Op,
         behind: Option<&v1::Behind>,
         names_wanted: Names,
+        admitted: FsResult<Admission>,
     ) -> Result<FsResult<Self>, NotLeading> {
+        let admission = match admitted {
+            Ok(admission) => admission,
+            Err(error) => return Ok(Err(error)),
+        };
+        let resized = op.describe().changes.filter(|_| {
+            op.describe().execution.cost == Cost::ManyRows || matches!(op, mutation::Op::Fallocate(_))
+        });
         let names = state::names_of(op);
         let parents: Vec<InodeNo> = names.iter().map(|(parent, _)| *parent).collect();
         let seen = link.namespace.tables().leases.clock();
         let on_parents = Some(if names_wanted == Names::Wanted { Kind::Write } else { Kind::Read });
-        let mut change = Self { link: Arc::clone(link), turn: None, claim: None, seen, parents, on_parents };
+        let mut change = Self {
+            link: Arc::clone(link),
+            turn: None,
+            claim: None,
+            seen,
+            parents,
+            on_parents,
+            admission,
+            resized,
+        };
         if !names.is_empty() {
             let async_session = behind.map(|_| link.session);
             let (turn, waiting) = link.namespace.tables().names.take_names(names, async_session);
@@ -139,6 +171,9 @@ impl Change {
         command: Box<Command>,
         turn: T,
     ) -> Result<(Applied, Self), NotLeading> {
+        if self.admission.barrier.is_none() {
+            self.link.namespace.barriers.thawed().await;
+        }
         let master = Arc::clone(&self.link.namespace.leader.master);
         let proposal = async move { master.propose_in_turn(command, turn).await };
         Proposed { proposal: Some(Box::pin(proposal)), change: Some(self) }.await
@@ -147,6 +182,8 @@ impl Change {
     /// Ends an applied change. Returns the clock since which no other session has changed its inodes, and the inodes on which the
     /// response grants leases.
     pub fn end(mut self, answer: &Answer, opened: bool) -> (Clock, Vec<InodeNo>) {
+        let near_quota =
+            self.parents.iter().chain(&self.resized).any(|ino| quotas::is_near(&self.link.namespace, *ino));
         let mut tables = self.link.namespace.tables();
         let now = self.link.namespace.now();
         if let Some(claim) = self.claim.take() {
@@ -157,6 +194,7 @@ impl Change {
             // A replaced stream cannot deliver a lease.
             let given = tables.serves(self.link.session, self.link.generation)
                 && !tables.shared.is_shared(ino, now)
+                && !(near_quota && kind == Kind::Write)
                 && tables.leases.grant(self.link.session, ino, kind, self.seen);
             if given {
                 granted.push(ino);

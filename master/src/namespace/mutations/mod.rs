@@ -1,6 +1,7 @@
 //! Mutations: the request path of a change. It checks the request, recalls conflicting leases, proposes the command, and grants
 //! leases with the response.
 
+mod admission;
 pub(crate) mod change;
 mod name_locks;
 pub(crate) mod name_queue;
@@ -9,11 +10,13 @@ mod steps;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::opens::{Access, Ticket};
+use super::quotas;
 use super::reply::{Done, Shown, failed, leased, not_understood, reply};
 use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
 use crate::chunks::write_quorum;
 use crate::leader::{NotLeading, store_failed};
+use crate::state::history::views;
 use crate::state::lease_hints::{INODES_PER_BUCKET, bucket_of};
 use crate::state::{self, Applied};
 use change::{Change, Names};
@@ -58,7 +61,7 @@ pub async fn mutate(
     // Requests are polled in order of arrival, so they get their turns in that order.
     let turn = if behind.is_some() { Some(Arc::clone(&link.async_order).lock_owned().await) } else { None };
     // Check only after taking the turn, because an earlier operation may open the file.
-    if let Err(error) = check_opens(&link, op) {
+    if let Err(error) = check_supported(op, behind.as_ref()).and_then(|()| check_opens(&link, op)) {
         // The operation that opens the file may have been held back too.
         let needs = behind.as_ref().map_or(0, |behind| behind.needs);
         let held_back =
@@ -90,14 +93,22 @@ pub async fn mutate(
     if let Some(ino) = makes.filter(|_| earlier.is_empty()) {
         grant_for_create(&link, ino).await?;
     }
+    link.quota_sampler.observe(&link.namespace, op);
     let leased_change = behind.as_ref().and_then(|behind| Change::begin_under_leases(&link, op, behind));
     let holds_leases = leased_change.is_some();
     let change = match leased_change {
         Some(change) => change,
-        None => match Change::begin(&link, op, behind.as_ref(), names_wanted).await? {
-            Ok(change) => change,
-            Err(error) => return Ok(Done::Reply(reply(seq, failed(error)))),
-        },
+        None => {
+            let admitted = if behind.is_some() {
+                Ok(admission::Admission::default())
+            } else {
+                Box::pin(admission::admit(&link, op, &cred, seq, &earlier)).await?
+            };
+            match Change::begin(&link, op, behind.as_ref(), names_wanted, admitted).await? {
+                Ok(change) => change,
+                Err(error) => return Ok(Done::Reply(reply(seq, failed(error)))),
+            }
+        }
     };
     // The recorded response of a repeated mutation may be stale: other sessions may have made changes since.
     let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
@@ -147,6 +158,7 @@ pub async fn mutate(
             | mutation::Op::SetXattr(_)
             | mutation::Op::RemoveXattr(_)
             | mutation::Op::Fallocate(_)
+            | mutation::Op::Tree(_)
             | mutation::Op::Touch(_)
             | mutation::Op::ReserveInos(_),
         )
@@ -190,11 +202,23 @@ pub async fn mutate(
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
 }
 
+/// Refuses a mutation that must not reach the lease table.
+fn check_supported(op: &mutation::Op, behind: Option<&v1::Behind>) -> Result<(), FsError> {
+    if behind.is_some() && matches!(op, mutation::Op::Tree(_)) {
+        return Err(FsError::new(ErrorCode::ErrorInvalid, "this operation cannot be asynchronous"));
+    }
+    views::check_writable(op)
+}
+
 /// Refuses to prepare a commit that could not be applied later, or that other sessions would miss.
 fn check_prepared(link: &SessionLink, commit: &v1::Commit, repeated: bool) -> Result<(), FsError> {
     if overlap(&commit.slices) {
         // Its chunk could never be sealed.
         return Err(FsError::new(ErrorCode::ErrorInvalid, "slices of one commit share bytes of a chunk"));
+    }
+    if !repeated && quotas::is_near(&link.namespace, InodeNo(commit.ino)) {
+        // A prepared commit is applied even if others have used up the quota meanwhile.
+        return Err(FsError::new(ErrorCode::ErrorWouldBlock, "no commit is prepared near a quota"));
     }
     let held = || link.namespace.tables().leases.held(link.session, InodeNo(commit.ino));
     if !repeated && held() != Some(Kind::Write) {
@@ -280,6 +304,7 @@ fn settle(link: &SessionLink, answer: &Answer, creating: Option<Creating>, linki
             }
             return;
         }
+        Some(Body::Tree(report)) => return super::orphans::purged(&link.namespace, report),
         Some(Body::Unlinked(unlinked)) => unlinked.attr.as_ref(),
         Some(Body::Renamed(renamed)) => renamed.replaced.as_ref(),
         _ => None,

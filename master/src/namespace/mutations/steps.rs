@@ -75,6 +75,7 @@ async fn steps(link: &SessionLink, command: &Command) -> Vec<Step> {
         | Op::Commit(_)
         | Op::CopyRange(_)
         | Op::AllocChunks(_)
+        | Op::Tree(_)
         | Op::Touch(_)
         | Op::ReserveInos(_) => return Vec::new(),
     };

@@ -2,6 +2,7 @@
 
 pub(super) mod parent_index;
 pub mod scope;
+pub(super) mod view_scope;
 
 use super::context::ApplyContext;
 use super::keys::{self, tag};

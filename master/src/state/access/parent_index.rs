@@ -1,6 +1,6 @@
 //! The parent index: maps an inode to the directory entries that name it.
 //!
-//! A cluster gets it with its first confined identity, because it costs a row for each name. From the first `IndexParents` on, every
+//! A cluster gets it at level 4, or with its first confined identity. From the first `IndexParents` on, every
 //! change of an entry maintains it, and each such command adds a page of the older entries.
 //!
 //! An orphan has no entry, and its directory may be gone too. Its one row lists the directories that were above its last name.
@@ -76,7 +76,11 @@ pub fn repair(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Option<String>> 
     let exists = s.tx.get(key)?.is_some();
     let belongs = s.cluster.parent_index.is_some()
         && match InodeNo(dir) {
-            NO_PARENT => exists && s.tx.get(&keys::orphan(InodeNo(ino)))?.is_some(),
+            NO_PARENT => {
+                exists
+                    && (s.tx.get(&keys::orphan(InodeNo(ino)))?.is_some()
+                        || s.tx.find_inode(InodeNo(ino))?.is_some_and(|inode| inode.trashed))
+            }
             dir => s.find(dir, name)?.is_some_and(|entry| entry.ino == ino),
         };
     match (exists, belongs) {

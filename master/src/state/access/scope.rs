@@ -1,7 +1,8 @@
 //! Scopes: a confined session may address an inode by number only if a path from its root leads there (I13).
 
 use super::parent_index::{self, DEPTH_MAX, NO_PARENT};
-use crate::state::kv::{Kv, Tx, at_one_moment};
+use crate::state::history::views;
+use crate::state::kv::{Kv, Tx};
 use crate::state::permissions::{self, EXEC};
 use crate::state::rows::{Inode, OpResult};
 use dfs_proto::v1::{ErrorCode, Scope, mutation};
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 /// The most directories that one check reads, over all links of a file.
-const VISITS_MAX: usize = 16_384;
+pub(super) const VISITS_MAX: usize = 16_384;
 
 /// Where an inode is, relative to a scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +32,17 @@ pub fn refusal(ino: InodeNo) -> FsError {
 /// # Errors
 /// The store's.
 pub fn locate(kv: &dyn Kv, scope: &Scope, ino: InodeNo) -> io::Result<Location> {
-    at_one_moment(kv, |kv| {
+    views::read(kv, |kv| {
         let tx = Tx::new(kv);
         let Some(inode) = tx.find_inode(ino)? else { return Ok(Location::Missing) };
         Ok(if contains(&tx, scope, &inode)? { Location::Inside } else { Location::Outside })
     })
 }
 
-fn contains(tx: &Tx<'_>, scope: &Scope, inode: &Inode) -> io::Result<bool> {
+pub(in crate::state) fn contains(tx: &Tx<'_>, scope: &Scope, inode: &Inode) -> io::Result<bool> {
+    if !inode.ino().is_live() {
+        return super::view_scope::contains(tx, scope, inode.ino());
+    }
     let mut walk = Walk { tx, scope, visited: BTreeSet::new() };
     if inode.attr.ino == scope.root {
         return Ok(true);

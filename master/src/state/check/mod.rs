@@ -3,9 +3,11 @@
 
 mod chunks;
 mod encryption;
+mod history;
 mod namespace;
 mod parent_index;
 mod repairable_faults;
+mod usage;
 
 use super::dedup::ended_sessions::second_of;
 use super::keys::{self, tag};
@@ -14,6 +16,7 @@ use super::ops::namespace::orphan::Orphan;
 use super::read::pending_change_version;
 use super::retention;
 use super::rows::{Inode, corrupt, decode, number};
+use dfs_proto::tree::LIVE_END;
 use dfs_proto::v1::{self, ChunkState, DentryRow, ExtentRow, NodeRow, SessionRow, SliceRow};
 use dfs_proto::{ChunkId, InodeNo, NodeId, SessionId};
 use repairable_faults::Subject;
@@ -74,6 +77,8 @@ impl Check {
         parent_index::check(&found, cluster, &mut violations);
         let mapped = chunks::check(&found, &mut violations);
         encryption::check(&found, cluster, &mut violations);
+        history::check(&found, cluster, &mut violations);
+        usage::check(&found, cluster, &mut violations);
         chunks::check_replication_factors(&found, cluster, &mut violations);
         check_sessions(&found, &mut violations);
         let faults = repairable_faults::of(&found, cluster, &counts, &mapped, violations.subjects);
@@ -152,6 +157,9 @@ struct Found {
     pending_changes: BTreeSet<u64>,
     /// Prepared commits, by chunk and inode.
     prepared: BTreeSet<(u64, u64)>,
+    history: history::Rows,
+    directories: BTreeMap<u64, v1::DirectoryRow>,
+    policies: BTreeSet<u64>,
 }
 
 impl Found {
@@ -238,6 +246,9 @@ impl Found {
             Some(tag::PREPARED) => {
                 self.prepared.insert((at(0)?, at(1)?));
             }
+            Some(tag::DIRECTORY) => drop(self.directories.insert(at(0)?, decode(key, value)?)),
+            Some(tag::POLICY) => self.policies.extend([at(0)?]),
+            Some(tag::SNAPSHOT..=tag::TRASH) => self.history.note(key, value)?,
             Some(tag::HOLD) => {
                 if retention::key_of(&decode(key, value)?) != key {
                     return Err(corrupt(key, "the hold of a backup under another key"));
@@ -273,7 +284,7 @@ fn check_counters(found: &Found, cluster: &v1::ClusterRow, violations: &mut Viol
         });
     }
     let numbers = [
-        ("inode", cluster.next_ino, found.inodes.last_key_value().map(|(number, _)| *number)),
+        ("inode", cluster.next_ino, found.inodes.range(..LIVE_END).next_back().map(|(number, _)| *number)),
         ("chunk", cluster.next_chunk, found.chunks.last_key_value().map(|(number, _)| *number)),
         ("reserved chunk", cluster.next_chunk, found.reserved.last().copied()),
         ("session", cluster.next_session, found.sessions.last_key_value().map(|(number, _)| *number)),

@@ -116,9 +116,11 @@ fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violatio
     violations.unless(u64::from(attr.nlink) == nlink, subject(), || {
         format!("inode {ino} has nlink {} and should have {nlink}", attr.nlink)
     });
-    violations.unless(found.orphans.contains_key(&ino) == (attr.nlink == 0), subject(), || {
-        format!("inode {ino} has nlink {}, which contradicts the orphan index", attr.nlink)
-    });
+    violations.unless(
+        found.orphans.contains_key(&ino) == (attr.nlink == 0 && !inode.is_retained()),
+        subject(),
+        || format!("inode {ino} has nlink {}, which contradicts the orphan index", attr.nlink),
+    );
     if inode.is_dir() {
         let (names, entries) = (counts.names(ino), counts.entries(ino));
         violations.unless(attr.nlink > 0 || entries == 0, subject(), || {

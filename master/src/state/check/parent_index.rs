@@ -16,7 +16,8 @@ pub(super) fn check(found: &Found, cluster: &v1::ClusterRow, violations: &mut Vi
                 format!("the parent index lacks an entry of inode {} in directory {dir}", entry.ino)
             });
         }
-        for ino in found.orphans.keys() {
+        let trashed = found.inodes.iter().filter(|(_, inode)| inode.trashed).map(|(ino, _)| ino);
+        for ino in found.orphans.keys().chain(trashed) {
             surplus.remove(&keys::parent(InodeNo(*ino), NO_PARENT, &[]));
         }
     }

@@ -5,3 +5,4 @@ pub(crate) mod chunks;
 pub(crate) mod data;
 pub(crate) mod namespace;
 pub(crate) mod session;
+pub(crate) mod tree;

@@ -5,6 +5,7 @@ use crate::state::dedup::ended_sessions;
 use crate::state::keys;
 use crate::state::lease_hints::{HintBuckets, INODES_PER_BUCKET, bucket_of};
 use crate::state::rows::{Inode, OpResult, number, refused};
+use crate::state::usage::accounting;
 use bytes::Bytes;
 use dfs_proto::attr::GENERATION;
 use dfs_proto::limits::{
@@ -25,6 +26,7 @@ pub fn first_cluster_row(op: &v1::Init, now: Timestamp) -> Result<v1::ClusterRow
     Ok(v1::ClusterRow {
         last_hold: 0,
         parent_index: None,
+        tree: None,
         format: FeatureLevel::V1.get(),
         hash_key: op.hash_key.clone(),
         replicas: op.replicas,
@@ -65,6 +67,9 @@ pub fn init(s: &mut ApplyContext<'_>, op: &v1::Init) {
         ..Default::default()
     };
     s.tx.put_inode(&Inode::new(attr, Bytes::new()));
+    if FeatureLevel::of(op.level).min(s.level()) >= FeatureLevel::V4 {
+        accounting::init(s, op.trash_s);
+    }
 }
 
 pub fn open(s: &mut ApplyContext<'_>, op: &v1::OpenSession) -> Body {

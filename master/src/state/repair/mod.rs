@@ -7,6 +7,7 @@
 
 mod data;
 mod namespace;
+mod tree;
 
 use super::context::ApplyContext;
 use super::dedup::ended_sessions::second_of;
@@ -57,6 +58,9 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
 
 /// Deletes a derived row that its source rows contradict, or a dangling row.
 fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
+    if s.cluster.tree.is_some() && key.first() >= Some(&tag::DIRECTORY) {
+        return tree::row(s, key);
+    }
     if key.first() == Some(&tag::PARENT) {
         return super::access::parent_index::repair(s, key);
     }
@@ -180,6 +184,7 @@ fn numbers(s: &mut ApplyContext<'_>) -> OpResult<Line> {
     let now = u64::try_from(s.now.seconds).unwrap_or(0);
     let greatest = |table| -> io::Result<u64> {
         let (from, to) = keys::table(table);
+        let to = if table == tag::INODE { keys::inode(InodeNo(dfs_proto::tree::LIVE_END)) } else { to };
         s.tx.last(&from, &to)?.map_or(Ok(0), |(key, _)| number(&key, 0))
     };
     let chunk = greatest(tag::CHUNK)?.max(greatest(tag::RESERVED)?);

@@ -108,7 +108,7 @@ pub fn missing(s: &mut ApplyContext<'_>, op: &v1::MissingInode) -> OpResult<Line
     if is_root {
         inode.attr.mode = 0o755;
     }
-    inode.attr.nlink = op.nlink;
+    inode.attr.nlink = if inode.is_retained() { 0 } else { op.nlink };
     inode.attr.size = op.size;
     inode.set_mapped(ByteLen(op.mapped));
     replication_factor::note(s, &inode);
@@ -138,7 +138,7 @@ pub fn inode(s: &mut ApplyContext<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
         inode.preallocation = Preallocation::default();
     }
     inode.set_mapped(ByteLen(op.mapped));
-    match (op.nlink, kept) {
+    match (op.nlink.max(inode.is_retained().into()), kept) {
         (0, None) => orphan::put(s, ino, Orphan::Unlinked),
         (1.., Some(_)) => orphan::delete(s, ino),
         (0, Some(_)) | (1.., None) if inode == old => return Ok(None),

@@ -33,9 +33,12 @@ fn requirement(level: u32) -> system::Op {
 
 #[test]
 fn a_cluster_starts_at_the_level_of_its_first_batch() {
-    for (at, version, format) in
-        [(FeatureLevel::V1, 8, 1), (FeatureLevel::V2, 9, 2), (FeatureLevel::V3, 10, 3)]
-    {
+    for (at, version, format) in [
+        (FeatureLevel::V1, 8, 1),
+        (FeatureLevel::V2, 9, 2),
+        (FeatureLevel::V3, 10, 3),
+        (FeatureLevel::V4, 11, 4),
+    ] {
         assert_eq!(feature_level::batch_version(at), version);
         assert_eq!(cluster_row(&started_at(at).kv).unwrap().unwrap().format, format);
     }

@@ -1,4 +1,4 @@
-//! STATFS: the capacity and free space of the cluster.
+//! STATFS: the capacity and free space of the cluster, or of a quota.
 
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::state::Dfs;
@@ -9,16 +9,20 @@ use fuser::{ReplyStatfs, Request};
 const STATFS_BLOCK: u32 = 4096;
 
 impl Dfs {
-    pub fn serve_statfs(&self, request: &Request, reply: ReplyStatfs) {
-        self.0.serve(request, reply, InterruptPolicy::Killed, |fs, answer| async move {
-            answer.give(fs.client.statfs().await, |reply, stats| {
+    pub fn serve_statfs(&self, request: &Request, node: fuser::INodeNo, reply: ReplyStatfs) {
+        let ino = self.inode(node);
+        self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            answer.give(fs.client.statfs_at(ino).await, |reply, stats| {
                 let blocks = |bytes: u64| bytes / u64::from(STATFS_BLOCK);
                 let free = blocks(stats.free_bytes);
                 let total = blocks(stats.total_bytes).max(1);
                 // Inodes are not preallocated: as many are free as there is space for.
-                let files = stats.files.saturating_add(free);
+                let free_files = stats.free_files.unwrap_or(free);
+                let files = stats.files.saturating_add(free_files);
+                // The cluster, or an outer quota, may have less available than a quota leaves.
+                let unused = if stats.is_quota { blocks(stats.total_bytes - stats.used_bytes) } else { free };
                 let name_max = u32::try_from(limits::NAME_MAX).expect("255");
-                reply.statfs(total, free, free, files, free, STATFS_BLOCK, name_max, STATFS_BLOCK);
+                reply.statfs(total, unused, free, files, free_files, STATFS_BLOCK, name_max, STATFS_BLOCK);
             });
         });
         self.0.readers.pass();

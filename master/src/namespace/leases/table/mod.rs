@@ -35,6 +35,7 @@ mod hint_expiry;
 mod hints;
 #[cfg(test)]
 mod tests;
+mod writers;
 
 use crate::state::lease_hints::bucket_of;
 use dfs_env::defect::{self, Defect};
@@ -219,6 +220,8 @@ pub struct LeaseTable {
     total: usize,
     limit: usize,
     actions: Actions,
+    /// Write leases are granted only to claims.
+    pub pauses_write_grants: bool,
 }
 
 impl LeaseTable {
@@ -242,6 +245,7 @@ impl LeaseTable {
             total: 0,
             limit,
             actions: Actions::default(),
+            pauses_write_grants: false,
         }
     }
 
@@ -475,6 +479,8 @@ impl LeaseTable {
         }
         let held = self.held(session, ino);
         if held >= Some(kind)
+            || !ino.is_leasable()
+            || (kind == Kind::Write && (self.pauses_write_grants || !ino.is_live()))
             || self.has_changed(session, ino, seen)
             || (held.is_none() && self.total >= self.limit)
             || !(self.is_free(session, ino, kind) || defect::has(Defect::GrantedTwice))

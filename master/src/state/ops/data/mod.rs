@@ -6,7 +6,10 @@ pub(crate) mod slices;
 
 use super::attr_rules;
 use crate::state::context::{ApplyContext, Caller, entry};
+use crate::state::history::views::Views;
+use crate::state::kv::Tx;
 use crate::state::rows::{Inode, OpResult, corrupt, decode, refused};
+use crate::state::usage::accounting;
 use crate::state::{keys, past, write_quorum};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
@@ -17,8 +20,8 @@ use dfs_proto::{ByteLen, ByteOffset, ChunkId, FeatureLevel, InodeNo};
 use slices::Placed;
 use std::collections::BTreeSet;
 
-fn file(s: &ApplyContext<'_>, ino: u64) -> OpResult<Inode> {
-    let inode = s.tx.inode(InodeNo(ino))?;
+fn file(tx: &Tx<'_>, ino: u64) -> OpResult<Inode> {
+    let inode = tx.inode(InodeNo(ino))?;
     match inode.kind() {
         Kind::File => Ok(inode),
         Kind::Dir => Err(ErrorCode::ErrorIsDir.into()),
@@ -38,7 +41,7 @@ fn range_end(offset: u64, length: u64) -> OpResult<u64> {
 
 /// Commits written bytes to the file, or prepares that commit. Atomic, and authorised by the open.
 pub fn commit(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpResult<Body> {
-    let mut inode = file(s, op.ino)?;
+    let mut inode = file(&s.tx, op.ino)?;
     let before = inode.prepared.take();
     if let Some(before) = &before {
         prepared::check_owner(s, by, before)?;
@@ -53,6 +56,8 @@ pub fn commit(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpR
         }
         if op.prepare {
             check(s, by, &inode, &op.slices)?;
+            let end = op.slices.iter().map(|slice| slice.file_offset + slice.length).max();
+            accounting::check_size(s, inode.ino(), end.unwrap_or(0))?;
             inode.prepared = Some(prepared::of(op)?);
         }
     } else {
@@ -240,7 +245,7 @@ pub fn fallocate(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Fallocate) 
             "FALLOC_FL_PUNCH_HOLE goes with FALLOC_FL_KEEP_SIZE only",
         );
     }
-    let mut inode = file(s, op.ino)?;
+    let mut inode = file(&s.tx, op.ino)?;
     let end = range_end(op.offset, op.length)?;
     let changes_bytes = op.punch_hole || op.zero_range;
     let is_fixed = inode.has_flag(FLAG_IMMUTABLE) || (changes_bytes && inode.has_flag(FLAG_APPEND));
@@ -291,8 +296,8 @@ fn preallocate(s: &ApplyContext<'_>, inode: &mut Inode, from: u64, to: u64) -> O
 
 /// copy_file_range(2) by reference: the target's slices point to the source's extents. May copy less than asked for.
 pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange) -> OpResult<Body> {
-    let source = file(s, op.from)?;
-    let mut target = file(s, op.to)?;
+    let source = file(&Tx::new(&Views(&s.tx)), op.from)?;
+    let mut target = file(&s.tx, op.to)?;
     if target.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }
@@ -306,7 +311,7 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
     }
     let (from, mut to) = (ByteOffset(op.from_offset), ByteOffset(op.from_offset + length));
     let limit = LAYOUT_SLICES_MAX as usize;
-    let mut found = slices::overlapping(&s.tx, source.ino(), from, to, limit)?;
+    let mut found = slices::overlapping(&Tx::new(&Views(&s.tx)), source.ino(), from, to, limit)?;
     if found.len() == limit
         && let Some((at, last)) = found.last()
     {

@@ -85,7 +85,11 @@ pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpRe
             return Err(corrupt(&key, "nothing is prepared in it").into());
         };
         if place_of(&commit).1 <= length && are_new(s, &commit)? {
+            let mapped = inode.mapped.get();
             make_prepared(s, &mut inode, &commit)?;
+            if inode.trashed {
+                s.tree().trash_bytes += inode.mapped.get() - mapped;
+            }
             done(s, &mut inode, commit.ctime);
         }
         s.tx.put_inode(&inode);

@@ -3,6 +3,7 @@
 use super::orphan::{self, Orphan};
 use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, check_name, directory, entry, is_dots};
+use crate::state::history::coverage;
 use crate::state::ops::session;
 use crate::state::permissions::acl::{self, Acl};
 use crate::state::permissions::{self, EXEC};
@@ -130,7 +131,10 @@ fn new_inode(
         }
     }
     let target = if op.kind() == Kind::Symlink { op.target.clone() } else { Bytes::new() };
-    Ok((Inode::new(attr, target), acls))
+    Ok((
+        Inode { coverage: coverage::of_new_inode(s.cluster.tree.as_ref()), ..Inode::new(attr, target) },
+        acls,
+    ))
 }
 
 pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResult<Body> {

@@ -2,6 +2,7 @@
 
 use crate::state::access::parent_index::NO_PARENT;
 use crate::state::context::ApplyContext;
+use crate::state::history::{trash, versions};
 use crate::state::keys;
 use crate::state::ops::data::{prepared, replication_factor, slices};
 use crate::state::preallocation::Preallocation;
@@ -76,6 +77,11 @@ pub fn reap(s: &mut ApplyContext<'_>, op: &v1::Reap) -> OpResult<Body> {
 /// Returns the number of rows freed, at least one.
 fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<usize> {
     let mut inode = s.tx.inode(ino)?;
+    if inode.trash_entries > 0 {
+        trash::retain(s, inode);
+        return Ok(1);
+    }
+    versions::trim(s, &inode, 0)?;
     inode.change_preallocation(|ranges| *ranges = Preallocation::default());
     let mapped = if inode.mapped == ByteLen(0) {
         // Usually a directory. It has no slices, so skip the disk read.
@@ -118,7 +124,9 @@ pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::B
         return refused(ErrorCode::ErrorInvalid, "too many inodes in one command");
     }
     for item in &op.items {
-        let (Some(atime), Some(mut inode)) = (item.atime, s.tx.find_inode(InodeNo(item.ino))?) else {
+        let (Some(atime), Some(mut inode)) =
+            (item.atime, s.tx.find_inode(InodeNo(item.ino))?.filter(|inode| !inode.is_retained()))
+        else {
             continue;
         };
         let atime = if atime.key() > s.now.key() { s.now } else { atime };

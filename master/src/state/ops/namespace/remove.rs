@@ -3,8 +3,9 @@
 use super::orphan::{self, Orphan};
 use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, check_name, directory};
+use crate::state::history::trash;
 use crate::state::permissions::{self, EXEC};
-use crate::state::rows::{Inode, OpResult};
+use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode};
@@ -42,6 +43,10 @@ pub fn unlink(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Unlink) -> OpR
 
 /// Drops one link of the inode. The caller writes the inode.
 pub fn lose_name(s: &mut ApplyContext<'_>, inode: &mut Inode, dir: InodeNo, name: &[u8]) -> OpResult<()> {
+    if inode.attr.has_snapshots {
+        return refused(ErrorCode::ErrorNotEmpty, "the directory has snapshots");
+    }
+    trash::record(s, inode, dir, name)?;
     s.unindex(inode.ino(), dir, name);
     inode.attr.loses_name(s.now);
     if inode.attr.nlink == 0 {

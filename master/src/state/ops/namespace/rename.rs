@@ -4,6 +4,7 @@
 use super::create;
 use super::remove::lose_name;
 use crate::state::context::{ApplyContext, Caller, check_name, directory, is_dots};
+use crate::state::history::versions;
 use crate::state::kv::Tx;
 use crate::state::permissions::{self, EXEC, WRITE};
 use crate::state::rows::{Inode, OpResult, refused};
@@ -215,12 +216,13 @@ fn replace(
             dir.modified(now);
         })?;
     }
-    let mut replaced = None;
-    if let Some(mut target) = target {
-        lose_name(s, &mut target, to, &op.new_name)?;
-        s.tx.put_inode(&target);
-        replaced = Some(target.attr);
+    let mut target = target;
+    if let Some(target) = &mut target {
+        lose_name(s, target, to, &op.new_name)?;
+        s.tx.put_inode(target);
     }
+    versions::renamed(s, &mut moved, (from != to).then_some(to), target.as_ref())?;
+    let replaced = target.map(|target| target.attr);
     if moved.is_dir() {
         moved.attr.parent = to.get();
     }

@@ -2,6 +2,7 @@
 
 mod commits;
 mod encryption;
+mod history;
 mod lifecycle;
 mod model;
 mod steps;

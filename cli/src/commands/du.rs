@@ -1,0 +1,84 @@
+//! `dfs du`: shows the recursive usage counters of directories.
+
+use super::{Context, Each};
+use crate::file_access::{Last, Remote};
+use crate::output::table;
+use crate::{Result, format};
+use dfs_client::InodeNo;
+use dfs_client::v1::tree_query::Topic;
+use dfs_client::v1::{Attr, Kind, TreeUsage, Usage};
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Show sizes in bytes
+    #[arg(short, long)]
+    bytes: bool,
+    /// With several paths, --json prints a list
+    #[arg(default_value = "/", value_name = "PATH")]
+    paths: Vec<OsString>,
+}
+
+pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
+    let (mut each, mut rows, mut values) = (Each::new(), Vec::new(), Vec::new());
+    let size = |bytes: u64| if args.bytes { bytes.to_string() } else { format::size(bytes) };
+    for path in args.paths.iter().map(|path| path.as_bytes()) {
+        let Some(tree) = each.note(measure(remote, path).await)? else { continue };
+        let Usage { bytes, stored_bytes, files, directories } = tree.usage.unwrap_or_default();
+        rows.push(vec![
+            size(bytes),
+            size(stored_bytes),
+            files.to_string(),
+            directories.to_string(),
+            format::name(path),
+        ]);
+        values.push(to_json(path, &tree));
+    }
+    match &values[..] {
+        [] => {}
+        _ if !context.output.json => {
+            context.output.text(&table(&[">SIZE", ">STORED", ">FILES", ">DIRECTORIES", "PATH"], &rows))?;
+        }
+        [one] if args.paths.len() == 1 => context.output.value(one)?,
+        all => context.output.value(&json!(all))?,
+    }
+    each.end()
+}
+
+pub fn to_json(path: &[u8], tree: &TreeUsage) -> Value {
+    let (usage, quota) = (tree.usage.unwrap_or_default(), tree.quota.unwrap_or_default());
+    json!({
+        "path": format::name_json(path),
+        "bytes": usage.bytes, "stored_bytes": usage.stored_bytes, "files": usage.files, "directories": usage.directories,
+        "quota_bytes": quota.bytes, "quota_files": quota.files, "trash_s": tree.trash_s,
+    })
+}
+
+async fn measure(remote: &Remote, path: &[u8]) -> Result<TreeUsage> {
+    let (_, attr) = remote.existing(path, Last::Follow).await?;
+    if InodeNo(attr.ino).is_live() {
+        return Ok(remote.query_tree(path, Topic::Usage, &[]).await?.usages.pop().unwrap_or_default());
+    }
+    Ok(TreeUsage { usage: Some(walk(remote, path, attr).await?), ..TreeUsage::default() })
+}
+
+/// Snapshots have no counters.
+async fn walk(remote: &Remote, path: &[u8], top: Attr) -> Result<Usage> {
+    let (mut usage, mut pending) = (Usage::default(), vec![top]);
+    while let Some(attr) = pending.pop() {
+        if attr.kind() == Kind::Dir {
+            usage.directories += u64::from(attr.ino != top.ino);
+            pending.extend(
+                remote.list(InodeNo(attr.ino), path).await?.into_iter().filter_map(|entry| entry.attr),
+            );
+        } else {
+            let size = if attr.kind() == Kind::File { attr.size } else { 0 };
+            usage.files += 1;
+            usage.bytes = usage.bytes.saturating_add(size);
+            usage.stored_bytes = usage.stored_bytes.saturating_add(size.min(attr.blocks.saturating_mul(512)));
+        }
+    }
+    Ok(usage)
+}

@@ -1,0 +1,291 @@
+//! `dfs snapshot`: takes, lists, compares, restores, locks, schedules and deletes snapshots of directories.
+
+use super::{Context, undo};
+use crate::error::{About, CliError};
+use crate::file_access::{Last, Remote, components, join};
+use crate::output::table;
+use crate::{Result, format};
+use bytes::Bytes;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use dfs_client::InodeNo;
+use dfs_client::history::{Difference, NewFiles, Target};
+use dfs_client::v1::tree_change::Op;
+use dfs_client::v1::tree_query::Topic;
+use dfs_client::v1::{self, Attr, Kind, Period, Schedule, Snapshot, Timestamp, TreeReport};
+use dfs_proto::limits::NAME_MAX;
+use dfs_proto::tree::{KEEP_MAX, SNAPSHOTS_DIR};
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+/// The longest lock: a mistyped date could never be undone.
+const LOCK_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Command {
+    /// Take a snapshot, which is then readable at DIR/.snapshots/NAME
+    Create {
+        #[command(flatten)]
+        snapshot: Named,
+        /// Also lock it; see `dfs snapshot lock`
+        #[arg(long, value_name = "TIME", value_parser = future_time)]
+        lock_until: Option<Timestamp>,
+    },
+    /// List the snapshots of a directory, with the space that each holds alone
+    Ls { dir: OsString },
+    /// Delete a snapshot; its space is freed in the background
+    Rm(Named),
+    /// List the paths that were added (+), removed (-) or modified (M) between two snapshots
+    Diff {
+        dir: OsString,
+        #[arg(value_name = "A", value_parser = name())]
+        old: Bytes,
+        /// Default: the directory as it is now
+        #[arg(value_name = "B", value_parser = name())]
+        new: Option<Bytes>,
+    },
+    /// Make a directory, or one path in it, equal to a snapshot, without copying data
+    Restore {
+        #[command(flatten)]
+        snapshot: Named,
+        /// Restore only this path, which is relative to DIR
+        path: Option<OsString>,
+        /// Restore under this new path instead
+        #[arg(long, value_name = "PATH")]
+        to: Option<OsString>,
+        /// Do not remove the files that the snapshot lacks
+        #[arg(long)]
+        keep_new: bool,
+    },
+    /// Prevent the deletion of a snapshot by any user, including root; a lock can only be extended
+    Lock {
+        #[command(flatten)]
+        snapshot: Named,
+        /// A UTC date or time, such as 2030-01-31 or 2030-01-31T12:00:00, or a duration, such as 30d
+        #[arg(long, value_name = "TIME", value_parser = future_time)]
+        until: Timestamp,
+    },
+    /// Show or change a directory's schedule; a period that is not given stays as it is
+    Schedule(ScheduleArgs),
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Named {
+    dir: OsString,
+    #[arg(value_parser = name())]
+    name: Bytes,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct ScheduleArgs {
+    dir: OsString,
+    /// Take a snapshot every hour and keep the newest N; 0: take none
+    #[arg(long, value_name = "N", value_parser = keep())]
+    hourly: Option<u32>,
+    /// The same every day, at midnight UTC
+    #[arg(long, value_name = "N", value_parser = keep())]
+    daily: Option<u32>,
+    /// The same every Monday
+    #[arg(long, value_name = "N", value_parser = keep())]
+    weekly: Option<u32>,
+    /// Remove the schedule; its snapshots stay
+    #[arg(long, conflicts_with_all = ["hourly", "daily", "weekly"])]
+    off: bool,
+}
+
+pub fn keep() -> impl TypedValueParser<Value = u32> {
+    clap::value_parser!(u32).range(..=i64::from(KEEP_MAX))
+}
+
+fn name() -> impl TypedValueParser<Value = Bytes> {
+    OsStringValueParser::new().try_map(|name| match name.as_bytes() {
+        name if matches!(name, b"" | b"." | b"..") || name.len() > NAME_MAX || name.contains(&b'/') => {
+            Err(format!("expected 1 to {NAME_MAX} bytes without '/', other than '.' and '..'"))
+        }
+        name => Ok(Bytes::copy_from_slice(name)),
+    })
+}
+
+fn future_time(text: &str) -> std::result::Result<Timestamp, &'static str> {
+    let (text, now) = (text.trim(), dfs_env::Env::real().clock.system());
+    let date = ["", ":00", "T00:00:00"]
+        .iter()
+        .find_map(|rest| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok());
+    match date.or_else(|| now.checked_add(humantime::parse_duration(text).ok()?)) {
+        Some(time) if (now..now + LOCK_MAX).contains(&time) => Ok(Timestamp::from_system(time)),
+        Some(_) => Err("expected a time within the next 100 years"),
+        None => Err("expected a date such as 2030-01-31, or a duration such as 30d"),
+    }
+}
+
+pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
+    let (change, Named { dir, name }, done) = match command {
+        Command::Create { snapshot, lock_until } => {
+            let create = v1::CreateSnapshot {
+                name: snapshot.name.clone(),
+                locked_until: lock_until,
+                period: Period::None.into(),
+            };
+            (Op::CreateSnapshot(create), snapshot, "created")
+        }
+        Command::Rm(snapshot) => (Op::DeleteSnapshot(snapshot.name.clone()), snapshot, "deleted"),
+        Command::Lock { snapshot, until } => (
+            Op::LockSnapshot(v1::LockSnapshot { name: snapshot.name.clone(), until: Some(until) }),
+            snapshot,
+            "locked",
+        ),
+        Command::Ls { dir } => return list(context, remote, dir.as_bytes()).await,
+        Command::Diff { dir, old, new } => {
+            return diff(context, remote, dir.as_bytes(), &old, new.as_deref()).await;
+        }
+        Command::Restore { snapshot, path, to, keep_new } => {
+            return restore(
+                context,
+                remote,
+                &snapshot,
+                path,
+                to,
+                if keep_new { NewFiles::Keep } else { NewFiles::Remove },
+            )
+            .await;
+        }
+        Command::Schedule(args) => return schedule(context, remote, args).await,
+    };
+    remote.change_tree(dir.as_bytes(), change).await?;
+    let path = path_of(dir.as_bytes(), &name);
+    let value = json!({ "name": format::name_json(&name), "path": format::name_json(&path) });
+    context.output.summary(&value, &format!("{done} {}", format::name(&path)))
+}
+
+fn path_of(dir: &[u8], name: &[u8]) -> Vec<u8> {
+    join(&join(dir, SNAPSHOTS_DIR), name)
+}
+
+async fn snapshots(remote: &Remote, dir: &[u8]) -> Result<TreeReport> {
+    if remote.existing(dir, Last::Follow).await?.1.kind() != Kind::Dir {
+        return Err(CliError::failed(format::name(dir), "Not a directory"));
+    }
+    remote.query_tree(dir, Topic::Snapshots, &[]).await
+}
+
+/// A snapshot's root. It is not resolved by path, because a real `.snapshots` may hide it.
+async fn root(remote: &Remote, dir: &[u8], name: &[u8]) -> Result<Attr> {
+    let found = snapshots(remote, dir).await?.snapshots.into_iter().find(|snapshot| snapshot.name == name);
+    found.and_then(|snapshot| snapshot.attr).ok_or_else(|| {
+        CliError::failed(format::name(dir), format!("there is no snapshot '{}'", format::name(name)))
+    })
+}
+
+async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
+    let (mut rows, mut values, ino) =
+        (Vec::new(), Vec::new(), InodeNo(remote.existing(dir, Last::Follow).await?.1.ino));
+    for Snapshot { name, created, locked_until, period, .. } in snapshots(remote, dir).await?.snapshots {
+        let exclusive = match remote.client.query_tree(&remote.cred, ino, Topic::ExclusiveBytes, &name).await
+        {
+            Err(error) if error.code == v1::ErrorCode::ErrorNotFound => continue,
+            report => report.about(format::name(dir))?.exclusive_bytes,
+        };
+        let lock = locked_until.map_or("-".to_owned(), |_| format::local_time(locked_until));
+        rows.push(vec![format::name(&name), format::local_time(created), format::size(exclusive), lock]);
+        values.push(json!({
+            "name": format::name_json(&name), "path": format::name_json(&path_of(dir, &name)), "created": format::utc_time(created),
+            "locked_until": locked_until.map(|_| format::utc_time(locked_until)), "scheduled": period != 0, "exclusive_bytes": exclusive,
+        }));
+    }
+    if context.output.json {
+        return context.output.value(&Value::Array(values));
+    }
+    context.output.text(&table(&["NAME", "CREATED", ">EXCLUSIVE", "LOCKED UNTIL"], &rows))
+}
+
+async fn diff(context: &Context, remote: &Remote, dir: &[u8], old: &[u8], new: Option<&[u8]>) -> Result {
+    let new = match new {
+        Some(name) => root(remote, dir, name).await?,
+        None => remote.existing(dir, Last::Follow).await?.1,
+    };
+    let found = remote.history().diff(root(remote, dir, old).await?, new).await.about(format::name(dir))?;
+    let found = found.iter().map(|(path, difference)| match difference {
+        Difference::Added => (path, "+", "added"),
+        Difference::Removed => (path, "-", "removed"),
+        Difference::Modified => (path, "M", "modified"),
+    });
+    if context.output.json {
+        return context.output.value(
+            &found
+                .map(|(path, _, word)| json!({ "path": format::name_json(path), "change": word }))
+                .collect(),
+        );
+    }
+    context.output.text(
+        &found.map(|(path, sign, _)| [sign, " ", &format::name(path), "\n"].concat()).collect::<String>(),
+    )
+}
+
+async fn restore(
+    context: &Context,
+    remote: &Remote,
+    snapshot: &Named,
+    path: Option<OsString>,
+    to: Option<OsString>,
+    new_files: NewFiles,
+) -> Result {
+    let dir = snapshot.dir.as_bytes();
+    let path = path.as_ref().map_or(&b"."[..], |path| path.as_bytes());
+    let names = Vec::from(components(path));
+    let names = if path.starts_with(b"/") {
+        names.strip_prefix(&Vec::from(components(dir))[..])
+    } else {
+        Some(&names[..])
+    };
+    let Some(names) = names.filter(|names| !path.is_empty() && names.iter().all(|name| name != b"..")) else {
+        return Err(CliError::Usage(format!(
+            "'{}' is not a path below {}",
+            format::name(path),
+            format::name(dir)
+        )));
+    };
+    let (mut source, mut steps) = (root(remote, dir, &snapshot.name).await?, Vec::new());
+    for name in names {
+        steps.push((source, Bytes::copy_from_slice(name)));
+        let found = remote.client.lookup(&remote.cred, InodeNo(source.ino), name).await;
+        source = found.about(format!("{} in the snapshot", format::name(path)))?;
+    }
+    let place = match &to {
+        Some(to) => remote.walk(to.as_bytes(), Last::Keep).await?,
+        None => remote.walk(dir, Last::Follow).await?,
+    };
+    if to.is_some() && place.attr.is_some() {
+        return Err(CliError::failed(place.shown(), "File exists"));
+    }
+    let (shown, history) = (place.shown(), remote.history());
+    let (mut target, mut live) =
+        (Target { dir: place.parent, name: place.name.into(), path: place.path }, place.attr);
+    for (parent, name) in steps.into_iter().filter(|_| to.is_none()) {
+        (target, live) =
+            history.descend(&parent, &target, live, name).await.about(format::name(&target.path))?;
+    }
+    undo::report(context, history.restore_snapshot(source, target, live, new_files).await.about(shown)?)
+}
+
+async fn schedule(context: &Context, remote: &Remote, args: ScheduleArgs) -> Result {
+    let dir = args.dir.as_bytes();
+    let old = snapshots(remote, dir).await?.schedule.filter(|_| !args.off).unwrap_or_default();
+    let (hourly, daily, weekly) = (
+        args.hourly.unwrap_or(old.hourly),
+        args.daily.unwrap_or(old.daily),
+        args.weekly.unwrap_or(old.weekly),
+    );
+    if args.off || args.hourly.or(args.daily).or(args.weekly).is_some() {
+        remote.change_tree(dir, Op::SetSchedule(Schedule { hourly, daily, weekly, uid: 0 })).await?;
+    }
+    if context.output.json {
+        return context.output.value(
+            &json!({ "path": format::name_json(dir), "hourly": hourly, "daily": daily, "weekly": weekly }),
+        );
+    }
+    context.output.text(&format!(
+        "{} keeps {hourly} hourly, {daily} daily and {weekly} weekly snapshots\n",
+        format::name(dir)
+    ))
+}

@@ -1,0 +1,99 @@
+//! `dfs trash`: lists, restores and purges removed files.
+
+use super::{Context, undo};
+use crate::error::{About, CliError};
+use crate::file_access::{Remote, components, join};
+use crate::output::table;
+use crate::{Result, format};
+use dfs_client::history::Selection;
+use dfs_client::v1::{Timestamp, TrashEntry};
+use serde_json::{Value, json};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Command {
+    /// List your removed files at and below a path, oldest first; root sees those of all users
+    Ls {
+        #[arg(default_value = "/")]
+        path: OsString,
+    },
+    /// Bring back a removed file, or a removed directory with its tree; overwrites nothing
+    Restore {
+        path: OsString,
+        /// Restore under this path instead
+        #[arg(long, value_name = "PATH")]
+        to: Option<OsString>,
+        /// Also restore what was removed more than a minute before the rest
+        #[arg(long)]
+        all: bool,
+        /// Restore only the entry with this id, instead of the newest
+        #[arg(long, conflicts_with = "all")]
+        id: Option<u64>,
+    },
+    /// Delete for good all that `ls` shows
+    Empty {
+        #[arg(default_value = "/")]
+        path: OsString,
+    },
+}
+
+/// A path as the trash records it. It cannot be resolved, because its directories may be gone.
+fn normalised(path: &OsStr) -> Result<Vec<u8>> {
+    let names = components(path.as_bytes());
+    if path.is_empty() || names.iter().any(|name| name == b"..") {
+        return Err(CliError::Usage("a path in the trash must not be empty or contain '..'".to_owned()));
+    }
+    Ok(names.iter().fold(Vec::new(), |path, name| join(&path, name)))
+}
+
+pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
+    let (Command::Ls { path } | Command::Restore { path, .. } | Command::Empty { path }) = &command;
+    let (history, shown, path) = (remote.history(), format::name(path.as_bytes()), normalised(path)?);
+    match command {
+        Command::Ls { .. } => {
+            let entries = history.trash(&path).await.about(shown)?;
+            if context.output.json {
+                return context.output.value(&entries.iter().map(to_json).collect());
+            }
+            context.output.text(&table(
+                &[">ID", "MODE", ">UID", ">SIZE", "REMOVED", "PATH"],
+                &entries.iter().map(row).collect::<Vec<_>>(),
+            ))
+        }
+        Command::Restore { to, all, id, .. } => {
+            let to = to.map_or_else(|| Ok(path.clone()), |to| normalised(&to))?;
+            let selection = id.map_or(if all { Selection::All } else { Selection::Latest }, Selection::One);
+            undo::report(context, history.restore_trash(&path, &to, selection).await.about(shown)?)
+        }
+        Command::Empty { .. } => {
+            let keys: Vec<_> =
+                history.trash(&path).await.about(&shown)?.iter().filter_map(|entry| entry.key).collect();
+            history.purge(&keys).await.about(shown)?;
+            context.output.summary(&json!({ "purged": keys.len() }), &format!("{} purged", keys.len()))
+        }
+    }
+}
+
+fn to_json(entry: &TrashEntry) -> Value {
+    let (key, attr) = (entry.key.unwrap_or_default(), entry.attr.unwrap_or_default());
+    let expires = entry
+        .deleted
+        .map(|time| Timestamp { seconds: time.seconds.saturating_add_unsigned(key.retention_s), ..time });
+    json!({
+        "id": key.number, "path": format::name_json(&entry.path), "kind": format::kind(attr.kind()), "size": attr.size,
+        "uid": attr.uid, "gid": attr.gid, "deleted": format::utc_time(entry.deleted), "expires": format::utc_time(expires),
+    })
+}
+
+fn row(entry: &TrashEntry) -> Vec<String> {
+    let (key, attr) = (entry.key.unwrap_or_default(), entry.attr.unwrap_or_default());
+    vec![
+        key.number.to_string(),
+        format::mode(&attr),
+        attr.uid.to_string(),
+        format::size(attr.size),
+        format::local_time(entry.deleted),
+        format::name(&entry.path),
+    ]
+}

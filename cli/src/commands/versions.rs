@@ -1,0 +1,100 @@
+//! `dfs versions`: lists, reads and restores the earlier contents of a file.
+
+use super::{Context, cat};
+use crate::error::{About, CliError};
+use crate::file_access::{Last, Remote};
+use crate::output::table;
+use crate::{Result, format};
+use dfs_client::InodeNo;
+use dfs_client::v1::tree_query::Topic;
+use dfs_client::v1::{Attr, Kind, Snapshot};
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Command {
+    /// List the versions of a file, oldest first; `dfs set --versions` turns them on
+    Ls { file: OsString },
+    /// Write a version to standard output
+    Cat(Choice),
+    /// Give a file the content of one of its versions
+    Restore(Choice),
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Choice {
+    file: OsString,
+    /// Default: the newest version that is not the current content
+    number: Option<u64>,
+}
+
+pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
+    let (Command::Ls { file } | Command::Cat(Choice { file, .. }) | Command::Restore(Choice { file, .. })) =
+        &command;
+    let path = file.as_bytes();
+    let (place, file) = remote.existing(path, Last::Follow).await?;
+    if file.kind() != Kind::File {
+        return Err(CliError::failed(place.shown(), "only regular files have versions"));
+    }
+    let versions = remote.query_tree(path, Topic::Snapshots, &[]).await?.snapshots;
+    let choose = |choice: &Choice| {
+        let found = versions.iter().rfind(|version| {
+            choice.number.map_or(!is_current(version, &file), |number| number == version.number)
+        });
+        found.map(|version| (version.number, version.attr.unwrap_or_default())).ok_or_else(|| {
+            match choice.number {
+                _ if file.versions == 0 => {
+                    CliError::failed(place.shown(), "versions are off: see `dfs set --versions`")
+                }
+                Some(number) => CliError::failed(place.shown(), format!("there is no version {number}")),
+                None => CliError::failed(place.shown(), "there is no earlier version"),
+            }
+        })
+    };
+    match &command {
+        Command::Ls { .. } if context.output.json => {
+            context.output.value(&versions.iter().map(|version| to_json(version, &file)).collect())
+        }
+        Command::Ls { .. } => {
+            let rows: Vec<_> = versions.iter().map(|version| row(version, &file)).collect();
+            context.output.text(&table(&[">NUMBER", ">SIZE", "KEPT", ""], &rows))
+        }
+        Command::Cat(choice) => cat::download(context, remote)?
+            .stream(path, &choose(choice)?.1, &mut tokio::io::stdout())
+            .await
+            .map(drop),
+        Command::Restore(choice) => {
+            let (number, version) = choose(choice)?;
+            remote.history().restore_version(InodeNo(file.ino), &version).await.about(place.shown())?;
+            context.output.summary(
+                &json!({ "path": format::name_json(path), "number": number }),
+                &format!("restored version {number}"),
+            )
+        }
+    }
+}
+
+fn is_current(version: &Snapshot, file: &Attr) -> bool {
+    version
+        .attr
+        .is_some_and(|kept| (kept.btime, kept.mtime, kept.size) == (file.btime, file.mtime, file.size))
+}
+
+fn to_json(version: &Snapshot, file: &Attr) -> Value {
+    let attr = version.attr.unwrap_or_default();
+    json!({
+        "number": version.number, "size": attr.size, "current": is_current(version, file),
+        "mtime": format::utc_time(attr.mtime), "created": format::utc_time(version.created),
+    })
+}
+
+fn row(version: &Snapshot, file: &Attr) -> Vec<String> {
+    let note = if is_current(version, file) { "current" } else { "" };
+    vec![
+        version.number.to_string(),
+        format::size(version.attr.unwrap_or_default().size),
+        format::local_time(version.created),
+        note.to_owned(),
+    ]
+}

@@ -1,0 +1,176 @@
+//! Cloning one inode: its data by reference, and its attributes as far as the user may set them.
+
+use super::{History, Target};
+use crate::{OpenFile, OpenFlags};
+use bytes::Bytes;
+use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::v1::{self, Attr, ErrorCode, Kind, SetAttr, tree_change};
+use dfs_proto::{FsResult, InodeNo};
+
+/// False: only root, or another owner, could have done it.
+fn if_permitted<T>(result: FsResult<T>) -> FsResult<bool> {
+    match result {
+        Err(error) if error.code == ErrorCode::ErrorNotPermitted => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
+impl Target {
+    /// The new inode is private until it has its attributes.
+    pub(super) fn create(&self, kind: Kind) -> v1::Create {
+        v1::Create {
+            parent: self.dir.get(),
+            name: self.name.clone(),
+            kind: kind.into(),
+            mode: 0o700,
+            exclusive: true,
+            ..v1::Create::default()
+        }
+    }
+}
+
+impl History<'_> {
+    /// Gives a file the content of one of its versions. The file keeps its inode and permissions, and gains a version.
+    ///
+    /// # Errors
+    /// `ErrorAccess`, `ErrorQuota`, and the session's.
+    pub async fn restore_version(self, file: InodeNo, version: &Attr) -> FsResult<()> {
+        let open =
+            self.client.open(self.cred, file, OpenFlags { write: true, ..OpenFlags::default() }).await?;
+        let restore = async {
+            self.clone_data(version, &open).await?;
+            self.client
+                .setattr(
+                    self.cred,
+                    SetAttr {
+                        ino: file.get(),
+                        size: Some(version.size),
+                        by_handle: true,
+                        ..SetAttr::default()
+                    },
+                )
+                .await?;
+            self.client.close(&open).await
+        };
+        let restored = restore.await;
+        restored.and(self.client.release(open).await)
+    }
+
+    async fn clone_data(self, source: &Attr, to: &OpenFile) -> FsResult<()> {
+        let from = self
+            .client
+            .open(self.cred, InodeNo(source.ino), OpenFlags { read: true, ..OpenFlags::default() })
+            .await?;
+        let mut at = 0;
+        let cloned = loop {
+            match self.client.clone_range(self.cred, &from, at, to, at, u64::MAX).await {
+                Ok(length) if length > 0 && at + length < source.size => at += length,
+                last => break last.map(drop),
+            }
+        };
+        cloned.and(self.client.release(from).await)
+    }
+
+    /// Clones anything but a directory. A file gets its name only when it is complete. `replaces`: the name exists.
+    pub(super) async fn clone_to(self, source: &Attr, target: &Target, replaces: bool) -> FsResult<InodeNo> {
+        let (client, cred) = (self.client, self.cred);
+        if source.kind() != Kind::File {
+            let link = if source.kind() == Kind::Symlink {
+                client.readlink(InodeNo(source.ino)).await?
+            } else {
+                Bytes::new()
+            };
+            if replaces {
+                client.unlink(cred, target.dir, &target.name).await?;
+            }
+            let made = client
+                .create(cred, v1::Create { target: link, rdev: source.rdev, ..target.create(source.kind()) })
+                .await?;
+            return self.clone_attrs(source, &made.attr).await.map(|()| InodeNo(made.attr.ino));
+        }
+        let anonymous = v1::Create { anonymous: true, name: Bytes::new(), ..target.create(Kind::File) };
+        let (made, file) =
+            client.create_open(cred, anonymous, OpenFlags { write: true, ..OpenFlags::default() }).await?;
+        let fill = async {
+            self.clone_data(source, &file).await?;
+            self.clone_attrs(source, &made.attr).await?;
+            self.link_to(file.ino, target, replaces).await
+        };
+        let filled = fill.await;
+        filled.and(client.release(file).await).map(|()| InodeNo(made.attr.ino))
+    }
+
+    pub(super) async fn link_to(self, ino: InodeNo, target: &Target, replaces: bool) -> FsResult<()> {
+        let (client, cred, dir) = (self.client, self.cred, target.dir);
+        if replaces {
+            let temporary = format!(".dfs-restore-{}-{ino}", client.session()).into_bytes();
+            match client.link(cred, ino, dir, &temporary).await {
+                Ok(_) => {
+                    let renamed = client.rename(cred, dir, &temporary, dir, &target.name, false, false).await;
+                    return if renamed.is_ok() {
+                        renamed
+                    } else {
+                        renamed.and(client.unlink(cred, dir, &temporary).await)
+                    };
+                }
+                // The quota cannot hold both files at once.
+                Err(error)
+                    if error.code == ErrorCode::ErrorQuota && self.fits_in_place_of(ino, target).await? =>
+                {
+                    client.unlink(cred, dir, &target.name).await?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        client.link(cred, ino, dir, &target.name).await.map(drop)
+    }
+
+    /// Whether the quota can hold a file instead of the target. It cannot if it is already exceeded, which a full one may be.
+    async fn fits_in_place_of(self, ino: InodeNo, target: &Target) -> FsResult<bool> {
+        let (space, old) =
+            (self.client.statfs_at(target.dir).await?, self.find(target).await?.map_or(0, |old| old.size));
+        Ok(space.free_bytes > 0
+            && space.free_files != Some(0)
+            && self.client.getattr(ino).await?.size <= space.free_bytes.saturating_add(old))
+    }
+
+    /// Copies the owner, xattrs, mode, policies and times. Inode flags are left out: they would block the rest of the restore.
+    pub(super) async fn clone_attrs(self, source: &Attr, live: &Attr) -> FsResult<()> {
+        let (client, cred, ino) = (self.client, self.cred, InodeNo(live.ino));
+        let unchanged = SetAttr { ino: live.ino, ..SetAttr::default() };
+        let has_owner = (source.uid, source.gid) == (live.uid, live.gid)
+            || if_permitted(
+                client
+                    .setattr(cred, SetAttr { uid: Some(source.uid), gid: Some(source.gid), ..unchanged })
+                    .await,
+            )?;
+        let has_group = has_owner
+            || if_permitted(client.setattr(cred, SetAttr { gid: Some(source.gid), ..unchanged }).await)?;
+        let (wanted, present) = (self.xattrs(source).await?, self.xattrs(live).await?);
+        for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
+            if_permitted(client.removexattr(cred, ino, name).await)?;
+        }
+        // In reverse order, `user.` comes before the ACL, which may take away the permission to set it.
+        for (name, value) in wanted.iter().rev() {
+            if present.get(name) != Some(value) {
+                if_permitted(client.setxattr(cred, ino, name, value, false, false).await)?;
+            }
+        }
+        if source.versions > live.versions {
+            if_permitted(client.change_tree(cred, ino, tree_change::Op::SetVersions(source.versions)).await)?;
+        }
+        // Another owner or group must not inherit the rights of the original ones.
+        let denied =
+            if has_owner { 0 } else { PRIVILEGED } | if has_group { 0 } else { (!source.mode & 0o007) << 3 };
+        let rest = SetAttr {
+            mode: (source.kind() != Kind::Symlink).then_some(source.mode & !denied),
+            atime: source.atime,
+            mtime: source.mtime,
+            replicas: (source.replicas != live.replicas).then_some(source.replicas),
+            min_replicas: (source.min_replicas != live.min_replicas).then_some(source.min_replicas),
+            chunk_size: (source.chunk_size != live.chunk_size).then_some(source.chunk_size),
+            ..unchanged
+        };
+        if_permitted(client.setattr(cred, rest).await).map(drop)
+    }
+}

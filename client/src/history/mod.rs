@@ -1,0 +1,121 @@
+//! Comparing and restoring snapshots, versions and trash entries.
+//!
+//! A restore is a sequence of ordinary operations that clone file data by reference. It therefore obeys the caller's permissions,
+//! quotas and leases. It replaces each file atomically, but not the whole tree; an interrupted restore can be repeated.
+
+mod clone;
+mod diff;
+mod snapshot;
+mod trash;
+
+pub use diff::Difference;
+pub use snapshot::NewFiles;
+pub use trash::Selection;
+
+use crate::Client;
+use bytes::Bytes;
+use dfs_proto::limits::DIR_PAGE_MAX;
+use dfs_proto::v1::{Attr, Cred, ErrorCode, Kind};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::collections::BTreeMap;
+
+/// The files that are restored at a time.
+const PARALLEL: usize = 32;
+
+/// A client and the user for whom it acts.
+#[derive(Clone, Copy)]
+pub struct History<'c> {
+    pub client: &'c Client,
+    pub cred: &'c Cred,
+}
+
+/// What a restore has done. It continues after a path fails.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Restored {
+    pub restored: u64,
+    pub removed: u64,
+    /// Trash entries that were left because they were removed earlier than the rest.
+    pub older: u64,
+    pub failures: Vec<(Vec<u8>, FsError)>,
+}
+
+impl Restored {
+    /// Records the failure of one path. An unreachable cluster ends the restore.
+    fn note<T>(&mut self, path: &[u8], result: FsResult<T>) -> FsResult<Option<T>> {
+        match result {
+            Err(error) if error.code != ErrorCode::ErrorTimedOut => {
+                self.failures.push((path.to_vec(), error));
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+}
+
+/// A name in a live directory.
+#[derive(Clone, Debug)]
+pub struct Target {
+    pub dir: InodeNo,
+    pub name: Bytes,
+    /// For messages.
+    pub path: Vec<u8>,
+}
+
+impl Target {
+    fn below(dir: InodeNo, path: &[u8], name: Bytes) -> Self {
+        Self { dir, path: join(path, &name), name }
+    }
+}
+
+fn join(path: &[u8], name: &[u8]) -> Vec<u8> {
+    if path.is_empty() {
+        name.to_vec()
+    } else {
+        [path.strip_suffix(b"/").unwrap_or(path), b"/", name].concat()
+    }
+}
+
+fn is_dir(attr: &Attr) -> bool {
+    attr.kind() == Kind::Dir
+}
+
+impl History<'_> {
+    async fn entries(self, dir: &Attr) -> FsResult<BTreeMap<Bytes, Attr>> {
+        let (mut entries, mut cookie) = (BTreeMap::new(), 0);
+        loop {
+            let page = self.client.read_dir(self.cred, InodeNo(dir.ino), cookie, DIR_PAGE_MAX, true).await?;
+            let is_last = page.end || page.entries.is_empty();
+            for entry in page.entries {
+                cookie = entry.cookie;
+                let (ino, listed) = (InodeNo(entry.ino), entry.attr.ok_or(ErrorCode::ErrorAccess)?);
+                // A listing lacks the writes that other clients buffer.
+                entries.insert(
+                    entry.name,
+                    if ino.is_live() { self.client.getattr(ino).await.unwrap_or(listed) } else { listed },
+                );
+            }
+            if is_last {
+                return Ok(entries);
+            }
+        }
+    }
+
+    async fn find(self, target: &Target) -> FsResult<Option<Attr>> {
+        match self.client.lookup(self.cred, target.dir, &target.name).await {
+            Err(error) if error.code == ErrorCode::ErrorNotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    async fn xattrs(self, attr: &Attr) -> FsResult<BTreeMap<Bytes, Bytes>> {
+        let (ino, mut xattrs) = (InodeNo(attr.ino), BTreeMap::new());
+        if !attr.bare || attr.has_acl || attr.has_default_acl {
+            for name in self.client.listxattr(self.cred, ino).await? {
+                let value = self.client.getxattr(self.cred, ino, &name).await?;
+                xattrs.insert(name, value);
+            }
+        }
+        Ok(xattrs)
+    }
+}

@@ -1,0 +1,173 @@
+//! Restoring from a snapshot: makes a live path equal to the snapshot's, and leaves unchanged files alone.
+
+use super::diff::is_unchanged;
+use super::{History, PARALLEL, Restored, Target, is_dir};
+use dfs_proto::v1::{Attr, ErrorCode, Kind};
+use dfs_proto::{FsResult, InodeNo};
+use futures::StreamExt;
+use std::collections::BTreeMap;
+
+/// What a restore does with the names that the snapshot lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewFiles {
+    Remove,
+    Keep,
+}
+
+/// One name: what the snapshot has there, and what is there now.
+struct Pair {
+    target: Target,
+    source: Attr,
+    live: Option<Attr>,
+}
+
+struct Restore<'c> {
+    history: History<'c>,
+    new_files: NewFiles,
+    outcome: Restored,
+    /// The live inode for each file of the snapshot that has several names.
+    links: BTreeMap<u64, InodeNo>,
+}
+
+impl History<'_> {
+    /// Steps from a live directory to a name in it, without following symlinks. Recreates the directory after `source` if it is gone.
+    ///
+    /// # Errors
+    /// `ErrorNotDir`, `ErrorAccess`, and the session's.
+    pub async fn descend(
+        self,
+        source: &Attr,
+        at: &Target,
+        live: Option<Attr>,
+        name: bytes::Bytes,
+    ) -> FsResult<(Target, Option<Attr>)> {
+        let dir = match live {
+            Some(dir) => dir,
+            None => self.client.create(self.cred, at.create(Kind::Dir)).await?.attr,
+        };
+        if live.is_none() {
+            self.clone_attrs(source, &dir).await?;
+        }
+        let target = Target::below(InodeNo(dir.ino), &at.path, name);
+        self.find(&target).await.map(|found| (target, found))
+    }
+
+    /// Restores `source`, a file or directory in a snapshot. `live`: what `target` is now.
+    ///
+    /// # Errors
+    /// The session's. The outcome lists the paths that failed.
+    pub async fn restore_snapshot(
+        self,
+        source: Attr,
+        target: Target,
+        live: Option<Attr>,
+        new_files: NewFiles,
+    ) -> FsResult<Restored> {
+        let mut restore =
+            Restore { history: self, new_files, outcome: Restored::default(), links: BTreeMap::new() };
+        let (mut pending, mut directories) = (vec![Pair { target, source, live }], Vec::new());
+        while let Some(pair) = pending.pop() {
+            let result = restore.restore(&pair, &mut pending).await;
+            directories
+                .extend(restore.outcome.note(&pair.target.path, result)?.flatten().map(|live| (pair, live)));
+        }
+        // Last and bottom-up, because a directory's mode may forbid changes, and each change sets its times.
+        for (pair, live) in directories.iter().rev() {
+            restore.outcome.note(&pair.target.path, self.clone_attrs(&pair.source, live).await)?;
+        }
+        self.client.sync().await.map(|()| restore.outcome)
+    }
+}
+
+impl Restore<'_> {
+    /// Restores one name. Returns the live directory if it is one.
+    async fn restore(&mut self, pair: &Pair, pending: &mut Vec<Pair>) -> FsResult<Option<Attr>> {
+        let (history, Pair { target, source, .. }, mut live) = (self.history, pair, pair.live);
+        if let Some(other_kind) = live.take_if(|live| is_dir(live) != is_dir(source)) {
+            if self.new_files == NewFiles::Keep && is_dir(&other_kind) {
+                return Err(ErrorCode::ErrorIsDir.into());
+            }
+            self.remove(target.clone(), other_kind).await?;
+        }
+        if is_dir(source) {
+            self.outcome.restored += u64::from(live.is_none());
+            let dir = match live {
+                Some(dir) => dir,
+                None => history.client.create(history.cred, target.create(Kind::Dir)).await?.attr,
+            };
+            return self.restore_entries(source, &dir, &target.path, pending).await.map(|()| Some(dir));
+        }
+        let kept = live.filter(|live| is_unchanged(source, live));
+        let ino = match (kept, self.links.get(&source.ino)) {
+            (Some(live), _) => InodeNo(live.ino),
+            (None, Some(ino)) => history.link_to(*ino, target, live.is_some()).await.map(|()| *ino)?,
+            (None, None) => history.clone_to(source, target, live.is_some()).await?,
+        };
+        self.outcome.restored += u64::from(kept.is_none());
+        self.links.insert(source.ino, ino);
+        Ok(None)
+    }
+
+    /// Restores a directory's plain files in parallel, and queues the rest.
+    async fn restore_entries(
+        &mut self,
+        source: &Attr,
+        dir: &Attr,
+        path: &[u8],
+        pending: &mut Vec<Pair>,
+    ) -> FsResult<()> {
+        let (history, mut files) = (self.history, Vec::new());
+        let (wanted, mut present) = (history.entries(source).await?, history.entries(dir).await?);
+        for (name, source) in wanted {
+            let pair = Pair {
+                live: present.remove(&name),
+                target: Target::below(InodeNo(dir.ino), path, name),
+                source,
+            };
+            if is_dir(&source) || source.nlink > 1 || pair.live.as_ref().is_some_and(is_dir) {
+                pending.push(pair);
+            } else if !pair.live.is_some_and(|live| is_unchanged(&source, &live)) {
+                files.push(pair);
+            }
+        }
+        if self.new_files == NewFiles::Remove {
+            for (name, attr) in present {
+                let target = Target::below(InodeNo(dir.ino), path, name);
+                let removed = self.remove(target.clone(), attr).await;
+                self.outcome.note(&target.path, removed)?;
+            }
+        }
+        let clone = |pair: Pair| async move {
+            (history.clone_to(&pair.source, &pair.target, pair.live.is_some()).await, pair.target.path)
+        };
+        let mut results = futures::stream::iter(files).map(clone).buffer_unordered(PARALLEL);
+        while let Some((result, path)) = results.next().await {
+            self.outcome.restored += u64::from(self.outcome.note(&path, result)?.is_some());
+        }
+        Ok(())
+    }
+
+    async fn remove(&mut self, target: Target, attr: Attr) -> FsResult<()> {
+        let History { client, cred } = self.history;
+        let (mut pending, mut directories) = (vec![(target, attr)], Vec::new());
+        while let Some((target, attr)) = pending.pop() {
+            if is_dir(&attr) {
+                let entries = self.history.entries(&attr).await?;
+                pending.extend(
+                    entries
+                        .into_iter()
+                        .map(|(name, entry)| (Target::below(InodeNo(attr.ino), &target.path, name), entry)),
+                );
+                directories.push(target);
+            } else {
+                client.unlink(cred, target.dir, &target.name).await?;
+                self.outcome.removed += 1;
+            }
+        }
+        for target in directories.iter().rev() {
+            client.rmdir(cred, target.dir, &target.name).await?;
+            self.outcome.removed += 1;
+        }
+        Ok(())
+    }
+}

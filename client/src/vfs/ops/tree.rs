@@ -1,0 +1,114 @@
+//! Tree operations: snapshots, versions, trash, quotas and usage.
+
+use crate::cache::Touched;
+use crate::vfs::{Client, ClientState, OpenFile, own_cred, unexpected};
+use bytes::Bytes;
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{self, Cred, ErrorCode, TreeReport, answer, query, tree_change};
+use dfs_proto::{FsResult, InodeNo};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How often a call is repeated, and how far apart, while the masters count the files of a newly upgraded cluster.
+const COUNTING_RETRIES: u32 = 50;
+const COUNTING_PAUSE: Duration = Duration::from_millis(200);
+
+async fn report<F: Future<Output = FsResult<answer::Body>>>(request: impl Fn() -> F) -> FsResult<TreeReport> {
+    let mut retries = 0..COUNTING_RETRIES;
+    loop {
+        match request().await {
+            Ok(answer::Body::Tree(report)) => return Ok(report),
+            Ok(other) => return Err(unexpected(&other)),
+            Err(error) if error.code == ErrorCode::ErrorBusy && retries.next().is_some() => {
+                tokio::time::sleep(COUNTING_PAUSE).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+impl Client {
+    /// Takes, locks or deletes a snapshot, purges trash entries, or sets a quota, a schedule or a retention.
+    ///
+    /// # Errors
+    /// `ErrorNotPermitted`, `ErrorNotDir`, `ErrorExists`, `ErrorNotFound`; `ErrorNotSupported` below feature level 4; and the session's.
+    pub async fn change_tree(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        change: tree_change::Op,
+    ) -> FsResult<TreeReport> {
+        let inner = &self.inner;
+        inner.flush_if_dirty(ino).await?;
+        report(|| async {
+            let changes_attr = matches!(change, tree_change::Op::SetVersions(_));
+            let touched = if changes_attr { Touched::inode(ino) } else { Touched::default() };
+            let (_in_flight, answer) = inner.change(cred, change.clone().on(ino), touched).await;
+            if changes_attr {
+                inner.cache.forget_attr(ino);
+            }
+            answer
+        })
+        .await
+    }
+
+    /// Fetches and merges all pages of a report; see [`v1::TreeQuery`]. Snapshots, versions and trash entries come oldest first.
+    ///
+    /// # Errors
+    /// `ErrorAccess`, `ErrorNotFound`; `ErrorNotSupported` below feature level 4; and the session's.
+    pub async fn query_tree(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        topic: Topic,
+        name: &[u8],
+    ) -> FsResult<TreeReport> {
+        let mut query = v1::TreeQuery {
+            ino: ino.get(),
+            topic: topic.into(),
+            name: Bytes::copy_from_slice(name),
+            cursor: Bytes::new(),
+        };
+        let mut all = TreeReport::default();
+        loop {
+            let page = report(|| self.inner.master.query(cred, query::Op::Tree(query.clone()))).await?;
+            all.usages.extend(page.usages);
+            all.snapshots.extend(page.snapshots);
+            all.trash.extend(page.trash);
+            all.exclusive_bytes += page.exclusive_bytes;
+            all.schedule = page.schedule;
+            if page.next <= query.cursor {
+                break;
+            }
+            query.cursor = page.next;
+        }
+        all.snapshots.sort_by_key(|snapshot| (snapshot.number, snapshot.attr.map(|attr| attr.ino)));
+        all.trash.sort_by_key(|entry| entry.key.map(|key| key.number));
+        Ok(all)
+    }
+
+    /// Keeps the content of a file that is being closed, if it was written and its policy asks for versions.
+    pub(super) async fn keep_version(&self, file: &OpenFile) -> FsResult<()> {
+        let is_due = (file.flags.write || file.flags.append)
+            && file.state.keeps_versions.load(Ordering::Relaxed)
+            && file.state.modified.swap(false, Ordering::Relaxed);
+        // A failed flush keeps its error for the close that follows.
+        if is_due && self.inner.flush_if_dirty(file.ino).await.is_ok() {
+            Box::pin(self.change_tree(
+                &own_cred(),
+                file.ino,
+                tree_change::Op::KeepVersion(v1::KeepVersion {}),
+            ))
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+impl ClientState {
+    pub(super) fn mark_modified(&self, ino: InodeNo) {
+        if let Some(file) = self.files.state(ino) {
+            file.modified.store(true, Ordering::Relaxed);
+        }
+    }
+}

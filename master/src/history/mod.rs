@@ -1,0 +1,61 @@
+//! The leader's jobs for snapshots, trash and usage counters. All their progress is in the replicated state.
+
+mod schedule;
+mod trash_expiry;
+mod upkeep;
+
+use crate::chunks::job_error::JobError;
+use crate::leader::store_failed;
+use crate::leader::supervisor::JobSet;
+use crate::namespace::orphans;
+use crate::namespace::state::Namespace;
+use dfs_proto::FsError;
+use dfs_proto::v1::{self, system, system_answer, tree_step};
+use std::sync::Arc;
+use std::time::Duration;
+
+type JobResult<T = ()> = Result<T, JobError<FsError>>;
+
+/// The longest pause between two steps of a job.
+const REST_MAX: Duration = Duration::from_millis(100);
+/// The pause after a failed pass.
+const BACKOFF: Duration = Duration::from_secs(10);
+
+pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
+    jobs.spawn(upkeep::Upkeep(Arc::clone(namespace)));
+    jobs.spawn(trash_expiry::TrashExpiry(Arc::clone(namespace)));
+    jobs.spawn(schedule::Scheduler(Arc::clone(namespace)));
+}
+
+/// Runs a pass after each tick, until the leadership is lost.
+async fn repeat<F: Future<Output = JobResult>>(what: &str, tick: Duration, pass: impl Fn() -> F) {
+    loop {
+        tokio::time::sleep(tick).await;
+        match pass().await {
+            Ok(()) => continue,
+            Err(JobError::NotLeading) => return,
+            Err(JobError::Store(error)) => drop(store_failed(what, &error)),
+            Err(JobError::Refused(error)) => tracing::warn!(%error, "{what} failed and will be retried"),
+        }
+        tokio::time::sleep(BACKOFF).await;
+    }
+}
+
+/// Proposes one step, and then leaves as much time to other commands.
+async fn step(namespace: &Namespace, op: tree_step::Op) -> JobResult {
+    let began = namespace.now();
+    let answer = namespace.leader.master.system(system::Op::TreeStep(v1::TreeStep { op: Some(op) })).await?;
+    if let system_answer::Body::Tree(report) = answer.map_err(JobError::Refused)? {
+        orphans::purged(namespace, &report);
+    }
+    tokio::time::sleep(namespace.now().saturating_sub(began).min(REST_MAX)).await;
+    Ok(())
+}
+
+fn unix_seconds(namespace: &Namespace) -> u64 {
+    namespace.leader.master.env.clock.system_ms() / 1000
+}
+
+fn seconds_of(time: Option<v1::Timestamp>) -> u64 {
+    time.map_or(0, |time| time.seconds.max(0).cast_unsigned())
+}

@@ -1,0 +1,150 @@
+//! The job that takes scheduled snapshots, and deletes those beyond their retention. Periods follow UTC, and weeks begin on Monday.
+
+use super::{JobResult, repeat, seconds_of, unix_seconds};
+use crate::leader::NotLeading;
+use crate::leader::supervisor::BackgroundJob;
+use crate::namespace::state::Namespace;
+use crate::namespace::write_barrier::Barrier;
+use crate::state::history::snapshots;
+use crate::state::kv::Tx;
+use crate::state::{Applied, usage};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::tree_change::Op;
+use dfs_proto::v1::{self, Answer, Cred, Period, Schedule, SnapshotRow, command};
+use dfs_proto::{FsResult, InodeNo};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::sync::Mutex;
+
+const TICK: Duration = Duration::from_secs(2);
+const PAGE: usize = 256;
+const HOUR: u64 = 3600;
+const DAY: u64 = 24 * HOUR;
+/// 1970 began three days after a Monday.
+const SINCE_MONDAY: u64 = 3 * DAY;
+/// The seconds after which a failed snapshot is tried again.
+const RETRY: u64 = 60;
+
+pub struct Scheduler(pub Arc<Namespace>);
+
+/// For each directory: the schedule that was last carried out, and when it is due again.
+type Due = BTreeMap<InodeNo, (Schedule, u64)>;
+
+impl BackgroundJob for Scheduler {
+    async fn run(self) {
+        let due = Mutex::new(Due::new());
+        repeat("taking scheduled snapshots", TICK, || async { pass(&self.0, &mut *due.lock().await).await })
+            .await;
+    }
+}
+
+async fn pass(namespace: &Arc<Namespace>, due: &mut Due) -> JobResult {
+    let (kv, before, mut after) = (namespace.kv(), std::mem::take(due), InodeNo(0));
+    loop {
+        let page = usage::policies(&Tx::new(&*kv), after, PAGE)?;
+        let Some((last, _)) = page.last() else { return Ok(()) };
+        after = *last;
+        for (dir, row) in page {
+            let (Some(schedule), now) = (row.schedule, unix_seconds(namespace)) else { continue };
+            let mut next =
+                before.get(&dir).filter(|(done, _)| *done == schedule).map_or(0, |(_, next)| *next);
+            if next <= now {
+                next = (now / HOUR + 1) * HOUR;
+                for op in plan(schedule, snapshots::of_directory(&*kv, dir)?, now) {
+                    if let Err(error) = carry_out(namespace, dir, op).await? {
+                        tracing::warn!(%dir, %error, "a snapshot schedule failed and will be retried");
+                        next = now + RETRY;
+                        break;
+                    }
+                }
+            }
+            due.insert(dir, (schedule, next));
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The changes that a schedule requires now. A snapshot is deleted only after its successor is taken.
+fn plan(schedule: Schedule, mut existing: Vec<SnapshotRow>, now: u64) -> Vec<Op> {
+    existing.sort_by_key(|row| std::cmp::Reverse(row.id));
+    let periods = [
+        (Period::Hourly, "hourly", HOUR, schedule.hourly),
+        (Period::Daily, "daily", DAY, schedule.daily),
+        (Period::Weekly, "weekly", 7 * DAY, schedule.weekly),
+    ];
+    let mut ops = Vec::new();
+    for (period, prefix, length, keep) in periods.into_iter().filter(|(.., keep)| *keep > 0) {
+        let own = || {
+            existing
+                .iter()
+                .filter(|row| row.period() == period && (schedule.uid == 0 || row.uid == schedule.uid))
+        };
+        let start = now.saturating_sub((now + SINCE_MONDAY) % length);
+        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(start)).to_string();
+        let name = format!(
+            "{prefix}-{}",
+            time.split(if length == HOUR { ':' } else { 'T' }).next().unwrap_or_default()
+        );
+        let is_due = existing.iter().all(|row| row.name != name);
+        if is_due {
+            ops.push(Op::CreateSnapshot(v1::CreateSnapshot {
+                name: name.into(),
+                locked_until: None,
+                period: period.into(),
+            }));
+        }
+        let surplus =
+            own().skip(keep as usize - usize::from(is_due)).filter(|row| seconds_of(row.locked_until) < now);
+        ops.extend(surplus.map(|row| Op::DeleteSnapshot(row.name.clone())));
+    }
+    ops
+}
+
+async fn carry_out(namespace: &Arc<Namespace>, dir: InodeNo, op: Op) -> Result<FsResult<()>, NotLeading> {
+    let _barrier = match Barrier::raise(namespace, dir, &op).await? {
+        Ok(barrier) => barrier,
+        Err(error) => return Ok(Err(error)),
+    };
+    let body = Some(command::Body::Mutation(v1::Mutation { op: Some(op.on(dir)) }));
+    let command = v1::Command { cred: Some(Cred::default()), body, ..v1::Command::default() };
+    Ok(match namespace.leader.master.propose_in_turn(Box::new(command), ()).await? {
+        Applied::Answer(Answer { body: Some(Body::Failure(failure)) }) => Err(failure.into()),
+        _ => Ok(()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schedule_keeps_the_newest_of_each_period_and_spares_locked_and_manual_snapshots() {
+        let new_year_2026 = 1_767_225_600;
+        let mut rows = vec![SnapshotRow { name: "manual".into(), ..SnapshotRow::default() }];
+        for now in (new_year_2026..new_year_2026 + 20 * DAY).step_by(1800) {
+            for op in plan(Schedule { hourly: 2, daily: 1, weekly: 2, uid: 0 }, rows.clone(), now) {
+                match op {
+                    Op::CreateSnapshot(v1::CreateSnapshot { name, period, .. }) => {
+                        let locked_until = (name == "daily-2026-01-03")
+                            .then_some(v1::Timestamp { seconds: i64::MAX, nanos: 0 });
+                        rows.push(SnapshotRow {
+                            id: now,
+                            name,
+                            period,
+                            locked_until,
+                            ..SnapshotRow::default()
+                        });
+                    }
+                    Op::DeleteSnapshot(name) => rows.retain(|row| row.name != name),
+                    other => panic!("{other:?}"),
+                }
+            }
+        }
+        let names: Vec<_> = rows.iter().map(|row| String::from_utf8_lossy(&row.name)).collect();
+        assert_eq!(
+            names.join(" "),
+            "manual daily-2026-01-03 weekly-2026-01-12 weekly-2026-01-19 daily-2026-01-20 hourly-2026-01-20T22 hourly-2026-01-20T23"
+        );
+    }
+}

@@ -1,0 +1,96 @@
+//! The job that purges the trash: entries whose retention is over, and the oldest ones when space or the entry limit requires it.
+
+use super::{JobResult, repeat, seconds_of, step, unix_seconds};
+use crate::chunks::job_error::JobError;
+use crate::leader::supervisor::BackgroundJob;
+use crate::namespace::state::Namespace;
+use crate::state;
+use crate::state::history::trash;
+use dfs_proto::InodeNo;
+use dfs_proto::tree::PURGE_MAX;
+use dfs_proto::v1::{TrashKey, TrashKeys, TrashRow, tree_step};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_secs(1);
+/// The most entries, which bounds what temporary files cost the masters.
+const ENTRIES_MAX: u64 = 10_000_000;
+/// For each daemon, but at most a tenth of the capacity: the space that the trash leaves free, and what it gives up at a time once an
+/// allocation has failed.
+const RESERVE_BYTES: u64 = 1 << 30;
+const RELIEF_BYTES: u64 = 16 << 30;
+/// For how long compaction skips its idle time after a purge for space.
+const EXPEDITE: Duration = Duration::from_secs(30);
+
+pub struct TrashExpiry(pub Arc<Namespace>);
+
+impl BackgroundJob for TrashExpiry {
+    async fn run(self) {
+        repeat("purging the trash", TICK, || pass(&self.0)).await;
+    }
+}
+
+/// The bytes of files that must leave the trash now.
+fn shortage(namespace: &Namespace, live_bytes: u64) -> u64 {
+    let (chunks, replicas) = (&namespace.chunks, u64::from(namespace.leader.replicas.max(1)));
+    let space = chunks.nodes.space();
+    let share = |per_daemon: u64| {
+        per_daemon.saturating_mul(chunks.nodes.registered() as u64).min(space.total / 10) / replicas
+    };
+    if chunks.lacks_space.swap(false, Ordering::Relaxed) && !chunks.coming.is_imminent(namespace.now()) {
+        return share(RELIEF_BYTES).max(1);
+    }
+    let garbage = (space.chunks / replicas).saturating_sub(live_bytes);
+    share(RESERVE_BYTES).saturating_sub(space.free / replicas).saturating_sub(garbage)
+}
+
+/// The oldest entry of each retention, by age.
+async fn heads(namespace: &Namespace) -> JobResult<BTreeMap<u64, (TrashKey, TrashRow)>> {
+    let (mut heads, mut from) = (BTreeMap::new(), TrashKey::default());
+    while let Some((key, row)) = trash::entries(&*namespace.kv(), from, 1)?.pop() {
+        from = TrashKey { retention_s: key.retention_s + 1, number: 0 };
+        heads.insert(key.number, (key, row));
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(heads)
+}
+
+async fn pass(namespace: &Namespace) -> JobResult {
+    let cluster = namespace.leader.master.cluster().map_err(JobError::Refused)?;
+    let shortage = shortage(namespace, cluster.live_bytes);
+    let Some(tree) = cluster.tree.filter(|tree| tree.trash_entries > 0) else { return Ok(()) };
+    // Until the reclaim gate opens, a purge frees nothing, and the shortage would take the whole trash.
+    namespace.reclaimed().await?;
+    let (mut bytes, mut surplus) =
+        (shortage.min(tree.trash_bytes), tree.trash_entries.saturating_sub(ENTRIES_MAX));
+    let gives_way = bytes > 0;
+    if gives_way {
+        tracing::warn!(bytes, "the chunk daemons are nearly full; purging the oldest trash entries");
+        namespace.chunks.compactions.expedite(namespace.now() + EXPEDITE);
+    }
+    let (kv, now, mut heads, mut keys) =
+        (namespace.kv(), unix_seconds(namespace), heads(namespace).await?, Vec::new());
+    while let Some((_, (key, row))) = heads.pop_first() {
+        if bytes > 0 || surplus > 0 || seconds_of(row.deleted) + key.retention_s < now {
+            let freed = state::attr(&*kv, InodeNo(row.ino))?
+                .filter(|attr| attr.nlink == 0)
+                .map_or(0, |attr| attr.blocks * 512);
+            (bytes, surplus) = (bytes.saturating_sub(freed), surplus.saturating_sub(1));
+            keys.push(key);
+            let next = trash::entries(&*kv, TrashKey { number: key.number + 1, ..key }, 1)?.pop();
+            heads.extend(
+                next.filter(|(next, _)| next.retention_s == key.retention_s)
+                    .map(|next| (next.0.number, next)),
+            );
+        }
+        if keys.len() == PURGE_MAX || (heads.is_empty() && !keys.is_empty()) {
+            if gives_way {
+                namespace.chunks.coming.expect(namespace.now());
+            }
+            step(namespace, tree_step::Op::PurgeTrash(TrashKeys { keys: std::mem::take(&mut keys) })).await?;
+        }
+    }
+    Ok(())
+}

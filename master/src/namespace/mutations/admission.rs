@@ -1,0 +1,73 @@
+//! Admission of a synchronous mutation with respect to write barriers: it raises one, needs a pass, or neither.
+
+use crate::leader::{NotLeading, store_failed};
+use crate::namespace::link::SessionLink;
+use crate::namespace::recall_guard;
+use crate::namespace::write_barrier::{Barrier, Pass};
+use crate::state::kv::at_one_moment;
+use crate::state::{self, Applied, feature_level};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::mutation::Op;
+use dfs_proto::v1::{self, Answer, Cred, Timestamp, command};
+use dfs_proto::{FsResult, InodeNo, SessionId};
+
+/// What a mutation holds until it is applied.
+#[derive(Default)]
+pub struct Admission {
+    pub barrier: Option<Barrier>,
+    _pass: Option<Pass>,
+}
+
+pub async fn admit(
+    link: &SessionLink,
+    op: &Op,
+    cred: &Cred,
+    seq: u64,
+    earlier: &[v1::EarlierSession],
+) -> Result<FsResult<Admission>, NotLeading> {
+    let needs_pass = match op {
+        Op::Tree(v1::TreeChange { ino, op: Some(change) }) if Barrier::is_needed(change) => {
+            super::ended(link, earlier).await;
+            drop(recall_guard::see(link, InodeNo(*ino)).await?);
+            // In this order: the first attempt of a repeated request may be applied at any time.
+            let outcome = dry_run(link, op, cred);
+            let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
+            return Ok(match outcome {
+                _ if state::is_answered(&*link.namespace.kv(), sessions, seq).unwrap_or(false) => {
+                    Ok(Admission::default())
+                }
+                Ok(()) => Barrier::raise(&link.namespace, InodeNo(*ino), change)
+                    .await?
+                    .map(|barrier| Admission { barrier: Some(barrier), _pass: None }),
+                Err(error) => Err(error),
+            });
+        }
+        Op::Rename(rename) => rename.parent != rename.new_parent,
+        Op::SetAttr(set) => set.size.is_some(),
+        Op::Link(_) | Op::Fallocate(_) => true,
+        _ => false,
+    };
+    let inos = || op.inodes().into_iter().copied().map(InodeNo).collect();
+    Ok(Ok(Admission {
+        barrier: None,
+        _pass: if needs_pass { Some(Pass::take(&link.namespace, inos()).await) } else { None },
+    }))
+}
+
+/// Applies a mutation without storing the result, so that only a caller with the permission can make writers wait.
+fn dry_run(link: &SessionLink, op: &Op, cred: &Cred) -> FsResult<()> {
+    let master = &link.namespace.leader.master;
+    let command = v1::Command {
+        now: Some(Timestamp::from_system(master.env.clock.system())),
+        cred: Some(cred.clone()),
+        scope: link.rule.scope.clone(),
+        body: Some(command::Body::Mutation(v1::Mutation { op: Some(op.clone()) })),
+        ..v1::Command::default()
+    };
+    let batch = v1::Batch { version: feature_level::batch_version(master.level()?), commands: vec![command] };
+    let applied = at_one_moment(&*link.namespace.kv(), |kv| state::apply(kv, &batch));
+    match applied.map_err(|error| store_failed("checking a command", &error))?.1.pop() {
+        Some(Applied::Answer(Answer { body: Some(Body::Failure(failure)) })) => Err(failure.into()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,80 @@
+//! Coverage: which snapshots contain an inode, across renames and hard links.
+//!
+//! The parent index has history too, so each link of an inode existed for known ranges of ids. A snapshot contains the inode if a
+//! chain of links that all existed at its id leads to its root. A link belongs to its directory, so the links into a snapshot's tree
+//! are exact, and no chain from outside can enter it.
+//!
+//! The result never changes for an existing snapshot. The inode's row therefore caches it for one *epoch*, which lasts until the next
+//! snapshot of a directory.
+
+use super::as_of::NOW;
+use super::keys::{history_in, snapshot, snapshot_root, split_history};
+use crate::state::access::parent_index::NO_PARENT;
+use crate::state::keys;
+use crate::state::kv::Tx;
+use crate::state::rows::{decode, number};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::{Coverage, HistoryRow, TreeState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+
+/// The most links that one search reads. Beyond them, every snapshot counts as containing the inode, which only keeps too much.
+const LINKS_MAX: usize = 4096;
+
+pub const fn epoch(tree: &TreeState) -> u64 {
+    tree.last_snapshot >> 32
+}
+
+/// The coverage of an inode that is created now.
+pub fn of_new_inode(tree: Option<&TreeState>) -> Coverage {
+    Coverage { epoch: tree.map_or(0, epoch), ..Coverage::default() }
+}
+
+/// Whether a cached result still holds.
+pub fn is_current(tx: &Tx<'_>, epoch: u64, cached: Coverage) -> io::Result<bool> {
+    Ok(cached.epoch == epoch && (cached.snapshot == 0 || tx.get(&snapshot(cached.snapshot))?.is_some()))
+}
+
+/// The newest snapshot among `ids` that contains an inode.
+pub fn newest(tx: &Tx<'_>, ino: InodeNo, ids: Range<u64>) -> io::Result<Option<u64>> {
+    let Some((any, _)) = tx.last(&snapshot(ids.start), &snapshot(ids.end))? else { return Ok(None) };
+    let any = number(&any, 0)?;
+    let (mut best, mut budget) = (None, LINKS_MAX);
+    let (mut pending, mut visited) = (vec![(ino, ids.start..any + 1)], BTreeSet::new());
+    while let Some((ino, ids)) = pending.pop() {
+        let ids = best.map_or(ids.start, |best: u64| ids.start.max(best + 1))..ids.end;
+        if ids.is_empty() || !visited.insert((ino, ids.start, ids.end)) {
+            continue;
+        }
+        if let Some((own, _)) = tx.last(&snapshot_root(ino, ids.start), &snapshot_root(ino, ids.end))? {
+            best = Some(number(&own, 1)?);
+        }
+        let links = if best == Some(any) { Vec::new() } else { links(tx, ino, &mut budget)? };
+        if budget == 0 {
+            return Ok(Some(any));
+        }
+        pending.extend(
+            links.into_iter().map(|(dir, link)| (dir, link.start.max(ids.start)..link.end.min(ids.end))),
+        );
+    }
+    Ok(best)
+}
+
+/// The directories in which an inode has had names, each with the ids that see the name. Incomplete if the budget runs out.
+fn links(tx: &Tx<'_>, ino: InodeNo, budget: &mut usize) -> io::Result<Vec<(InodeNo, Range<u64>)>> {
+    let range = keys::parents_after(ino, NO_PARENT);
+    let mut states = tx.collect(&history_in(&range.0, &range.1), *budget, |key, value| {
+        let (link, id) = split_history(key)?;
+        Ok((link.to_vec(), id.saturating_add(1), decode::<HistoryRow>(key, value)?.old.is_some()))
+    })?;
+    states.extend(tx.collect(&range, *budget - states.len(), |key, _| Ok((key.to_vec(), NOW, true)))?);
+    *budget -= states.len();
+    let (mut links, mut starts) = (Vec::new(), BTreeMap::new());
+    for (link, end, exists) in states {
+        let dir = InodeNo(number(&link, 1)?);
+        let start = starts.insert(link, end).unwrap_or(0);
+        links.extend(exists.then_some((dir, start..end)));
+    }
+    Ok(links)
+}

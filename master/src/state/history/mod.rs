@@ -1,0 +1,22 @@
+//! History: snapshots, file versions and the trash (I14). `docs/design/history.md` has the design.
+//!
+//! Snapshots are copy-on-write at the level of rows. Their ids rise with time. The first change of a row after a snapshot copies it
+//! to the history table, under the id of the newest snapshot that contains the row's inode.
+//!
+//! ```text
+//!   snapshots        1     2         3        4
+//!   one row     ──────── a ─────┤── b ───┤──── c ────▶
+//!   stored as       history (row, 2)   (row, 3)    live
+//! ```
+//!
+//! A snapshot reads the first history row at or above its id, and otherwise the live row. A version is a snapshot of one file.
+
+pub(super) mod as_of;
+pub(super) mod coverage;
+pub(super) mod keys;
+pub(super) mod preserve;
+pub mod release;
+pub mod snapshots;
+pub mod trash;
+pub(super) mod versions;
+pub mod views;

@@ -1,0 +1,90 @@
+//! Tree operations: dispatches the commands of level 4, and makes every other command maintain history and usage.
+
+use crate::state::context::{ApplyContext, Caller};
+use crate::state::history::{self, preserve, release, snapshots, trash, versions};
+use crate::state::keys::tag;
+use crate::state::rows::{OpResult, refused};
+use crate::state::usage::{self, accounting, policy};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::{self, ErrorCode, TreeReport, command, mutation, system, tree_change, tree_step};
+
+pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange) -> OpResult<TreeReport> {
+    use tree_change::Op;
+    if !s.cluster.tree.as_ref().is_some_and(|tree| tree.ready) {
+        return Err(usage::still_counting().into());
+    }
+    let inode = s.tx.inode(InodeNo(change.ino))?;
+    match &change.op {
+        Some(Op::CreateSnapshot(op)) => return snapshots::create(s, by, inode, op),
+        Some(Op::PurgeTrash(op)) => return trash::purge(s, op, Some((by.cred, inode.ino()))),
+        Some(Op::DeleteSnapshot(name)) => snapshots::delete(s, by, inode, name)?,
+        Some(Op::LockSnapshot(op)) => snapshots::lock(s, by, &inode, op)?,
+        Some(Op::SetSchedule(op)) => policy::set_schedule(s, by, &inode, *op)?,
+        Some(Op::SetQuota(op)) => policy::set_quota(s, by, &inode, *op)?,
+        Some(Op::SetTrash(op)) => policy::set_trash(s, by, &inode, op.seconds)?,
+        Some(Op::SetVersions(count)) => versions::set(s, by, inode, *count)?,
+        Some(Op::KeepVersion(_)) => versions::closed(s, inode)?,
+        None => return refused(ErrorCode::ErrorNotSupported, "a change this master does not know"),
+    }
+    Ok(TreeReport::default())
+}
+
+pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeReport> {
+    match &step.op {
+        Some(tree_step::Op::CountUsage(_)) => accounting::count_page(s)?,
+        Some(tree_step::Op::ReleaseHistory(_)) => release::step(s)?,
+        Some(tree_step::Op::PurgeTrash(op)) => return trash::purge(s, op, None),
+        None => return refused(ErrorCode::ErrorNotSupported, "a command this master does not know"),
+    }
+    Ok(TreeReport::default())
+}
+
+/// Runs a command's operation, and derives history rows and usage from the rows that it changes. `cluster`: the row before it.
+///
+/// If a snapshot needs one of these rows, the operation is rolled back and runs again once the row is preserved. An extent thus never
+/// loses its last user in between.
+pub fn run_tracked<T>(
+    s: &mut ApplyContext<'_>,
+    cluster: &v1::ClusterRow,
+    command: &v1::Command,
+    operation: impl Fn(&mut ApplyContext<'_>) -> OpResult<T>,
+) -> OpResult<T> {
+    let Some(tree) = cluster.tree.as_ref().filter(|_| !only_relocates(command)) else { return operation(s) };
+    let has_snapshots = tree.snapshots > 0;
+    let is_tracked = |key: &[u8]| {
+        (has_snapshots || matches!(key.first(), Some(&(tag::INODE | tag::PARENT))))
+            && history::keys::owner_of(key).is_some()
+    };
+    let mut preserved_cluster = None;
+    loop {
+        let start = s.tx.savepoint();
+        let result = operation(s)?;
+        let changes = s.tx.changes_since(start, is_tracked)?;
+        // Rows that were preserved for a snapshot stay valid if the operation then deletes it.
+        let is_first_run = preserved_cluster.is_none();
+        if !has_snapshots || preserve::is_complete(&mut s.tx, tree, &changes, is_first_run)? {
+            accounting::account(s, &changes, obeys_quotas(command))?;
+            return Ok(result);
+        }
+        s.tx.rollback_to(start);
+        s.cluster = preserved_cluster.unwrap_or_else(|| cluster.clone());
+        preserve::rows(s, &changes)?;
+        preserved_cluster = Some(s.cluster.clone());
+    }
+}
+
+/// Compaction rewrites slices in place, for live files and snapshots alike.
+fn only_relocates(command: &v1::Command) -> bool {
+    matches!(&command.body, Some(command::Body::System(v1::System { op: Some(system::Op::Relocate(_)) })))
+}
+
+/// A prepared commit is checked when it is prepared. It must not fail later, because its data was reported as durable.
+fn obeys_quotas(command: &v1::Command) -> bool {
+    match &command.body {
+        Some(command::Body::Mutation(v1::Mutation { op: Some(mutation::Op::Commit(commit)) })) => {
+            !commit.prepare && !commit.slices.is_empty()
+        }
+        Some(command::Body::Mutation(_)) => true,
+        Some(command::Body::System(_)) | None => false,
+    }
+}

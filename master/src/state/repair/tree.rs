@@ -1,0 +1,53 @@
+//! Repair of the usage counters, and of the indexes of policies, snapshots and history rows.
+
+use super::Line;
+use crate::state::context::ApplyContext;
+use crate::state::history::keys::history;
+use crate::state::history::snapshots;
+use crate::state::keys::{self, tag};
+use crate::state::rows::OpResult;
+use crate::state::usage::{accounting, policy};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::SnapshotRow;
+
+pub fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
+    let line = match (key[0], keys::number(key, 0)) {
+        (tag::DIRECTORY, None) => {
+            accounting::restart(s.tree());
+            "the usage of all directories is being recounted".to_owned()
+        }
+        (tag::DIRECTORY, Some(dir)) => {
+            let dir = InodeNo(dir);
+            // A missing directory that still has entries is about to be recreated, and keeps its policies.
+            if !super::is_evident(s, dir)? && s.tx.find_inode(dir)?.is_none_or(|inode| inode.attr.nlink == 0)
+            {
+                s.directories.remove(&mut s.tx, dir);
+            }
+            policy::reindex(s, dir)?;
+            format!("the policy rows of directory {dir} are corrected")
+        }
+        (tag::SNAPSHOT, Some(id)) => {
+            let Some(row) = s.tx.row::<SnapshotRow>(key)? else { return Ok(None) };
+            let Some(mut owner) = s.tx.find_inode(InodeNo(row.owner))? else { return Ok(None) };
+            snapshots::put(s, &row);
+            owner.attr.has_snapshots = owner.is_dir();
+            if owner.is_file() && owner.attr.versions == 0 {
+                owner.attr.versions = dfs_proto::tree::KEEP_MAX;
+            }
+            s.tx.put_inode(&owner);
+            format!("snapshot {id} is indexed again")
+        }
+        (tag::HISTORY_BY_ID, Some(id)) => {
+            // An index row without its history row stays: it is the only evidence that the snapshot is damaged.
+            if s.tx.get(key)?.is_some()
+                || s.tx.get(&history(keys::tail(key, 1).unwrap_or_default(), id))?.is_none()
+            {
+                return Ok(None);
+            }
+            s.tx.put(key.to_vec(), Vec::new());
+            format!("a history row of snapshot {id} is indexed again")
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(line))
+}

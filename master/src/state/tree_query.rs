@@ -1,0 +1,169 @@
+//! Tree queries: usage, and paged lists of snapshots, versions, trash entries and quotas.
+
+use super::access::scope;
+use super::feature_level;
+use super::history::keys::{history_by_id, listed, listed_by};
+use super::history::release::Heirs;
+use super::history::{self, snapshots, trash};
+use super::keys::{self, KeyRange, tag};
+use super::kv::Tx;
+use super::permissions::{self, EXEC, READ};
+use super::rows::{Inode, OpResult, refused};
+use super::usage::{self, Directories, Totals};
+use bytes::Bytes;
+use dfs_proto::tree::{FEATURE, InodeClass};
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{self, Cred, ErrorCode, Scope, TreeReport, TreeState, TreeUsage};
+use dfs_proto::{FeatureLevel, InodeNo};
+
+/// The rows that one query reads. No command is applied meanwhile.
+const PAGE: usize = if cfg!(test) { 3 } else { 256 };
+
+struct Request<'r> {
+    tx: &'r Tx<'r>,
+    tree: &'r TreeState,
+    hash_key: &'r [u8; 16],
+    cred: &'r Cred,
+    inode: Inode,
+    query: &'r v1::TreeQuery,
+}
+
+/// `tx` includes the views.
+pub fn answer(
+    tx: &Tx<'_>,
+    cluster: &v1::ClusterRow,
+    hash_key: &[u8; 16],
+    cred: &Cred,
+    query: &v1::TreeQuery,
+) -> OpResult<TreeReport> {
+    feature_level::require(FeatureLevel::of(cluster.format), FeatureLevel::V4, FEATURE)?;
+    let tree = cluster.tree.as_ref().filter(|tree| tree.ready).ok_or_else(usage::still_counting)?;
+    let request = Request { tx, tree, hash_key, cred, inode: tx.inode(InodeNo(query.ino))?, query };
+    match Topic::try_from(query.topic) {
+        _ if !request.inode.ino().is_live() => {
+            refused(ErrorCode::ErrorNotSupported, "the path is inside a snapshot")
+        }
+        Ok(Topic::Usage) => request.usage(),
+        Ok(Topic::Snapshots) => request.snapshots(),
+        Ok(Topic::ExclusiveBytes) => request.exclusive_bytes(),
+        Ok(Topic::Trash) => request.trash(),
+        Ok(Topic::Quotas) => request.quotas(),
+        Ok(Topic::Space) | Err(_) => {
+            refused(ErrorCode::ErrorNotSupported, "this master does not support the query")
+        }
+    }
+}
+
+/// An empty report with the cursor that follows a page.
+fn after<T>(page: &[T], key: impl Fn(&T) -> Vec<u8>) -> TreeReport {
+    TreeReport { next: page.get(PAGE - 1).map(key).unwrap_or_default().into(), ..TreeReport::default() }
+}
+
+impl Request<'_> {
+    /// The part of a range that follows the cursor.
+    fn rest(&self, (from, to): KeyRange) -> KeyRange {
+        (from.max(keys::successor(&self.query.cursor)), to)
+    }
+
+    fn require_readable(&self) -> OpResult<()> {
+        permissions::require(
+            self.tx,
+            self.cred,
+            &self.inode,
+            if self.inode.is_dir() { READ | EXEC } else { READ },
+        )
+    }
+
+    fn usage_of(&self, directories: &mut Directories, dir: InodeNo) -> OpResult<TreeUsage> {
+        if self.tree.uncounted.is_some() {
+            return Err(usage::still_counting().into());
+        }
+        let trash_s = directories.trash_seconds(self.tx, dir)?;
+        let chain = directories.chain(self.tx, dir)?;
+        let below: Vec<_> = chain.iter().take_while(|(dir, _)| *dir != self.inode.ino()).collect();
+        let names: Vec<&[u8]> = below.iter().rev().map(|(_, row)| &row.name[..]).collect();
+        let path = [&b"/"[..], &names.join(&b'/')].concat().into();
+        let row = directories.get(self.tx, dir)?;
+        Ok(TreeUsage {
+            path,
+            usage: Some(Totals::of_row(row, self.tree).to_usage()),
+            quota: row.quota,
+            trash_s,
+        })
+    }
+
+    fn usage(&self) -> OpResult<TreeReport> {
+        let usage = if self.inode.is_dir() {
+            self.require_readable()?;
+            self.usage_of(&mut Directories::default(), self.inode.ino())?
+        } else {
+            TreeUsage { usage: Some(Totals::of_inode(&self.inode).to_usage()), ..TreeUsage::default() }
+        };
+        Ok(TreeReport { usages: vec![usage], ..TreeReport::default() })
+    }
+
+    fn quotas(&self) -> OpResult<TreeReport> {
+        let page = usage::policies(self.tx, InodeNo(keys::number(&self.query.cursor, 0).unwrap_or(0)), PAGE)?;
+        let (mut report, mut directories) =
+            (after(&page, |(dir, _)| usage::policy_key(*dir)), Directories::default());
+        let scope = Scope { root: self.inode.attr.ino, user: Some(self.cred.clone()) };
+        for (dir, _) in page.iter().filter(|(_, row)| row.quota.is_some()) {
+            if let Some(inode) = self.tx.find_inode(*dir)?
+                && permissions::permits(self.tx, self.cred, &inode, READ | EXEC)?
+                && scope::contains(self.tx, &scope, &inode)?
+            {
+                report.usages.push(self.usage_of(&mut directories, *dir)?);
+            }
+        }
+        Ok(report)
+    }
+
+    fn snapshots(&self) -> OpResult<TreeReport> {
+        self.require_readable()?;
+        let page = snapshots::list(self.tx, &self.rest(listed_by(self.inode.ino())), PAGE)?;
+        let mut report = after(&page, |row| listed(self.hash_key, row));
+        report.snapshots =
+            page.into_iter().map(|row| snapshots::describe(self.tx, row)).collect::<Result<_, _>>()?;
+        report.schedule = usage::row(self.tx, self.inode.ino())?.schedule;
+        Ok(report)
+    }
+
+    fn exclusive_bytes(&self) -> OpResult<TreeReport> {
+        self.require_readable()?;
+        let id = snapshots::named(self.tx, self.hash_key, self.inode.ino(), &self.query.name)?.id;
+        let page = self.tx.collect(
+            &self.rest(keys::all_with(history_by_id(id, &[tag::SLICE]))),
+            PAGE,
+            |key, _| Ok(key.to_vec()),
+        )?;
+        let (mut report, mut heirs) = (after(&page, Vec::clone), Heirs::of(id));
+        for key in &page {
+            report.exclusive_bytes +=
+                heirs.exclusive_bytes(self.tx, keys::tail(key, 1).unwrap_or_default())?;
+        }
+        Ok(report)
+    }
+
+    fn trash(&self) -> OpResult<TreeReport> {
+        let page = self.tx.collect(&self.rest(keys::table(tag::TRASH)), PAGE, trash::read_row)?;
+        let (mut report, base) = (after(&page, |(key, _)| history::keys::trash(*key)), self.inode.ino());
+        let is_wanted =
+            |path: &&[u8]| matches!(path.strip_prefix(&self.query.name[..]), Some([] | [b'/', ..]));
+        for (key, row) in page {
+            if let Some(path) = trash::path_below(&row, base).filter(is_wanted)
+                && let Some(inode) = self.tx.find_inode(InodeNo(row.ino))?
+                && trash::is_visible(self.tx, self.cred, base, &inode)?
+            {
+                let attr =
+                    self.tx.find_inode(InodeClass::Trash(inode.ino()).number())?.map(|shown| shown.attr);
+                report.trash.push(v1::TrashEntry {
+                    key: Some(key),
+                    path: Bytes::copy_from_slice(path),
+                    deleted: row.deleted,
+                    attr,
+                });
+            }
+        }
+        Ok(report)
+    }
+}

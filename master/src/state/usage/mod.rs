@@ -1,0 +1,180 @@
+//! Recursive usage counters and directory quotas (I15). `docs/design/quotas.md` has the design.
+//!
+//! Each directory has a row with its parent, its policies and the totals of all names below it. The command that changes a total
+//! changes those of all ancestors too.
+
+pub(super) mod accounting;
+pub(super) mod policy;
+mod totals;
+
+pub(super) use totals::Totals;
+
+use super::access::parent_index::NO_PARENT;
+use super::keys::{self, tag};
+use super::kv::{Kv, Tx, at_one_moment};
+use super::rows::number;
+use dfs_proto::v1::{ClusterRow, DirectoryRow, ErrorCode, Quota, Usage};
+use dfs_proto::{FsError, InodeNo};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+pub(super) fn key(dir: InodeNo) -> Vec<u8> {
+    keys::key(tag::DIRECTORY, &[dir.get()], &[])
+}
+
+pub(super) fn policy_key(dir: InodeNo) -> Vec<u8> {
+    keys::key(tag::POLICY, &[dir.get()], &[])
+}
+
+pub(super) fn row(tx: &Tx<'_>, dir: InodeNo) -> io::Result<DirectoryRow> {
+    Ok(tx.row(&key(dir))?.unwrap_or_default())
+}
+
+pub(super) fn still_counting() -> FsError {
+    FsError::new(
+        ErrorCode::ErrorBusy,
+        "the masters are still counting the cluster's files: repeat the command later",
+    )
+}
+
+/// A page of the directories after `after` that have a quota or a schedule.
+///
+/// # Errors
+/// The store's.
+pub fn policies(tx: &Tx<'_>, after: InodeNo, limit: usize) -> io::Result<Vec<(InodeNo, DirectoryRow)>> {
+    let range = (keys::successor(&policy_key(after)), keys::table(tag::POLICY).1);
+    let dirs = tx.collect(&range, limit, |key, _| number(key, 0).map(InodeNo))?;
+    dirs.into_iter().map(|dir| Ok((dir, row(tx, dir)?))).collect()
+}
+
+/// A quota that applies to an inode.
+#[derive(Clone, Copy, Debug)]
+pub struct Limit {
+    pub dir: InodeNo,
+    pub quota: Quota,
+    pub usage: Usage,
+    /// How many names the inode has below `dir`.
+    pub names: u64,
+}
+
+impl Limit {
+    #[must_use]
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.quota.bytes.map(|limit| limit.saturating_sub(self.usage.bytes))
+    }
+
+    #[must_use]
+    pub fn free_files(&self) -> Option<u64> {
+        self.quota
+            .files
+            .map(|limit| limit.saturating_sub(self.usage.files).saturating_sub(self.usage.directories))
+    }
+}
+
+/// The quotas at and above an inode.
+///
+/// # Errors
+/// The store's.
+pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
+    at_one_moment(kv, |kv| {
+        let (tx, mut directories, mut limits) = (Tx::new(kv), Directories::default(), BTreeMap::new());
+        let tree = tx.row::<ClusterRow>(&keys::cluster())?.and_then(|cluster| cluster.tree);
+        let Some(tree) = tree.filter(|tree| tree.uses_quotas) else { return Ok(Vec::new()) };
+        for start in nearest_directories(&tx, ino)? {
+            for (dir, row) in directories.chain(&tx, start)? {
+                if let Some(quota) = row.quota {
+                    let usage = Totals::of_row(row, &tree).to_usage();
+                    limits.entry(dir).or_insert(Limit { dir, quota, usage, names: 0 }).names += 1;
+                }
+            }
+        }
+        Ok(limits.into_values().collect())
+    })
+}
+
+/// Those of the inodes that are at or below a directory.
+///
+/// # Errors
+/// The store's.
+pub fn filter_below(kv: &dyn Kv, top: InodeNo, inos: &[InodeNo]) -> io::Result<Vec<InodeNo>> {
+    at_one_moment(kv, |kv| {
+        let (tx, mut directories, mut below) = (Tx::new(kv), Directories::default(), Vec::new());
+        for ino in inos {
+            for start in nearest_directories(&tx, *ino)? {
+                if directories.chain(&tx, start)?.iter().any(|(dir, _)| *dir == top) {
+                    below.push(*ino);
+                    break;
+                }
+            }
+        }
+        Ok(below)
+    })
+}
+
+/// A directory itself, or the directory of each name of another inode.
+fn nearest_directories(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Vec<InodeNo>> {
+    if ino == InodeNo::ROOT || tx.get(&key(ino))?.is_some() {
+        return Ok(vec![ino]);
+    }
+    tx.collect(&keys::parents_after(ino, NO_PARENT), usize::MAX, |key, _| number(key, 1).map(InodeNo))
+}
+
+/// A write-back cache of directory rows. It has no rollback, so a command changes it only once it can no longer be refused.
+#[derive(Default)]
+pub struct Directories {
+    rows: BTreeMap<InodeNo, DirectoryRow>,
+    dirty: BTreeSet<InodeNo>,
+}
+
+impl Directories {
+    pub(super) fn get(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<&DirectoryRow> {
+        self.load(tx, dir).map(|row| &*row)
+    }
+
+    fn get_mut(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<&mut DirectoryRow> {
+        self.dirty.insert(dir);
+        self.load(tx, dir)
+    }
+
+    fn load(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<&mut DirectoryRow> {
+        Ok(match self.rows.entry(dir) {
+            Entry::Occupied(cached) => cached.into_mut(),
+            Entry::Vacant(vacant) => vacant.insert(row(tx, dir)?),
+        })
+    }
+
+    pub(super) fn remove(&mut self, tx: &mut Tx<'_>, dir: InodeNo) {
+        self.dirty.remove(&dir);
+        if self.rows.remove(&dir).is_none_or(|row| policy::is_listed(&row)) {
+            tx.delete(policy_key(dir));
+        }
+        tx.delete(key(dir));
+    }
+
+    /// A directory and its ancestors, nearest first.
+    pub(super) fn chain(
+        &mut self,
+        tx: &Tx<'_>,
+        mut dir: InodeNo,
+    ) -> io::Result<Vec<(InodeNo, &DirectoryRow)>> {
+        let mut chain = Vec::new();
+        // A chain that is longer than the cache is a cycle in a corrupt state.
+        while dir != NO_PARENT && chain.len() <= self.rows.len() {
+            chain.push(dir);
+            dir = InodeNo(self.get(tx, dir)?.parent);
+        }
+        Ok(chain.into_iter().map(|dir| (dir, &self.rows[&dir])).collect())
+    }
+
+    /// The trash retention in a directory: the nearest setting at or above it.
+    pub(super) fn trash_seconds(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<u64> {
+        Ok(self.chain(tx, dir)?.iter().find_map(|(_, row)| row.trash_s).unwrap_or(0))
+    }
+
+    pub(super) fn flush(&mut self, tx: &mut Tx<'_>) {
+        for dir in std::mem::take(&mut self.dirty) {
+            tx.put_row(key(dir), &self.rows[&dir]);
+        }
+    }
+}

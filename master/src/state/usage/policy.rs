@@ -1,0 +1,95 @@
+//! Directory policies: the commands that set a quota, a trash retention or a snapshot schedule.
+
+use crate::state::context::{ApplyContext, Caller};
+use crate::state::permissions;
+use crate::state::rows::{Inode, OpResult, refused};
+use dfs_proto::InodeNo;
+use dfs_proto::tree::{KEEP_MAX, TRASH_SECONDS_MAX};
+use dfs_proto::v1::{DirectoryRow, ErrorCode, Quota, Schedule};
+
+/// Requires an existing directory that the caller owns.
+pub fn require_owner(by: &Caller<'_>, dir: &Inode) -> OpResult<()> {
+    if !dir.is_dir() {
+        return Err(ErrorCode::ErrorNotDir.into());
+    }
+    if dir.attr.nlink == 0 {
+        return refused(ErrorCode::ErrorNotFound, "the directory was removed");
+    }
+    if !permissions::owns(by.cred, &dir.attr) {
+        return refused(ErrorCode::ErrorNotPermitted, "only the directory's owner or root may do this");
+    }
+    Ok(())
+}
+
+/// Whether a directory belongs in the policy index.
+pub const fn is_listed(row: &DirectoryRow) -> bool {
+    row.quota.is_some() || row.schedule.is_some()
+}
+
+fn update(s: &mut ApplyContext<'_>, dir: InodeNo, change: impl FnOnce(&mut DirectoryRow)) -> OpResult<()> {
+    change(s.directories.get_mut(&s.tx, dir)?);
+    reindex(s, dir)
+}
+
+/// Makes the policy index agree with a directory's row.
+pub fn reindex(s: &mut ApplyContext<'_>, dir: InodeNo) -> OpResult<()> {
+    if is_listed(s.directories.get(&s.tx, dir)?) {
+        s.tx.put(super::policy_key(dir), Vec::new());
+    } else {
+        s.tx.delete(super::policy_key(dir));
+    }
+    Ok(())
+}
+
+/// Root sets quotas. So does the owner of the cluster's root directory, who runs a cluster without being root.
+pub fn set_quota(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: &Inode, quota: Quota) -> OpResult<()> {
+    if !by.cred.is_root() && by.cred.uid != s.tx.inode(InodeNo::ROOT)?.attr.uid {
+        return refused(ErrorCode::ErrorNotPermitted, "only root may change a quota");
+    }
+    if by.root != InodeNo::ROOT && by.root == dir.ino() {
+        return refused(
+            ErrorCode::ErrorNotPermitted,
+            "an identity cannot change the quota of its own subtree",
+        );
+    }
+    require_owner(by, dir)?;
+    let quota = Some(quota).filter(|quota| *quota != Quota::default());
+    s.tree().uses_quotas |= quota.is_some();
+    update(s, dir.ino(), |row| row.quota = quota)
+}
+
+pub fn set_trash(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    dir: &Inode,
+    seconds: Option<u64>,
+) -> OpResult<()> {
+    require_owner(by, dir)?;
+    if seconds > Some(TRASH_SECONDS_MAX) {
+        return refused(ErrorCode::ErrorInvalid, "the trash keeps files for at most ten years");
+    }
+    s.tree().uses_trash |= seconds > Some(0);
+    update(s, dir.ino(), |row| row.trash_s = seconds)
+}
+
+pub fn set_schedule(
+    s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
+    dir: &Inode,
+    schedule: Schedule,
+) -> OpResult<()> {
+    require_owner(by, dir)?;
+    let most = schedule.hourly.max(schedule.daily).max(schedule.weekly);
+    if most > KEEP_MAX {
+        return refused(
+            ErrorCode::ErrorInvalid,
+            format!("a schedule keeps at most {KEEP_MAX} snapshots of each period"),
+        );
+    }
+    if !by.cred.is_root()
+        && s.directories.get(&s.tx, dir.ino())?.schedule.is_some_and(|old| old.uid != by.cred.uid)
+    {
+        return refused(ErrorCode::ErrorNotPermitted, "another user set this schedule");
+    }
+    update(s, dir.ino(), |row| row.schedule = (most > 0).then_some(Schedule { uid: by.cred.uid, ..schedule }))
+}
