@@ -83,6 +83,7 @@ hold() { # OPTIONS [NAME]: with NAME, a notification for that file blocks in the
     mkdir "$MNT/hold$holds"
     if (($# > 1)); then
         dd if=/dev/urandom of="$MNT/hold$holds/$2" bs=128K count=1 conv=fsync status=none
+        truncate -s 1G "$MNT/hold$holds/$2"
         touch -a -d '2 days ago' "$MNT/hold$holds/$2"
     fi
     mount_second "$1"

@@ -46,6 +46,21 @@ def verify_access(cluster):
     assert cluster.dfs("--credential", path, "stat", "/../linked", check=False).returncode == 1
 
 
+def verify_history(cluster):
+    assert cluster.dfs("cat", "/history/.snapshots/kept/file", "/history/.snapshots/kept/removed").stdout == "firsttrashed"
+    assert cluster.dfs("versions", "cat", "/history/file").stdout == "first"
+    assert "/history/removed" in cluster.dfs("trash", "ls").stdout
+    assert [(quota["bytes"], quota["quota_bytes"]) for quota in json.loads(cluster.dfs("quota", "ls", "--json").stdout)] == [(6, 1 << 40)]
+
+
+def start_history(cluster, tree):
+    """After the upgrade, the counters include the old files, the trash is off, and a snapshot can be taken."""
+    usage, sizes = json.loads(cluster.dfs("du", "--json", "/").stdout), [entry["size"] for entry in tree.values() if entry["mode"][0] == "-"]
+    assert (usage["bytes"], usage["files"] + usage["directories"] + 1, usage["trash_s"]) == (sum(sizes), len(tree), 0), usage
+    cluster.dfs("set", "--trash", "1h", "/")
+    cluster.dfs("snapshot", "create", "/", "upgraded")
+
+
 def row_tags(path):
     """The tags of the rows in a checkpoint or a backup file (layout: docs/FORMATS.md)."""
     with open(path, "rb") as file:
@@ -111,6 +126,8 @@ def verify(cluster, tree):
     if "./quorum" in tree:
         assert json.loads(cluster.dfs("stat", "--json", "/quorum/inherited").stdout)[0]["min_replicas"] == 3
         assert cluster.status()["backups"][0]["backup"] == 1
+    if "./history" in tree:
+        verify_history(cluster)
     cluster.fsck()
 
 
@@ -167,7 +184,14 @@ def open_directories(cluster, tree):
         step("the same after dfs cluster upgrade")
     if secure_settings(cluster.home):
         verify_access(cluster)
+    has_history = cluster.status().get("level", 1) >= 4
+    if has_history:
+        start_history(cluster, tree)
     verify(cluster, modify(cluster))
+    if has_history:
+        without_numbers = {path: {key: entry[key] for key in entry.keys() - {"ino"}} for path, entry in tree.items()}
+        manifest.compare(without_numbers, manifest.describe(f"{cluster.mount('reader')}/.snapshots/upgraded"))
+        assert "/data/clone" in cluster.dfs("trash", "ls").stdout
     step("old files can be changed and new ones written")
 
 

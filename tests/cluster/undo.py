@@ -107,6 +107,9 @@ def snapshots(cluster, a, b):
     stored = cluster.json("df")["live_bytes"]
     cluster.dfs("snapshot", "restore", "/snapshots", "one")
     manifest.compare(restorable, describe(b))
+    assert cluster.json("snapshot", "diff", "/snapshots", "one") == [] and cluster.json("snapshot", "restore", "/snapshots", "one")["restored"] == 0
+    os.chown(b / "sub", 1000, 1000)
+    cluster.refused(1, "another owner", "snapshot", "restore", "/snapshots", "one")
     shutil.rmtree(b / "sub")
     cluster.dfs("snapshot", "restore", "/snapshots", "one", "sub/deep/small")
     assert (b / "sub/deep/small").read_text() == "small" and os.listdir(b / "sub") == ["deep"]
@@ -280,6 +283,10 @@ def counters(cluster, a, _):
     cluster.dfs("quota", "set", "/counters/y", "--bytes", "1TiB")
     os.rename(a / "x/sub", a / "y/sub")
     run("cp", str(a / "x/big"), str(a / "y/clone"))
+    (a / "x/huge").touch()
+    os.truncate(a / "x/huge", 2 << 40)
+    for move in (os.link, os.rename):
+        fails(errno.EDQUOT, move, a / "x/huge", a / "y/huge")
     victim = Path(cluster.mount("victim"), "counters")
     fd = os.open(victim / "x/big", os.O_WRONLY | os.O_APPEND)
     for _ in range(3):
@@ -353,6 +360,7 @@ def main():
         cluster.start(*cluster.masters, *cluster.chunkds)
         cluster.wait_ready()
         mounts = [cluster.mount(name) for name in "ab"]
+        del cluster.environment["RUST_LOG"]
         for part in (snapshots, retention, trash, versions, instant, approach, counters, quotas, pressure, recovery):
             step(part.__doc__)
             a, b = (Path(mount, part.__name__) for mount in mounts)

@@ -5,7 +5,7 @@ use crate::{OpenFile, OpenFlags};
 use bytes::Bytes;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind, SetAttr, tree_change};
-use dfs_proto::{FsResult, InodeNo};
+use dfs_proto::{FsError, FsResult, InodeNo};
 
 /// False: only root, or another owner, could have done it.
 fn if_permitted<T>(result: FsResult<T>) -> FsResult<bool> {
@@ -38,6 +38,15 @@ impl History<'_> {
         let open =
             self.client.open(self.cred, file, OpenFlags { write: true, ..OpenFlags::default() }).await?;
         let restore = async {
+            let keep = |before_restore| {
+                self.client.change_tree(
+                    self.cred,
+                    file,
+                    tree_change::Op::KeepVersion(v1::KeepVersion { before_restore }),
+                )
+            };
+            // No close has kept the current content if its writer crashed.
+            keep(true).await?;
             self.clone_data(version, &open).await?;
             self.client
                 .setattr(
@@ -50,7 +59,7 @@ impl History<'_> {
                     },
                 )
                 .await?;
-            self.client.close(&open).await
+            keep(false).await.map(drop)
         };
         let restored = restore.await;
         restored.and(self.client.release(open).await)
@@ -69,6 +78,42 @@ impl History<'_> {
             }
         };
         cloned.and(self.client.release(from).await)
+    }
+
+    /// Makes sure that a live directory exposes what is restored into it to no user that `source` excluded. Creates it if it is missing.
+    pub(super) async fn prepare_directory(
+        self,
+        source: &Attr,
+        target: &Target,
+        live: Option<Attr>,
+    ) -> FsResult<Attr> {
+        let dir = match live {
+            Some(dir) => self.check_owner(source, &dir).map(|()| dir)?,
+            None => self.client.create(self.cred, target.create(Kind::Dir)).await?.attr,
+        };
+        let (uid, wider) = (Some(source.uid).filter(|uid| *uid != dir.uid), dir.mode & !source.mode & 0o077);
+        if uid.is_some() || wider != 0 {
+            if_permitted(
+                self.client
+                    .setattr(
+                        self.cred,
+                        SetAttr { ino: dir.ino, uid, mode: Some(dir.mode & !wider), ..SetAttr::default() },
+                    )
+                    .await,
+            )?;
+        }
+        Ok(dir)
+    }
+
+    /// A user who may rename a directory could otherwise make root hand it over, or fill it with another user's files.
+    pub(super) fn check_owner(self, source: &Attr, live: &Attr) -> FsResult<()> {
+        if source.uid == live.uid
+            || super::diff::is_same_inode(source, live)
+            || (live.uid == self.cred.uid && !self.cred.is_root())
+        {
+            return Ok(());
+        }
+        Err(FsError::new(ErrorCode::ErrorExists, "a directory of another owner has this name now"))
     }
 
     /// Clones anything but a directory. A file gets its name only when it is complete. `replaces`: the name exists.

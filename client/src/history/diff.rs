@@ -1,8 +1,9 @@
 //! The differences between two states of a directory tree.
 
 use super::{History, is_dir, join};
-use dfs_proto::FsResult;
-use dfs_proto::v1::Attr;
+use crate::OpenFlags;
+use dfs_proto::v1::{Attr, ErrorCode, Kind, Slice};
+use dfs_proto::{FsError, FsResult, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How a path differs. A rename is a removal and an addition.
@@ -14,10 +15,9 @@ pub enum Difference {
     Modified,
 }
 
-/// Whether two attributes show one inode in one state. Snapshots keep the lower half of an inode's number.
-pub(super) fn is_unchanged(old: &Attr, new: &Attr) -> bool {
-    let state = |attr: &Attr| (attr.ino << 32, attr.btime, attr.version, attr.ctime, attr.mtime, attr.size);
-    state(old) == state(new)
+/// Snapshots keep the lower half of an inode's number.
+pub(super) fn is_same_inode(old: &Attr, new: &Attr) -> bool {
+    (old.ino << 32, old.btime) == (new.ino << 32, new.btime)
 }
 
 impl History<'_> {
@@ -55,11 +55,57 @@ impl History<'_> {
         }
     }
 
-    async fn differs(self, old: &Attr, new: &Attr) -> FsResult<bool> {
-        let rights = |attr: &Attr| (attr.kind, attr.mode, attr.uid, attr.gid);
-        Ok(!is_unchanged(old, new)
-            && (!is_dir(old)
-                || rights(old) != rights(new)
-                || self.xattrs(old).await? != self.xattrs(new).await?))
+    pub(super) async fn differs(self, old: &Attr, new: &Attr) -> FsResult<bool> {
+        let summary = |attr: &Attr| {
+            (
+                attr.kind,
+                attr.mode,
+                attr.uid,
+                attr.gid,
+                attr.rdev,
+                (!is_dir(attr)).then_some((attr.size, attr.mtime)),
+            )
+        };
+        if summary(old) != summary(new) {
+            return Ok(true);
+        }
+        if is_same_inode(old, new) && (old.version, old.ctime) == (new.version, new.ctime) {
+            return Ok(false);
+        }
+        let compare = async {
+            Ok::<_, FsError>(
+                self.xattrs(old).await? != self.xattrs(new).await?
+                    || match old.kind() {
+                        Kind::File => self.slices(old).await? != self.slices(new).await?,
+                        Kind::Symlink => {
+                            self.client.readlink(InodeNo(old.ino)).await?
+                                != self.client.readlink(InodeNo(new.ino)).await?
+                        }
+                        _ => false,
+                    },
+            )
+        };
+        compare
+            .await
+            .or_else(|error| if error.code == ErrorCode::ErrorAccess { Ok(true) } else { Err(error) })
+    }
+
+    /// Files with equal slices have equal content, as a restored file and its source do.
+    async fn slices(self, attr: &Attr) -> FsResult<Vec<Slice>> {
+        let file = self
+            .client
+            .open(self.cred, InodeNo(attr.ino), OpenFlags { read: true, ..OpenFlags::default() })
+            .await?;
+        let read = async {
+            let (mut slices, mut at) = (Vec::new(), 0);
+            while at < attr.size {
+                let layout = self.client.layout(file.ino, at, attr.size - at).await?;
+                slices.extend(layout.slices);
+                at = layout.complete_to.max(at + 1);
+            }
+            Ok(slices)
+        };
+        let slices = read.await;
+        self.client.release(file).await.and(slices)
     }
 }

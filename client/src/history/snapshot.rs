@@ -1,8 +1,8 @@
 //! Restoring from a snapshot: makes a live path equal to the snapshot's, and leaves unchanged files alone.
 
-use super::diff::is_unchanged;
+use super::diff::is_same_inode;
 use super::{History, PARALLEL, Restored, Target, is_dir};
-use dfs_proto::v1::{Attr, ErrorCode, Kind};
+use dfs_proto::v1::{Attr, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use futures::StreamExt;
 use std::collections::BTreeMap;
@@ -30,6 +30,11 @@ struct Restore<'c> {
 }
 
 impl History<'_> {
+    async fn is_restored(self, source: &Attr, live: Option<Attr>) -> bool {
+        let Some(live) = live.filter(|live| source.nlink > 1 || live.nlink == 1) else { return false };
+        matches!(self.differs(source, &live).await, Ok(false))
+    }
+
     /// Steps from a live directory to a name in it, without following symlinks. Recreates the directory after `source` if it is gone.
     ///
     /// # Errors
@@ -42,8 +47,8 @@ impl History<'_> {
         name: bytes::Bytes,
     ) -> FsResult<(Target, Option<Attr>)> {
         let dir = match live {
-            Some(dir) => dir,
-            None => self.client.create(self.cred, at.create(Kind::Dir)).await?.attr,
+            Some(dir) => self.check_owner(source, &dir).map(|()| dir)?,
+            None => self.prepare_directory(source, at, None).await?,
         };
         if live.is_none() {
             self.clone_attrs(source, &dir).await?;
@@ -91,13 +96,19 @@ impl Restore<'_> {
         }
         if is_dir(source) {
             self.outcome.restored += u64::from(live.is_none());
-            let dir = match live {
-                Some(dir) => dir,
-                None => history.client.create(history.cred, target.create(Kind::Dir)).await?.attr,
-            };
-            return self.restore_entries(source, &dir, &target.path, pending).await.map(|()| Some(dir));
+            let dir = history.prepare_directory(source, target, live).await?;
+            // Another directory that keeps its files also keeps the mode that protects them.
+            let is_foreign =
+                self.new_files == NewFiles::Keep && live.is_some_and(|live| !is_same_inode(source, &live));
+            return self
+                .restore_entries(source, &dir, &target.path, pending)
+                .await
+                .map(|()| (!is_foreign).then_some(dir));
         }
-        let kept = live.filter(|live| is_unchanged(source, live));
+        let is_restored = history.is_restored(source, live).await;
+        let kept = live.filter(|live| {
+            is_restored && self.links.get(&source.ino).is_none_or(|first| first.get() == live.ino)
+        });
         let ino = match (kept, self.links.get(&source.ino)) {
             (Some(live), _) => InodeNo(live.ino),
             (None, Some(ino)) => history.link_to(*ino, target, live.is_some()).await.map(|()| *ino)?,
@@ -126,7 +137,7 @@ impl Restore<'_> {
             };
             if is_dir(&source) || source.nlink > 1 || pair.live.as_ref().is_some_and(is_dir) {
                 pending.push(pair);
-            } else if !pair.live.is_some_and(|live| is_unchanged(&source, &live)) {
+            } else if !history.is_restored(&source, pair.live).await {
                 files.push(pair);
             }
         }

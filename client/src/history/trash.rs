@@ -52,13 +52,16 @@ struct Directories<'c> {
 
 impl Directories<'_> {
     /// Creates the missing directories of a path. Symlinks are not followed.
-    async fn ensure(&mut self, path: &[u8]) -> FsResult<InodeNo> {
+    async fn ensure(&mut self, path: &[u8], sources: &BTreeMap<Vec<u8>, Attr>) -> FsResult<InodeNo> {
         let (history, mut dir, mut walked) = (self.history, InodeNo::ROOT, b"/".to_vec());
         for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
             let target = Target::below(dir, &walked, Bytes::copy_from_slice(name));
             if !self.known.contains_key(&target.path) {
                 let attr = match history.find(&target).await? {
-                    Some(attr) if is_dir(&attr) => attr,
+                    Some(attr) if is_dir(&attr) => sources
+                        .get(&target.path)
+                        .map_or(Ok(()), |source| history.check_owner(source, &attr))
+                        .map(|()| attr)?,
                     Some(_) => return Err(ErrorCode::ErrorNotDir.into()),
                     None => {
                         let made = history.client.create(history.cred, target.create(Kind::Dir)).await?.attr;
@@ -124,14 +127,16 @@ impl History<'_> {
             );
             let name =
                 path.rsplit(|byte| *byte == b'/').next().filter(|_| !is_dir(&attr)).unwrap_or_default();
+            if is_dir(&attr) {
+                sources.insert(path.clone(), attr);
+            }
             let Some(dir) =
-                outcome.note(&path, directories.ensure(&path[..path.len() - name.len()]).await)?
+                outcome.note(&path, directories.ensure(&path[..path.len() - name.len()], &sources).await)?
             else {
                 continue;
             };
             if is_dir(&attr) {
                 done.extend(entry.key);
-                sources.insert(path, attr);
             } else {
                 files
                     .entry(attr.ino)

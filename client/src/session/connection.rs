@@ -239,33 +239,33 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
     let lost = |cause: String| End::Failed(cause);
     loop {
         tokio::select! {
-                    frame = stream.message() => match frame {
-                        Ok(Some(frame)) => {
-                            last_frame_at = Instant::now();
-                            route.learn(&frame.masters);
-                            shared.level.fetch_max(frame.level, Ordering::Relaxed);
-        shared.uses_trash.fetch_or(frame.uses_trash, Ordering::Relaxed);
-                            if let Err(refused) = refusal(&frame) {
-                                return refused;
-                            }
-                            if shared.received(frame) {
-                                return lost("the master lost leadership".to_owned());
-                            }
-                        }
-                        Ok(None) | Err(_) if shared.goodbye_sent() => return End::Closed,
-                        Ok(None) => return lost("the master closed the stream".to_owned()),
-                        Err(status) => return lost(rpc::root_cause(&status)),
-                    },
-                    _ = tick.tick() => {
-                        if last_frame_at.elapsed() > SILENCE {
-                            return lost(format!("the master was silent for {:?}", last_frame_at.elapsed()));
-                        }
-                        if last_request_at.elapsed() >= shared.keep_alive_interval() {
-                            last_request_at = Instant::now();
-                            shared.keep_alive();
-                        }
+            frame = stream.message() => match frame {
+                Ok(Some(frame)) => {
+                    last_frame_at = Instant::now();
+                    route.learn(&frame.masters);
+                    shared.level.fetch_max(frame.level, Ordering::Relaxed);
+                    shared.uses_trash.fetch_or(frame.uses_trash, Ordering::Relaxed);
+                    if let Err(refused) = refusal(&frame) {
+                        return refused;
+                    }
+                    if shared.received(frame) {
+                        return lost("the master lost leadership".to_owned());
                     }
                 }
+                Ok(None) | Err(_) if shared.goodbye_sent() => return End::Closed,
+                Ok(None) => return lost("the master closed the stream".to_owned()),
+                Err(status) => return lost(rpc::root_cause(&status)),
+            },
+            _ = tick.tick() => {
+                if last_frame_at.elapsed() > SILENCE {
+                    return lost(format!("the master was silent for {:?}", last_frame_at.elapsed()));
+                }
+                if last_request_at.elapsed() >= shared.keep_alive_interval() {
+                    last_request_at = Instant::now();
+                    shared.keep_alive();
+                }
+            }
+        }
     }
 }
 

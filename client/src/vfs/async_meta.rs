@@ -44,6 +44,8 @@ const LISTED_MAX: u32 = 8;
 const FEW_NAMES: u64 = 4 * DIR_PAGE_MAX as u64;
 /// After this many setattr calls, never [`LIST_AGAIN`] apart, the client expects the program to continue with sibling inodes.
 const SET_MANY: u32 = 8;
+/// After links and moves of this many bytes, one is synchronous. They may enter a quota, which allows for only so much in flight.
+const MOVED_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Default)]
 struct AsyncState {
@@ -72,6 +74,8 @@ pub(super) struct AsyncMeta {
     state: Arc<Mutex<AsyncState>>,
     /// How many asynchronous operations were acknowledged.
     acknowledged: Arc<AtomicU64>,
+    /// The sizes of the files that were linked or moved since the last synchronous link or rename.
+    pub moved_bytes: Arc<AtomicU64>,
 }
 
 /// While this guard lives, no other namespace change starts in this client.
@@ -273,7 +277,12 @@ impl ClientState {
         let same = replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
         // The master decides which versions a file has after it replaces another, or moves in.
         let adopts_versions = moved.versions < replaced.map_or(0, |old| old.versions).max(to.versions);
-        if moves_dir || same || adopts_versions || (replaced.is_some() && is_dir(&moved)) {
+        if moves_dir
+            || same
+            || adopts_versions
+            || (parent != new_parent && !self.may_move(moved))
+            || (replaced.is_some() && is_dir(&moved))
+        {
             return None;
         }
         let now = self.time_after(&[&from, &to, &moved, replaced.as_ref().unwrap_or(&moved)]);
@@ -330,7 +339,11 @@ impl ClientState {
         let _order = self.async_meta.order();
         let mut dir = self.names_of(cred, parent)?;
         let Named { attr, bytes } = self.named(ino)?;
-        if self.cache.name(parent, name)?.0.is_some() || is_dir(&attr) || attr.nlink >= LINK_MAX {
+        if self.cache.name(parent, name)?.0.is_some()
+            || is_dir(&attr)
+            || attr.nlink >= LINK_MAX
+            || !self.may_move(attr)
+        {
             return None;
         }
         let now = self.time_after(&[&dir, &attr]);
@@ -586,6 +599,12 @@ impl ClientState {
         if after_bytes {
             self.data.follow(InodeNo(changed.ino), place);
         }
+    }
+
+    /// Counts a file that is about to get a name in another directory. False: the master must check its quotas first.
+    fn may_move(&self, file: Attr) -> bool {
+        let size = self.overlaid(file).size.min(MOVED_BYTES_MAX);
+        self.async_meta.moved_bytes.fetch_add(size, Ordering::Relaxed) + size < MOVED_BYTES_MAX
     }
 
     /// Whether this user's operations may be asynchronous at all.

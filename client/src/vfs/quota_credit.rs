@@ -17,7 +17,10 @@ impl ClientState {
     pub(super) async fn take_credit(&self, ino: InodeNo, size: u64) -> FsResult<()> {
         while let Some(file) = self.files.state(ino).filter(|file| !file.has_credit(size)) {
             self.settle_lost(ino).await;
-            self.take_write_lease(ino).await?;
+            // Testing a new lease through `take_write_lease` would count as its use, and hand it to a waiting client.
+            if !self.session.leases().may_write(ino) {
+                self.take_write_lease(ino).await?;
+            }
             if !file.has_credit(size) {
                 let take = hold::Op::TakeCredit(v1::TakeCredit { ino: ino.get(), size });
                 match self.master.hold(&own_cred(), take).await? {

@@ -33,7 +33,11 @@ pub async fn repair_state(
     for _ in 0..ROUNDS {
         let findings = check_state(&namespace.leader, reply).await?;
         let (mut seen, mut any) = (findings.mended, false);
-        for faults in findings.faults.chunks(MEND_FAULTS_MAX) {
+        // New names get commands of their own, because snapshots must not see them.
+        let adds_name = |fault: &v1::Fault| matches!(fault.what, Some(What::Nameless(_)));
+        let groups = findings.faults.chunk_by(|a, b| adds_name(a) == adds_name(b));
+        let commands: Vec<_> = groups.flat_map(|group| group.chunks(MEND_FAULTS_MAX)).collect();
+        for faults in commands {
             // The requester may disconnect at any time. A separate task keeps the claim until the proposal completes.
             let repairing = tokio::spawn(repair_faults(Arc::clone(namespace), seen, faults.to_vec()));
             let repaired = repairing.await.map_err(|error| Stop::Failed(unfinished(&error)))??;

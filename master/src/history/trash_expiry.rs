@@ -24,16 +24,22 @@ const RELIEF_BYTES: u64 = 16 << 30;
 /// For how long compaction skips its idle time after a purge for space.
 const EXPEDITE: Duration = Duration::from_secs(30);
 
+static AT_LIMIT: dfs_env::LogRateLimit = dfs_env::LogRateLimit::new();
+
+/// The bytes that were purged for space and may still be on the daemons, each with the time by which they will be gone.
+type Purged = Vec<(u64, Duration)>;
+
 pub struct TrashExpiry(pub Arc<Namespace>);
 
 impl BackgroundJob for TrashExpiry {
     async fn run(self) {
-        repeat("purging the trash", TICK, || pass(&self.0)).await;
+        let purged = tokio::sync::Mutex::new(Purged::new());
+        repeat("purging the trash", TICK, || async { pass(&self.0, &mut *purged.lock().await).await }).await;
     }
 }
 
 /// The bytes of files that must leave the trash now.
-fn shortage(namespace: &Namespace, live_bytes: u64) -> u64 {
+fn shortage(namespace: &Namespace, live_bytes: u64, purged: &Purged) -> u64 {
     let (chunks, replicas) = (&namespace.chunks, u64::from(namespace.leader.replicas.max(1)));
     let space = chunks.nodes.space();
     let share = |per_daemon: u64| {
@@ -42,7 +48,8 @@ fn shortage(namespace: &Namespace, live_bytes: u64) -> u64 {
     if chunks.lacks_space.swap(false, Ordering::Relaxed) && !chunks.coming.is_imminent(namespace.now()) {
         return share(RELIEF_BYTES).max(1);
     }
-    let garbage = (space.chunks / replicas).saturating_sub(live_bytes);
+    let garbage =
+        (space.chunks / replicas).saturating_sub(live_bytes).max(purged.iter().map(|(bytes, _)| bytes).sum());
     share(RESERVE_BYTES).saturating_sub(space.free / replicas).saturating_sub(garbage)
 }
 
@@ -57,18 +64,26 @@ async fn heads(namespace: &Namespace) -> JobResult<BTreeMap<u64, (TrashKey, Tras
     Ok(heads)
 }
 
-async fn pass(namespace: &Namespace) -> JobResult {
+async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
+    purged.retain(|(_, gone)| namespace.now() < *gone);
     let cluster = namespace.leader.master.cluster().map_err(JobError::Refused)?;
-    let shortage = shortage(namespace, cluster.live_bytes);
+    let shortage = shortage(namespace, cluster.live_bytes, purged);
     let Some(tree) = cluster.tree.filter(|tree| tree.trash_entries > 0) else { return Ok(()) };
     // Until the reclaim gate opens, a purge frees nothing, and the shortage would take the whole trash.
     namespace.reclaimed().await?;
     let (mut bytes, mut surplus) =
         (shortage.min(tree.trash_bytes), tree.trash_entries.saturating_sub(ENTRIES_MAX));
+    if surplus > 0
+        && let Some(suppressed) = AT_LIMIT.now()
+    {
+        tracing::warn!(limit = ENTRIES_MAX, suppressed, "the trash has too many entries; purging the oldest");
+    }
     let gives_way = bytes > 0;
     if gives_way {
         tracing::warn!(bytes, "the chunk daemons are nearly full; purging the oldest trash entries");
         namespace.chunks.compactions.expedite(namespace.now() + EXPEDITE);
+        let settings = &namespace.leader.master.settings;
+        purged.push((bytes, namespace.now() + settings.session_ttl.max(settings.keep_deleted) + EXPEDITE));
     }
     let (kv, now, mut heads, mut keys) =
         (namespace.kv(), unix_seconds(namespace), heads(namespace).await?, Vec::new());

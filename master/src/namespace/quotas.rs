@@ -15,10 +15,11 @@ use crate::state::{self, usage};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ErrorCode, FsStats, mutation};
 use dfs_proto::{FsError, InodeNo, SessionId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::task::AbortHandle;
 
 /// A bound on what one client with default settings acknowledges before the masters have applied it.
 const BUFFERED_BYTES: u64 = 320 << 20;
@@ -46,8 +47,8 @@ struct Credit {
 pub struct Quotas {
     /// Taken before `near` and the session tables.
     credits: Mutex<BTreeMap<InodeNo, Credit>>,
-    /// The near quotas whose write leases were recalled. A leaf lock.
-    near: Mutex<BTreeSet<InodeNo>>,
+    /// The near quotas, each with the task that recalls its write leases. A leaf lock.
+    near: Mutex<BTreeMap<InodeNo, AbortHandle>>,
 }
 
 /// Spares most asynchronous operations and commits the check of their quotas.
@@ -55,7 +56,7 @@ pub struct Quotas {
 pub struct Sampler(AtomicU64);
 
 impl Sampler {
-    pub fn observe(&self, namespace: &Arc<Namespace>, op: &mutation::Op) {
+    pub fn observe(&self, namespace: &Arc<Namespace>, op: &mutation::Op, is_async: bool) {
         let (ino, weight) = match op {
             mutation::Op::Create(op) => (op.parent, 0),
             mutation::Op::Link(v1::Link { new_parent, .. })
@@ -70,7 +71,10 @@ impl Sampler {
             // The operation that creates the inode may still be in flight. The next one is sampled then.
             if state::attr(&*namespace.kv(), InodeNo(ino)).is_ok_and(|attr| attr.is_some()) {
                 self.0.store(0, Ordering::Relaxed);
-                is_near(namespace, InodeNo(ino));
+                let credits = || namespace.quotas.credits.lock().unwrap_or_else(PoisonError::into_inner);
+                let lacks_credit =
+                    matches!(op, mutation::Op::Commit(_)) && !credits().contains_key(&InodeNo(ino));
+                check(namespace, InodeNo(ino), is_async || lacks_credit);
             }
         }
     }
@@ -84,6 +88,18 @@ fn limits(namespace: &Namespace, ino: InodeNo) -> Vec<Limit> {
 
 /// Whether a quota above an inode is near. Starts to recall the write leases below one that has just become so.
 pub fn is_near(namespace: &Arc<Namespace>, ino: InodeNo) -> bool {
+    check(namespace, ino, false)
+}
+
+/// A directory that moves below a near quota brings the write leases of its tree along.
+pub fn renamed(namespace: &Arc<Namespace>, renamed: &v1::Renamed) {
+    for dir in renamed.moved.iter().chain(&renamed.replaced).filter(|attr| attr.kind() == v1::Kind::Dir) {
+        check(namespace, InodeNo(dir.ino), true);
+    }
+}
+
+/// `has_leases`: there are write leases without credit, so an earlier recall was not enough.
+fn check(namespace: &Arc<Namespace>, ino: InodeNo, has_leases: bool) -> bool {
     let mut any = false;
     for limit in limits(namespace, ino) {
         let writers = namespace.tables().leases.possible_writers().take(WRITERS_MAX).count().max(1) as u64;
@@ -93,16 +109,17 @@ pub fn is_near(namespace: &Arc<Namespace>, ino: InodeNo) -> bool {
         let mut near = namespace.quotas.near.lock().unwrap_or_else(PoisonError::into_inner);
         if !is_near {
             near.remove(&limit.dir);
-        } else if near.insert(limit.dir) {
+        } else if near.get(&limit.dir).is_none_or(|recall| has_leases && recall.is_finished()) {
             let namespace = Arc::clone(namespace);
             // Operations in flight create further leases, so it takes several rounds.
-            tokio::spawn(tokio::time::timeout(RECALL_WAIT, async move {
+            let recall = tokio::spawn(tokio::time::timeout(RECALL_WAIT, async move {
                 for _ in 0..RECALLS {
                     if !matches!(write_barrier::recall_writers(&namespace, limit.dir).await, Ok(1..)) {
                         break;
                     }
                 }
             }));
+            near.insert(limit.dir, recall.abort_handle());
         }
     }
     any

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 /// How long one attempt may block writers, the pause after it, and the bound on all attempts, which outlasts a dead client's session.
 const ATTEMPT: Duration = Duration::from_secs(4);
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_secs(2);
 const TOTAL: Duration = Duration::from_secs(50);
 /// The round trip that a write-back callback may take.
 const CALLBACK_WAIT: Duration = Duration::from_millis(100);
@@ -156,7 +156,12 @@ impl Barrier {
             self.claim = Some(Claim::by_leader(&self.namespace, &[dir]).await?);
         }
         if !(deletes || defect::has(Defect::NoWriteBarrier) || (creates && self.freeze_if_idle().await)) {
+            // An operation with a pass may be queued behind the claim.
+            let had_claim = self.claim.take().is_some();
             self.drain(dir).await?;
+            if had_claim {
+                self.claim = Some(Claim::by_leader(&self.namespace, &[dir]).await?);
+            }
         }
         Ok(self)
     }

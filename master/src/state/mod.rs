@@ -233,7 +233,7 @@ fn attempt<T>(
 }
 
 fn apply_mutation(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Mutation) -> OpResult<answer::Body> {
-    op.op.as_ref().map_or(Ok(()), history::views::check_writable)?;
+    op.op.as_ref().filter(|_| s.cluster.tree.is_some()).map_or(Ok(()), history::views::check_writable)?;
     match op.op.as_ref() {
         Some(mutation::Op::Tree(op)) => ops::tree::change(s, by, op).map(answer::Body::Tree),
         Some(mutation::Op::Create(op)) => create::create(s, by, op),

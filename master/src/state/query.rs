@@ -76,7 +76,7 @@ fn answer(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> OpResul
         Some(Op::StatFs(_)) => Ok(reader.stat_fs()),
         Some(Op::Tree(op)) if op.topic() == Topic::Space => Ok(reader.stat_fs()),
         Some(Op::Tree(op)) => {
-            super::tree_query::answer(tx, &reader.cluster, &reader.hash_key, cred, op).map(Body::Tree)
+            super::tree_query::answer(tx, &reader.cluster, &reader.hash_key, (cred, root), op).map(Body::Tree)
         }
         Some(Op::GetChunks(op)) => get_chunks(tx, op),
         Some(Op::Access(op)) => {
@@ -389,7 +389,9 @@ fn layout_of(
 ) -> OpResult<v1::Layout> {
     let limit = if max == 0 { LAYOUT_SLICES_MAX } else { max.min(LAYOUT_SLICES_MAX) } as usize;
     let (from, to) = (ByteOffset(offset), ByteOffset(offset.saturating_add(length).min(FILE_SIZE_MAX)));
-    let found = slices::overlapping(tx, inode.ino(), from, to, limit)?;
+    // Beyond its size, a view would only skip what was appended later.
+    let end = if inode.ino().is_live() { to } else { to.min(ByteOffset(inode.attr.size)) };
+    let found = slices::overlapping(tx, inode.ino(), from, end, limit)?;
     let mut complete_to = to.max(from);
     if found.len() == limit
         && let Some((at, last)) = found.last()

@@ -33,7 +33,7 @@ pub fn answer(
     tx: &Tx<'_>,
     cluster: &v1::ClusterRow,
     hash_key: &[u8; 16],
-    cred: &Cred,
+    (cred, root): (&Cred, InodeNo),
     query: &v1::TreeQuery,
 ) -> OpResult<TreeReport> {
     feature_level::require(FeatureLevel::of(cluster.format), FeatureLevel::V4, FEATURE)?;
@@ -46,7 +46,7 @@ pub fn answer(
         Ok(Topic::Usage) => request.usage(),
         Ok(Topic::Snapshots) => request.snapshots(),
         Ok(Topic::ExclusiveBytes) => request.exclusive_bytes(),
-        Ok(Topic::Trash) => request.trash(),
+        Ok(Topic::Trash) => request.trash(root),
         Ok(Topic::Quotas) => request.quotas(),
         Ok(Topic::Space) | Err(_) => {
             refused(ErrorCode::ErrorNotSupported, "this master does not support the query")
@@ -144,9 +144,9 @@ impl Request<'_> {
         Ok(report)
     }
 
-    fn trash(&self) -> OpResult<TreeReport> {
+    fn trash(&self, base: InodeNo) -> OpResult<TreeReport> {
         let page = self.tx.collect(&self.rest(keys::table(tag::TRASH)), PAGE, trash::read_row)?;
-        let (mut report, base) = (after(&page, |(key, _)| history::keys::trash(*key)), self.inode.ino());
+        let mut report = after(&page, |(key, _)| history::keys::trash(*key));
         let is_wanted =
             |path: &&[u8]| matches!(path.strip_prefix(&self.query.name[..]), Some([] | [b'/', ..]));
         for (key, row) in page {

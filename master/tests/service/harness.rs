@@ -45,6 +45,7 @@ pub async fn eventually<F: Future<Output = bool>>(what: &str, mut ask: impl FnMu
 pub fn config(dir: &Path) -> Config {
     let mut config = Config::new(1, "127.0.0.1:0", dir, key());
     config.session_ttl_ms = 1000;
+    config.trash = Duration::ZERO;
     config
 }
 

@@ -218,6 +218,7 @@ impl Client {
 
     async fn rename_sync(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
         self.inner.settle_owner(cred, InodeNo(change.new_parent), &change.new_name).await;
+        self.inner.async_meta.moved_bytes.store(0, Ordering::Relaxed);
         let renamed = self.rename_at_master(cred, change).await;
         self.inner.know_dir(InodeNo(change.parent)).await;
         self.inner.know_dir(InodeNo(change.new_parent)).await;
@@ -271,6 +272,7 @@ impl Client {
         if let Some(attr) = made {
             return Ok(self.inner.overlaid(attr));
         }
+        self.inner.async_meta.moved_bytes.store(0, Ordering::Relaxed);
         let change = v1::Link {
             ino: ino.get(),
             new_parent: new_parent.get(),

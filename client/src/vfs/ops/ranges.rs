@@ -157,6 +157,7 @@ impl Client {
             self.write(to, to_offset, &bytes, &Privileges::of_writer(cred)).await?;
             return Ok(bytes.len() as u64);
         }
+        inner.mark_modified(to.ino);
         self.clone_range(cred, from, from_offset, to, to_offset, length).await
     }
 
@@ -171,7 +172,6 @@ impl Client {
         length: u64,
     ) -> FsResult<u64> {
         let inner = &self.inner;
-        inner.mark_modified(to.ino);
         inner.flush_if_dirty(from.ino).await?;
         inner.flush_if_dirty(to.ino).await?;
         let change = v1::CopyRange {
@@ -201,7 +201,7 @@ impl Client {
         }
     }
 
-    async fn layout(&self, ino: InodeNo, offset: u64, length: u64) -> FsResult<v1::Layout> {
+    pub(crate) async fn layout(&self, ino: InodeNo, offset: u64, length: u64) -> FsResult<v1::Layout> {
         let max_slices = limits::LAYOUT_SLICES_MAX;
         let query = query::Op::GetSlices(v1::GetSlices { ino: ino.get(), offset, length, max_slices });
         match self.inner.master.query(&own_cred(), query).await? {

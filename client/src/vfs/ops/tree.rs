@@ -97,7 +97,7 @@ impl Client {
             Box::pin(self.change_tree(
                 &own_cred(),
                 file.ino,
-                tree_change::Op::KeepVersion(v1::KeepVersion {}),
+                tree_change::Op::KeepVersion(v1::KeepVersion::default()),
             ))
             .await?;
         }

@@ -10,7 +10,6 @@ mod steps;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::opens::{Access, Ticket};
-use super::quotas;
 use super::reply::{Done, Shown, failed, leased, not_understood, reply};
 use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
@@ -93,7 +92,7 @@ pub async fn mutate(
     if let Some(ino) = makes.filter(|_| earlier.is_empty()) {
         grant_for_create(&link, ino).await?;
     }
-    link.quota_sampler.observe(&link.namespace, op);
+    link.quota_sampler.observe(&link.namespace, op, behind.is_some());
     let leased_change = behind.as_ref().and_then(|behind| Change::begin_under_leases(&link, op, behind));
     let holds_leases = leased_change.is_some();
     let change = match leased_change {
@@ -187,6 +186,9 @@ pub async fn mutate(
     if let Some(ino) = committing {
         link.quorum_retries.limit(ino, &mut answer, link.namespace.now());
     }
+    if let Some(Body::Renamed(renamed)) = &answer.body {
+        super::quotas::renamed(&link.namespace, renamed);
+    }
     settle(&link, &answer, creating, linking);
     if let Some(Body::Inos(range)) = &answer.body {
         note_reserved(&link, range);
@@ -215,10 +217,6 @@ fn check_prepared(link: &SessionLink, commit: &v1::Commit, repeated: bool) -> Re
     if overlap(&commit.slices) {
         // Its chunk could never be sealed.
         return Err(FsError::new(ErrorCode::ErrorInvalid, "slices of one commit share bytes of a chunk"));
-    }
-    if !repeated && quotas::is_near(&link.namespace, InodeNo(commit.ino)) {
-        // A prepared commit is applied even if others have used up the quota meanwhile.
-        return Err(FsError::new(ErrorCode::ErrorWouldBlock, "no commit is prepared near a quota"));
     }
     let held = || link.namespace.tables().leases.held(link.session, InodeNo(commit.ino));
     if !repeated && held() != Some(Kind::Write) {

@@ -117,10 +117,11 @@ fn check_snapshots(found: &Found, cluster: &ClusterRow, violations: &mut Violati
     }
 }
 
-fn check_counters(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
+/// For each counter: what it counts, its value, and the actual total.
+pub(super) fn counters(found: &Found, cluster: &ClusterRow) -> [(&'static str, u64, u64); 4] {
     let (tree, rows) = (cluster.tree.clone().unwrap_or_default(), &found.history);
     let retained = || found.inodes.values().filter(|inode| inode.is_retained());
-    let counters = [
+    [
         ("snapshots and versions", tree.snapshots, rows.snapshots.len() as u64),
         ("trash entries", tree.trash_entries, rows.trash.values().sum()),
         (
@@ -129,9 +130,13 @@ fn check_counters(found: &Found, cluster: &ClusterRow, violations: &mut Violatio
             retained().filter(|inode| inode.trashed).map(|inode| inode.mapped.get()).sum(),
         ),
         ("retained inodes", tree.retained_inodes, retained().count() as u64),
-    ];
-    for (what, counted, there) in counters {
-        violations.unless(counted == there, Subject::Nothing, || {
+    ]
+}
+
+fn check_counters(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
+    let (tree, rows) = (cluster.tree.clone().unwrap_or_default(), &found.history);
+    for (what, counted, there) in counters(found, cluster) {
+        violations.unless(counted == there, Subject::Counters, || {
             format!("the cluster counts {counted} {what}, there are {there}")
         });
     }

@@ -117,7 +117,13 @@ fn off(found: &Found, cluster: &v1::ClusterRow) -> v1::CountersOff {
     let (files, chunks, live) = found.counters();
     // Wrapping: adding the difference gives the actual total, however wrong the counter is.
     let off = |there: u64, counted: u64| there.wrapping_sub(counted).cast_signed();
+    let [snapshots, trash_entries, trash_bytes, retained_inodes] =
+        super::history::counters(found, cluster).map(|(_, counted, there)| off(there, counted));
     v1::CountersOff {
+        snapshots,
+        trash_entries,
+        trash_bytes,
+        retained_inodes,
         files: off(files, cluster.files),
         chunks: off(chunks, cluster.chunks),
         live_bytes: off(live, cluster.live_bytes),

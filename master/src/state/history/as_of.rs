@@ -3,8 +3,9 @@
 //! The result is exact for the inodes that the snapshot contains. For others it is some later state.
 
 use super::keys::{history, history_in, split_history};
+use super::views::Views;
 use crate::state::keys;
-use crate::state::kv::{Each, Tx};
+use crate::state::kv::{Each, Over, Tx, WriteSet};
 use crate::state::rows::{corrupt, decode, number};
 use dfs_proto::v1::HistoryRow;
 use dfs_proto::v1::history_row::Old;
@@ -14,6 +15,8 @@ use std::ops::ControlFlow;
 
 /// An id above those of all snapshots, which therefore sees the live rows.
 pub const NOW: u64 = u64::MAX;
+/// The most history rows that a scan reads at a time.
+const PAGE_MAX: usize = 256;
 
 /// The state as the snapshot `id` sees it.
 #[derive(Clone, Copy)]
@@ -31,6 +34,10 @@ impl AsOf<'_> {
 
     pub fn get(self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let Some((_, row)) = self.history_row(key)? else { return self.tx.get(key) };
+        self.value(key, row)
+    }
+
+    fn value(self, key: &[u8], row: HistoryRow) -> io::Result<Option<Vec<u8>>> {
         match row.old {
             None => Ok(None),
             Some(Old::Value(value)) => Ok(Some(value.into())),
@@ -42,22 +49,37 @@ impl AsOf<'_> {
     }
 
     pub fn scan(self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
-        let mut from = from.to_vec();
+        let (mut from, mut limit) = (from.to_vec(), 1);
         loop {
-            let changed = self
-                .tx
-                .collect(&history_in(&from, to), 1, |key, _| Ok(split_history(key)?.0.to_vec()))?
-                .pop();
-            let mut flow = ControlFlow::Continue(());
-            self.tx.scan(&from, changed.as_deref().unwrap_or(to), &mut |key, value| {
-                flow = each(key, value);
-                flow
+            let page = self.tx.collect(&history_in(&from, to), limit, |key, value| {
+                Ok((key.to_vec(), decode(key, value)?))
             })?;
-            let Some(key) = changed.filter(|_| flow.is_continue()) else { return Ok(()) };
-            if key >= from && self.get(&key)?.is_some_and(|value| each(&key, &value).is_break()) {
-                return Ok(());
+            // The page may end among the history rows of its last key.
+            let last = page
+                .get(limit - 1)
+                .map(|(key, _)| split_history(key).map(|(key, _)| key.to_vec()))
+                .transpose()?;
+            let mut old = WriteSet::new();
+            for (key, row) in page {
+                let (key, id) = split_history(&key)?;
+                if id >= self.id && !old.contains_key(key) {
+                    old.insert(key.into(), self.value(key, row)?);
+                }
             }
-            from = [&key[..], &[1]].concat();
+            if let Some(last) = &last {
+                old.insert(last[..].into(), self.get(last)?);
+            }
+            let (next, mut flow) = (last.map(|last| [&last[..], &[1]].concat()), ControlFlow::Continue(()));
+            Over { layers: &[&old], base: &Views(self.tx) }.scan(
+                &from,
+                next.as_deref().unwrap_or(to),
+                &mut |key, value| {
+                    flow = each(key, value);
+                    flow
+                },
+            )?;
+            let Some(next) = next.filter(|_| flow.is_continue()) else { return Ok(()) };
+            (from, limit) = (next, (2 * limit).min(PAGE_MAX));
         }
     }
 

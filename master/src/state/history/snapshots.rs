@@ -95,13 +95,18 @@ pub(in crate::state) fn create(
     if s.tx.get(&snapshot_name(&s.hash_key, dir.ino(), &op.name))?.is_some() {
         return refused(ErrorCode::ErrorExists, "the directory has a snapshot of this name");
     }
-    if count(&s.tx, dir.ino(), SNAPSHOTS_MAX)? == SNAPSHOTS_MAX {
+    if op.period() == Period::None && count(&s.tx, dir.ino(), SNAPSHOTS_MAX)? == SNAPSHOTS_MAX {
         return refused(
             ErrorCode::ErrorTooManyLinks,
             format!("a directory can have at most {SNAPSHOTS_MAX} snapshots"),
         );
     }
+    let looks_periodic =
+        ["hourly-", "daily-", "weekly-"].iter().any(|prefix| op.name.starts_with(prefix.as_bytes()));
     let uid = match s.directories.get(&s.tx, dir.ino())?.schedule {
+        Some(schedule) if looks_periodic && !by.cred.is_root() && by.cred.uid != schedule.uid => {
+            return refused(ErrorCode::ErrorNotPermitted, "such names belong to the directory's schedule");
+        }
         _ if op.period() == Period::None => by.cred.uid,
         Some(schedule) if by.session.get() == 0 => schedule.uid,
         _ => return refused(ErrorCode::ErrorInvalid, "only a schedule takes periodic snapshots"),

@@ -20,11 +20,18 @@ fn all(s: &ApplyContext<'_>, file: &Inode) -> io::Result<Vec<SnapshotRow>> {
 }
 
 /// Deletes all but the newest `count` versions.
-pub fn trim(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
+fn trim(s: &mut ApplyContext<'_>, file: &Inode, count: u32) -> io::Result<()> {
     for row in all(s, file)?.iter().rev().skip(count as usize) {
         snapshots::remove(s, row);
     }
     Ok(())
+}
+
+/// Deletes up to `limit` versions, and returns how many.
+pub fn remove_some(s: &mut ApplyContext<'_>, file: &Inode, limit: usize) -> io::Result<usize> {
+    let rows = all(s, file)?;
+    rows.iter().take(limit).for_each(|row| snapshots::remove(s, row));
+    Ok(rows.len().min(limit))
 }
 
 /// Sets the policy. A file's current content becomes a version, so that the next write does not lose it.
@@ -43,9 +50,18 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
     Ok(())
 }
 
-/// A program has closed the file after a write.
-pub fn closed(s: &mut ApplyContext<'_>, mut file: Inode) -> OpResult<()> {
-    keep(s, &mut file, |kept, now| kept.version == now.version && kept.ctime == now.ctime)?;
+/// A program has closed the file after a write, or is about to overwrite it with a version, which must survive this.
+pub fn closed(s: &mut ApplyContext<'_>, mut file: Inode, before_restore: bool) -> OpResult<()> {
+    keep(
+        s,
+        &mut file,
+        if before_restore {
+            has_same_content
+        } else {
+            |kept, now| (kept.version, kept.ctime) == (now.version, now.ctime)
+        },
+    )?;
+    trim(s, &file, file.attr.versions + u32::from(before_restore))?;
     s.tx.put_inode(&file);
     Ok(())
 }
@@ -55,7 +71,12 @@ pub fn keep_unless_kept(s: &mut ApplyContext<'_>, file: &mut Inode) -> io::Resul
     if file.attr.size == 0 {
         return Ok(());
     }
-    keep(s, file, |kept, now| (kept.mtime, kept.size) == (now.mtime, now.size))
+    keep(s, file, has_same_content)?;
+    trim(s, file, file.attr.versions)
+}
+
+fn has_same_content(kept: &Attr, now: &Attr) -> bool {
+    (kept.mtime, kept.size) == (now.mtime, now.size)
 }
 
 fn keep(s: &mut ApplyContext<'_>, file: &mut Inode, is_same: fn(&Attr, &Attr) -> bool) -> io::Result<()> {
@@ -78,13 +99,14 @@ fn keep(s: &mut ApplyContext<'_>, file: &mut Inode, is_same: fn(&Attr, &Attr) ->
         s,
         &SnapshotRow { id, root: ino, owner: ino, number, created: Some(s.now), ..SnapshotRow::default() },
     );
-    trim(s, file, file.attr.versions)
+    Ok(())
 }
 
 /// Editors save by renaming a new file over the old one, so the new file continues the old one's versions. A file that moves into a
 /// directory with versions adopts its policy. The caller writes `moved`.
 pub fn renamed(
     s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
     moved: &mut Inode,
     into: Option<InodeNo>,
     replaced: Option<&Inode>,
@@ -99,6 +121,7 @@ pub fn renamed(
     // A file with other names would show the old versions in other places.
     if let Some(replaced) =
         replaced.filter(|old| old.attr.versions > 0 && old.attr.nlink == 0 && moved.attr.nlink == 1)
+        && permissions::permits(&s.tx, by.cred, replaced, permissions::READ)?
     {
         let rows = [all(s, replaced)?, all(s, moved)?].concat();
         for row in &rows {

@@ -6,7 +6,7 @@ use crate::state::keys::tag;
 use crate::state::rows::{OpResult, refused};
 use crate::state::usage::{self, accounting, policy};
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{self, ErrorCode, TreeReport, command, mutation, system, tree_change, tree_step};
+use dfs_proto::v1::{self, ErrorCode, TreeReport, command, system, tree_change, tree_step};
 
 pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange) -> OpResult<TreeReport> {
     use tree_change::Op;
@@ -16,14 +16,14 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
     let inode = s.tx.inode(InodeNo(change.ino))?;
     match &change.op {
         Some(Op::CreateSnapshot(op)) => return snapshots::create(s, by, inode, op),
-        Some(Op::PurgeTrash(op)) => return trash::purge(s, op, Some((by.cred, inode.ino()))),
+        Some(Op::PurgeTrash(op)) => return trash::purge(s, op, Some((by.cred, by.root))),
         Some(Op::DeleteSnapshot(name)) => snapshots::delete(s, by, inode, name)?,
         Some(Op::LockSnapshot(op)) => snapshots::lock(s, by, &inode, op)?,
         Some(Op::SetSchedule(op)) => policy::set_schedule(s, by, &inode, *op)?,
         Some(Op::SetQuota(op)) => policy::set_quota(s, by, &inode, *op)?,
         Some(Op::SetTrash(op)) => policy::set_trash(s, by, &inode, op.seconds)?,
         Some(Op::SetVersions(count)) => versions::set(s, by, inode, *count)?,
-        Some(Op::KeepVersion(_)) => versions::closed(s, inode)?,
+        Some(Op::KeepVersion(op)) => versions::closed(s, inode, op.before_restore)?,
         None => return refused(ErrorCode::ErrorNotSupported, "a change this master does not know"),
     }
     Ok(TreeReport::default())
@@ -50,7 +50,7 @@ pub fn run_tracked<T>(
     operation: impl Fn(&mut ApplyContext<'_>) -> OpResult<T>,
 ) -> OpResult<T> {
     let Some(tree) = cluster.tree.as_ref().filter(|_| !only_relocates(command)) else { return operation(s) };
-    let has_snapshots = tree.snapshots > 0;
+    let has_snapshots = tree.snapshots > 0 && !only_corrects(command);
     let is_tracked = |key: &[u8]| {
         (has_snapshots || matches!(key.first(), Some(&(tag::INODE | tag::PARENT))))
             && history::keys::owner_of(key).is_some()
@@ -63,7 +63,7 @@ pub fn run_tracked<T>(
         // Rows that were preserved for a snapshot stay valid if the operation then deletes it.
         let is_first_run = preserved_cluster.is_none();
         if !has_snapshots || preserve::is_complete(&mut s.tx, tree, &changes, is_first_run)? {
-            accounting::account(s, &changes, obeys_quotas(command))?;
+            accounting::account(s, &changes, matches!(command.body, Some(command::Body::Mutation(_))))?;
             return Ok(result);
         }
         s.tx.rollback_to(start);
@@ -78,13 +78,10 @@ fn only_relocates(command: &v1::Command) -> bool {
     matches!(&command.body, Some(command::Body::System(v1::System { op: Some(system::Op::Relocate(_)) })))
 }
 
-/// A prepared commit is checked when it is prepared. It must not fail later, because its data was reported as durable.
-fn obeys_quotas(command: &v1::Command) -> bool {
-    match &command.body {
-        Some(command::Body::Mutation(v1::Mutation { op: Some(mutation::Op::Commit(commit)) })) => {
-            !commit.prepare && !commit.slices.is_empty()
-        }
-        Some(command::Body::Mutation(_)) => true,
-        Some(command::Body::System(_)) | None => false,
-    }
+/// A repair corrects what snapshots see too, unless it creates a name in `/lost+found`.
+fn only_corrects(command: &v1::Command) -> bool {
+    let Some(command::Body::System(v1::System { op: Some(system::Op::Mend(op)) })) = &command.body else {
+        return false;
+    };
+    !op.faults.iter().any(|fault| matches!(fault.what, Some(v1::fault::What::Nameless(_))))
 }

@@ -52,6 +52,10 @@ pub fn apply(s: &mut ApplyContext<'_>, op: &v1::Mend) -> OpResult<Body> {
             What::Wish(ino) => schedule_replication_change(s, InodeNo(*ino))?,
         });
     }
+    if let Some(tree) = &mut s.cluster.tree {
+        // A new epoch: the cached coverage of inodes may rest on links that were wrong.
+        tree.last_snapshot = (super::history::coverage::epoch(tree) + 1) << 32;
+    }
     s.cluster.mended += 1;
     Ok(Body::Mended(v1::Mended { lines }))
 }
@@ -175,6 +179,12 @@ fn counters(s: &mut ApplyContext<'_>, op: v1::CountersOff) -> Line {
     cluster.files = cluster.files.wrapping_add_signed(op.files);
     cluster.chunks = cluster.chunks.wrapping_add_signed(op.chunks);
     cluster.live_bytes = cluster.live_bytes.wrapping_add_signed(op.live_bytes);
+    if let Some(tree) = &mut cluster.tree {
+        tree.snapshots = tree.snapshots.wrapping_add_signed(op.snapshots);
+        tree.trash_entries = tree.trash_entries.wrapping_add_signed(op.trash_entries);
+        tree.trash_bytes = tree.trash_bytes.wrapping_add_signed(op.trash_bytes);
+        tree.retained_inodes = tree.retained_inodes.wrapping_add_signed(op.retained_inodes);
+    }
     let v1::ClusterRow { files, chunks, live_bytes, .. } = cluster;
     Some(format!("the cluster counts {files} files, {chunks} chunks and {live_bytes} live bytes"))
 }

@@ -33,18 +33,25 @@ impl Deltas {
         Self { tree: s.tree().clone(), by_dir: BTreeMap::new() }
     }
 
-    /// Adds to the directory of a link and to its ancestors.
-    fn add(&mut self, s: &mut ApplyContext<'_>, link: &[u8], delta: Totals) -> io::Result<()> {
-        if !is_counted(&self.tree, link) {
-            return Ok(());
-        }
-        for (dir, row) in s.directories.chain(&s.tx, InodeNo(number(link, 1)?))? {
-            let sum = self.by_dir.entry(dir).or_default();
+    /// Adds to the directory of a link.
+    fn add(&mut self, link: &[u8], delta: Totals) -> io::Result<()> {
+        if is_counted(&self.tree, link) {
+            let sum = self.by_dir.entry(InodeNo(number(link, 1)?)).or_default();
             *sum = *sum + delta;
-            if self.tree.uncounted.is_some()
-                && !is_counted(&self.tree, &keys::parent(dir, InodeNo(row.parent), &row.name))
-            {
-                break;
+        }
+        Ok(())
+    }
+
+    /// Adds each directory's change to its ancestors.
+    fn propagate(&mut self, s: &mut ApplyContext<'_>) -> io::Result<()> {
+        self.by_dir.retain(|_, delta| *delta != Totals::default());
+        for (dir, row) in s.directories.ancestry(&s.tx, self.by_dir.keys().copied())? {
+            let parent = InodeNo(row.parent);
+            let is_linked = self.tree.uncounted.is_none()
+                || is_counted(&self.tree, &keys::parent(dir, parent, &row.name));
+            if let Some(&delta) = self.by_dir.get(&dir).filter(|_| parent != NO_PARENT && is_linked) {
+                let sum = self.by_dir.entry(parent).or_default();
+                *sum = *sum + delta;
             }
         }
         Ok(())
@@ -65,7 +72,7 @@ impl Deltas {
         links
             .iter()
             .filter(|link| !changes.contains_key(&link[..]))
-            .try_for_each(|link| self.add(s, link, delta))
+            .try_for_each(|link| self.add(link, delta))
     }
 
     /// What a link to an inode counts, with a directory's contents.
@@ -133,12 +140,13 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, obeys_quotas: bool) 
         let Some(&(old, new)) = inodes.get(&ino) else { continue };
         let delta =
             if before.is_some() { -deltas.weight(s, ino, old)? } else { deltas.weight(s, ino, new)? };
-        deltas.add(s, key, delta)?;
+        deltas.add(key, delta)?;
         if new.directories > 0 {
             let link = moved_dirs.entry(ino).or_insert(None);
             *link = before.is_none().then_some(key).or(*link);
         }
     }
+    deltas.propagate(s)?;
     if obeys_quotas && deltas.tree.uses_quotas {
         deltas.check_quotas(s)?;
     }
@@ -157,23 +165,6 @@ fn set_parent(s: &mut ApplyContext<'_>, dir: InodeNo, link: &[u8]) -> io::Result
     (row.parent, row.name) =
         (number(link, 1)?, Bytes::copy_from_slice(keys::tail(link, 2).unwrap_or_default()));
     Ok(())
-}
-
-/// Refuses a future size of a file that its quotas do not allow now.
-pub fn check_size(s: &mut ApplyContext<'_>, ino: InodeNo, size: u64) -> OpResult<()> {
-    if !s.cluster.tree.as_ref().is_some_and(|tree| tree.uses_quotas) {
-        return Ok(());
-    }
-    let (file, mut deltas) = (s.tx.inode(ino)?, Deltas::new(s));
-    if size > file.attr.size {
-        deltas.grow(
-            s,
-            &file,
-            Totals { bytes: (size - file.attr.size).into(), ..Totals::default() },
-            &Changes::new(),
-        )?;
-    }
-    deltas.check_quotas(s)
 }
 
 /// Starts the counters of a new cluster, which has nothing to count.
@@ -208,7 +199,8 @@ pub fn count_page(s: &mut ApplyContext<'_>) -> OpResult<()> {
         let Some(inode) = s.tx.find_inode(ino)?.filter(|_| dir != NO_PARENT) else { continue };
         let mut deltas = Deltas::new(s);
         let weight = deltas.weight(s, ino, Totals::of_inode(&inode))?;
-        deltas.add(s, link, weight)?;
+        deltas.add(link, weight)?;
+        deltas.propagate(s)?;
         deltas.apply(s)?;
         if inode.is_dir() {
             set_parent(s, ino, link)?;

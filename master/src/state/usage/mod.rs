@@ -78,18 +78,24 @@ impl Limit {
 /// The store's.
 pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
     at_one_moment(kv, |kv| {
-        let (tx, mut directories, mut limits) = (Tx::new(kv), Directories::default(), BTreeMap::new());
+        let (tx, mut directories, mut limits) = (Tx::new(kv), Directories::default(), Vec::new());
         let tree = tx.row::<ClusterRow>(&keys::cluster())?.and_then(|cluster| cluster.tree);
         let Some(tree) = tree.filter(|tree| tree.uses_quotas) else { return Ok(Vec::new()) };
-        for start in nearest_directories(&tx, ino)? {
-            for (dir, row) in directories.chain(&tx, start)? {
-                if let Some(quota) = row.quota {
-                    let usage = Totals::of_row(row, &tree).to_usage();
-                    limits.entry(dir).or_insert(Limit { dir, quota, usage, names: 0 }).names += 1;
-                }
-            }
+        let mut names_below: BTreeMap<InodeNo, u64> = BTreeMap::new();
+        for dir in nearest_directories(&tx, ino)? {
+            *names_below.entry(dir).or_default() += 1;
         }
-        Ok(limits.into_values().collect())
+        for (dir, row) in directories.ancestry(&tx, names_below.keys().copied())? {
+            let names = names_below.get(&dir).copied().unwrap_or(1);
+            *names_below.entry(InodeNo(row.parent)).or_default() += names;
+            limits.extend(row.quota.map(|quota| Limit {
+                dir,
+                quota,
+                usage: Totals::of_row(row, &tree).to_usage(),
+                names,
+            }));
+        }
+        Ok(limits)
     })
 }
 
@@ -99,16 +105,21 @@ pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
 /// The store's.
 pub fn filter_below(kv: &dyn Kv, top: InodeNo, inos: &[InodeNo]) -> io::Result<Vec<InodeNo>> {
     at_one_moment(kv, |kv| {
-        let (tx, mut directories, mut below) = (Tx::new(kv), Directories::default(), Vec::new());
-        for ino in inos {
-            for start in nearest_directories(&tx, *ino)? {
-                if directories.chain(&tx, start)?.iter().any(|(dir, _)| *dir == top) {
-                    below.push(*ino);
-                    break;
-                }
+        let (tx, mut inside) = (Tx::new(kv), BTreeSet::from([top]));
+        let starts = inos.iter().map(|ino| nearest_directories(&tx, *ino)).collect::<io::Result<Vec<_>>>()?;
+        for (dir, row) in
+            Directories::default().ancestry(&tx, starts.iter().flatten().copied())?.into_iter().rev()
+        {
+            if inside.contains(&InodeNo(row.parent)) {
+                inside.insert(dir);
             }
         }
-        Ok(below)
+        Ok(inos
+            .iter()
+            .zip(starts)
+            .filter(|(_, dirs)| dirs.iter().any(|dir| inside.contains(dir)))
+            .map(|(ino, _)| *ino)
+            .collect())
     })
 }
 
@@ -153,18 +164,26 @@ impl Directories {
     }
 
     /// A directory and its ancestors, nearest first.
-    pub(super) fn chain(
+    pub(super) fn chain(&mut self, tx: &Tx<'_>, dir: InodeNo) -> io::Result<Vec<(InodeNo, &DirectoryRow)>> {
+        self.ancestry(tx, [dir])
+    }
+
+    /// Some directories and their ancestors, each once and before its parent.
+    fn ancestry(
         &mut self,
         tx: &Tx<'_>,
-        mut dir: InodeNo,
+        starts: impl IntoIterator<Item = InodeNo>,
     ) -> io::Result<Vec<(InodeNo, &DirectoryRow)>> {
-        let mut chain = Vec::new();
-        // A chain that is longer than the cache is a cycle in a corrupt state.
-        while dir != NO_PARENT && chain.len() <= self.rows.len() {
-            chain.push(dir);
-            dir = InodeNo(self.get(tx, dir)?.parent);
+        let (mut top_down, mut seen) = (Vec::new(), BTreeSet::from([NO_PARENT]));
+        for mut dir in starts {
+            let known = top_down.len();
+            while seen.insert(dir) {
+                top_down.push(dir);
+                dir = InodeNo(self.get(tx, dir)?.parent);
+            }
+            top_down[known..].reverse();
         }
-        Ok(chain.into_iter().map(|dir| (dir, &self.rows[&dir])).collect())
+        Ok(top_down.into_iter().rev().map(|dir| (dir, &self.rows[&dir])).collect())
     }
 
     /// The trash retention in a directory: the nearest setting at or above it.

@@ -15,9 +15,14 @@ pub struct Totals {
 
 impl Totals {
     /// What each name of an inode counts, without a directory's contents.
+    /// A prepared commit counts from the start, because it can no longer be refused later.
     pub fn of_inode(inode: &Inode) -> Self {
+        let prepared = inode.prepared.iter().flat_map(|commit| &commit.slices);
+        let size = prepared
+            .map(|slice| slice.file_offset.saturating_add(slice.length))
+            .fold(inode.attr.size, u64::max);
         Self {
-            bytes: if inode.is_file() { inode.attr.size.into() } else { 0 },
+            bytes: if inode.is_file() { size.into() } else { 0 },
             stored_bytes: inode.mapped.get().into(),
             files: (!inode.is_dir()).into(),
             directories: inode.is_dir().into(),

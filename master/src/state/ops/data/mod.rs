@@ -9,7 +9,6 @@ use crate::state::context::{ApplyContext, Caller, entry};
 use crate::state::history::views::Views;
 use crate::state::kv::Tx;
 use crate::state::rows::{Inode, OpResult, corrupt, decode, refused};
-use crate::state::usage::accounting;
 use crate::state::{keys, past, write_quorum};
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
@@ -56,8 +55,6 @@ pub fn commit(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Commit) -> OpR
         }
         if op.prepare {
             check(s, by, &inode, &op.slices)?;
-            let end = op.slices.iter().map(|slice| slice.file_offset + slice.length).max();
-            accounting::check_size(s, inode.ino(), end.unwrap_or(0))?;
             inode.prepared = Some(prepared::of(op)?);
         }
     } else {
@@ -327,11 +324,15 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
         found.retain(|(at, _)| *at < to);
     }
     let copied = to - from;
+    // A view may show the very slices that the cut removes. A temporary user keeps their extents.
+    let pinned = if source.ino().is_live() { &[] } else { &found[..] };
+    pinned.iter().try_for_each(|(at, slice)| slices::add_user(s, slice, source.ino(), *at))?;
     slices::cut(s, &mut target, target_from, target_from + copied)?;
     join_all(s, &target, &found)?;
     for slice in &found {
         copy_slice(s, &mut target, slice, (from, to), target_from)?;
     }
+    pinned.iter().try_for_each(|(at, slice)| slices::remove_user(s, slice, source.ino(), *at))?;
     target.attr.size = target.attr.size.max((target_from + copied).get());
     if op.kill_priv {
         attr_rules::drop_privileges(s, by.cred, &mut target)?;

@@ -81,7 +81,10 @@ fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<u
         trash::retain(s, inode);
         return Ok(1);
     }
-    versions::trim(s, &inode, 0)?;
+    // First and in a step of their own, so that the slices need not be preserved for them.
+    if let removed @ 1.. = versions::remove_some(s, &inode, budget)? {
+        return Ok(removed);
+    }
     inode.change_preallocation(|ranges| *ranges = Preallocation::default());
     let mapped = if inode.mapped == ByteLen(0) {
         // Usually a directory. It has no slices, so skip the disk read.

@@ -67,7 +67,7 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
         return exchange(s, op, ends);
     }
     let whiteout = if op.whiteout { Some(create::whiteout(s, by, &from)?) } else { None };
-    replace(s, op, ends, whiteout.as_ref())
+    replace(s, by, op, ends, whiteout.as_ref())
 }
 
 /// A directory must not become its own ancestor.
@@ -178,6 +178,7 @@ fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<B
 /// `whiteout`: the inode that takes the old name.
 fn replace(
     s: &mut ApplyContext<'_>,
+    by: &Caller<'_>,
     op: &v1::Rename,
     ends: Ends,
     whiteout: Option<&Inode>,
@@ -221,7 +222,7 @@ fn replace(
         lose_name(s, target, to, &op.new_name)?;
         s.tx.put_inode(target);
     }
-    versions::renamed(s, &mut moved, (from != to).then_some(to), target.as_ref())?;
+    versions::renamed(s, by, &mut moved, (from != to).then_some(to), target.as_ref())?;
     let replaced = target.map(|target| target.attr);
     if moved.is_dir() {
         moved.attr.parent = to.get();

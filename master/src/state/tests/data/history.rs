@@ -183,7 +183,7 @@ impl Run {
                 .map(drop)?,
             30 => w.change_tree(any.ino, Change::SetVersions(u32::try_from(c % 4).unwrap())).map(drop)?,
             31..=32 if file != ROOT => {
-                w.change_tree(file, Change::KeepVersion(v1::KeepVersion {}))?;
+                w.change_tree(file, Change::KeepVersion(v1::KeepVersion::default()))?;
                 let versions: Vec<_> =
                     w.pages(file, Topic::Snapshots, "").into_iter().flat_map(|page| page.snapshots).collect();
                 assert!(versions.len() <= w.attr(file)?.versions as usize);
@@ -206,6 +206,7 @@ impl Run {
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "the size of the test, not an input of the state machine")]
 fn cases() -> u32 {
     if std::env::var("DFS_TEST_SIZE").is_ok_and(|size| size == "short") { 12 } else { 300 }
 }
@@ -322,4 +323,73 @@ fn fsck_finds_each_lost_row_and_rebuilds_the_derived_ones() {
             w.settle();
         }
     }
+}
+
+#[test]
+fn a_view_can_be_copied_onto_the_file_that_it_shows() {
+    for class in 0..3 {
+        let w = World::new();
+        w.settle();
+        let file = w.file("file");
+        w.commit(file, vec![w.writer().slice(0, 10)]).unwrap();
+        let from = if class == 0 {
+            w.snapshot(ROOT, "s").unwrap() - ROOT + file
+        } else if class == 1 {
+            w.change_tree(file, Change::SetVersions(1)).unwrap();
+            w.pages(file, Topic::Snapshots, "")[0].snapshots[0].attr.unwrap().ino
+        } else {
+            w.change_tree(ROOT, Change::SetTrash(v1::SetTrash { seconds: Some(9) })).unwrap();
+            w.link(&root(), file, ROOT, "link").unwrap();
+            w.unlink(&root(), ROOT, "link", false).unwrap();
+            w.pages(ROOT, Topic::Trash, "")[0].trash[0].attr.unwrap().ino
+        };
+        let before = w.bytes(file);
+        w.mutate(
+            &root(),
+            mutation::Op::CopyRange(v1::CopyRange { from, to: file, length: 10, ..Default::default() }),
+        )
+        .unwrap();
+        assert_eq!((&w.bytes(file), &w.bytes(from)), (&before, &before));
+        w.check();
+    }
+}
+
+#[test]
+fn a_prepared_commit_uses_its_quota_at_once() {
+    let w = World::new();
+    w.settle();
+    w.change_tree(ROOT, Change::SetQuota(v1::Quota { bytes: Some(100), files: None })).unwrap();
+    let mut writer = w.writer();
+    let mut prepare = |name| {
+        w.mutate(
+            &root(),
+            mutation::Op::Commit(v1::Commit {
+                ino: w.file(name),
+                slices: vec![writer.slice(60, 1)],
+                prepare: true,
+                ..Default::default()
+            }),
+        )
+    };
+    prepare("a").unwrap();
+    assert_eq!(code(prepare("b")), ErrorCode::ErrorQuota);
+    w.seal(writer.chunk.chunk);
+    w.check();
+}
+
+#[test]
+fn a_repaired_link_is_repaired_in_snapshots_too() {
+    let w = World::new();
+    w.settle();
+    let (file, top) = (w.file("file"), w.snapshot(ROOT, "s").unwrap());
+    let (before, link) = (w.dump(top), keys::parent(InodeNo(file), InodeNo::ROOT, b"file"));
+    w.kv.apply(&write_set([(link.clone(), None)])).unwrap();
+    w.system(system::Op::Mend(v1::Mend {
+        mended: 0,
+        faults: vec![v1::Fault { what: Some(v1::fault::What::Row(link.into())) }],
+    }))
+    .unwrap();
+    w.unlink(&root(), ROOT, "file", false).unwrap();
+    w.settle();
+    assert_eq!(w.dump(top), before);
 }
