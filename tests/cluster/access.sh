@@ -113,7 +113,8 @@ sync /dev/fd/5
 exec 5>&-
 dfs --credential reader cat /after | cmp - tree/large || fail "a file is wrong"
 files_are_whole
-dfs fsck >/dev/null || fail "$(dfs fsck 2>&1)"
+# A chunk that the restarts have interrupted may still be under repair.
+wait_for 30 dfs fsck >/dev/null 2>&1 || fail "$(dfs fsck 2>&1)"
 
 step "revocation"
 dfs access revoke tenant

@@ -398,9 +398,6 @@ def hold(top, go, unread=None):
     mapped[:BLOCK] = block("now")
     mapped.flush()
     if unread:
-        # The later open must not need the master, so it needs a lease. An open gets none before the lease hint is logged,
-        # but a read waits for it. This one is in a hole, and caches no data.
-        os.pread(os.open(f"{top}/{unread}", os.O_RDONLY | os.O_NOATIME), 1, (1 << 30) - 1)
         unread_fd = os.open(f"{top}/{unread}", os.O_RDONLY | os.O_NOATIME)
     print("ready", flush=True)
     while not os.path.exists(go):

@@ -83,7 +83,6 @@ hold() { # OPTIONS [NAME]: with NAME, a notification for that file blocks in the
     mkdir "$MNT/hold$holds"
     if (($# > 1)); then
         dd if=/dev/urandom of="$MNT/hold$holds/$2" bs=128K count=1 conv=fsync status=none
-        truncate -s 1G "$MNT/hold$holds/$2"
         touch -a -d '2 days ago' "$MNT/hold$holds/$2"
     fi
     mount_second "$1"
@@ -93,7 +92,8 @@ hold() { # OPTIONS [NAME]: with NAME, a notification for that file blocks in the
     wait_for 30 grep -q ready "$WORK/hold.log" || { cat "$WORK/hold.log"; fail "the program that holds is not ready"; }
     STOP="kill -STOP $(daemons | tr '\n' ' ')"
     CONT="kill -CONT $(daemons | tr '\n' ' ')"
-    eval "$STOP"
+    # The open that blocks needs the masters, unless they have sent something within 0.2 s. The caller stops them afterwards.
+    if (($# > 1)); then kill -STOP "$(pid chunkd-1)" "$(pid chunkd-2)" "$(pid chunkd-3)"; else eval "$STOP"; fi
     touch "$WORK/go"
     wait_for 10 grep -q holds "$WORK/hold.log" || {
         # Where in the kernel it stands, and what the mount did last.
@@ -146,7 +146,8 @@ wait_for 60 again || fail "the cluster does not come back"
 waits_for_page() { grep -qsE '^(folio_wait_bit|__folio_lock|wait_on_page_bit|__lock_page)' "/proc/$(second)"/task/*/wchan; }
 if [[ -e /sys/fs/fuse/connections/$(stat -c %Ld "$MNT") ]] || as_root "a watchdog without a mounted fusectl"; then
     hold hard unread
-    wait_for 10 waits_for_page || { cat "$WORK/hold.log"; fail "no notification is blocked"; }
+    wait_for 10 waits_for_page || { grep -H . "$WORK/hold.log" "/proc/$holder"/task/*/wchan "$WORK/second.log"; fail "no notification is blocked"; }
+    eval "$STOP"
 else
     hold hard
 fi

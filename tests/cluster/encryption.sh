@@ -8,7 +8,7 @@ need_fuse
 need openssl "package openssl"
 KEYS=$WORK/wrapping.key
 openssl rand -hex 32 >"$KEYS"
-configure_master m1 $'session_ttl_s = 5\ncompact_after_s = 0\n'"wrapping_key_file = \"$KEYS\""
+configure_master m1 $'session_ttl_s = 5\ncompact_after_s = 0\ntrash_s = 0\n'"wrapping_key_file = \"$KEYS\""
 export DFS_MASTERS=${ADDRESS[m1]}
 for name in c1 c2 c3; do configure_chunkd "$name"; done
 master=(dfs-master --config "$WORK/m1.toml")

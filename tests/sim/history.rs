@@ -6,7 +6,7 @@
 use crate::workload::{Model, Violation, Workload, during, list, read_whole};
 use dfs_client::history::History;
 use dfs_client::{Client, FileSystem};
-use dfs_master::state::{cluster_row, history::release};
+use dfs_master::state::{cluster_row, release};
 use dfs_master::storage::SimStorage;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::tree_change::Op;

@@ -86,7 +86,11 @@ impl Client {
     #[must_use]
     pub fn wants_a_read(&self, file: &OpenFile) -> bool {
         let inner = &self.inner;
-        if inner.config.noatime || !file.flags.read || file.noatime.load(Ordering::Relaxed) {
+        if inner.config.noatime
+            || !file.flags.read
+            || !file.ino.is_live()
+            || file.noatime.load(Ordering::Relaxed)
+        {
             return false;
         }
         let attr = inner.cache.attr(file.ino).filter(|(attr, _)| attr.flags & FLAG_NOATIME == 0);

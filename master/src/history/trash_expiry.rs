@@ -5,7 +5,7 @@ use crate::chunks::job_error::JobError;
 use crate::leader::supervisor::BackgroundJob;
 use crate::namespace::state::Namespace;
 use crate::state;
-use crate::state::history::trash;
+use crate::state::trash;
 use dfs_proto::InodeNo;
 use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::{TrashKey, TrashKeys, TrashRow, tree_step};

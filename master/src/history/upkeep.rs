@@ -4,7 +4,7 @@ use super::{JobResult, repeat, step};
 use crate::chunks::job_error::JobError;
 use crate::leader::supervisor::BackgroundJob;
 use crate::namespace::state::Namespace;
-use crate::state::history::release;
+use crate::state::release;
 use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{self, tree_step};
 use std::sync::Arc;

@@ -10,8 +10,8 @@
 use super::recall_guard::Claim;
 use super::state::Namespace;
 use crate::leader::{NotLeading, store_failed};
-use crate::state::history::snapshots;
 use crate::state::kv::Tx;
+use crate::state::snapshots;
 use crate::state::usage;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{ErrorCode, tree_change};

@@ -120,6 +120,9 @@ pub fn identity(id: u64) -> Vec<u8> {
     key(tag::IDENTITY, &[id], &[])
 }
 
+/// The parent in an orphan's row of the parent index.
+pub const NO_PARENT: InodeNo = InodeNo(0);
+
 /// The row of a directory entry in the parent index.
 #[must_use]
 pub fn parent(ino: InodeNo, dir: InodeNo, name: &[u8]) -> Vec<u8> {

@@ -28,7 +28,6 @@ pub mod retention;
 mod rows;
 #[cfg(test)]
 mod tests;
-mod tree_query;
 pub mod usage;
 pub mod write_quorum;
 
@@ -46,6 +45,8 @@ pub use check::{Check, Findings, check_invariants};
 pub use footprint::{changes_with_bytes, names_of, repaired_inodes, shown_as_committed, touched};
 pub use kv::{Kv, MemKv, WriteSet, write_set};
 pub use ops::data::replication_factor::of as replication_factor_of;
+pub use ops::history::{release, snapshots};
+pub use ops::namespace::trash;
 pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below};
 pub use read::*;
 

@@ -76,7 +76,8 @@ fn answer(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> OpResul
         Some(Op::StatFs(_)) => Ok(reader.stat_fs()),
         Some(Op::Tree(op)) if op.topic() == Topic::Space => Ok(reader.stat_fs()),
         Some(Op::Tree(op)) => {
-            super::tree_query::answer(tx, &reader.cluster, &reader.hash_key, (cred, root), op).map(Body::Tree)
+            super::ops::tree_query::answer(tx, &reader.cluster, &reader.hash_key, (cred, root), op)
+                .map(Body::Tree)
         }
         Some(Op::GetChunks(op)) => get_chunks(tx, op),
         Some(Op::Access(op)) => {

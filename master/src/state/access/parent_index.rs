@@ -18,8 +18,7 @@ use std::io;
 pub const PAGE: usize = 2048;
 /// Directories further above an inode than this do not count as its ancestors.
 pub const DEPTH_MAX: usize = 2048;
-/// The parent in an orphan's row.
-pub const NO_PARENT: InodeNo = InodeNo(0);
+pub use keys::NO_PARENT;
 
 pub fn extend(s: &mut ApplyContext<'_>) -> OpResult<Body> {
     let index = s.cluster.parent_index.clone().unwrap_or_default();

@@ -2,8 +2,9 @@
 
 use super::{Found, Subject, Violations};
 use crate::state::history::keys::{history_by_id, listed, snapshot, snapshot_root, split_history};
-use crate::state::history::{snapshots, trash};
 use crate::state::keys::tag;
+use crate::state::ops::history::snapshots;
+use crate::state::ops::namespace::trash;
 use crate::state::rows::{decode, number};
 use dfs_proto::InodeNo;
 use dfs_proto::tree::{InodeClass, LIVE_END};

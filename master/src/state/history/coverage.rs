@@ -9,8 +9,7 @@
 
 use super::as_of::NOW;
 use super::keys::{history_in, snapshot, snapshot_root, split_history};
-use crate::state::access::parent_index::NO_PARENT;
-use crate::state::keys;
+use crate::state::keys::{self, NO_PARENT};
 use crate::state::kv::Tx;
 use crate::state::rows::{decode, number};
 use dfs_proto::InodeNo;

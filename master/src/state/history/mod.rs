@@ -1,4 +1,5 @@
-//! History: snapshots, file versions and the trash (I14). `docs/design/history.md` has the design.
+//! History: how snapshots, versions and the trash are read (I14). `ops/` writes them, and
+//! `docs/design/history.md` has the design.
 //!
 //! Snapshots are copy-on-write at the level of rows. Their ids rise with time. The first change of a row after a snapshot copies it
 //! to the history table, under the id of the newest snapshot that contains the row's inode.
@@ -14,9 +15,4 @@
 pub(super) mod as_of;
 pub(super) mod coverage;
 pub(super) mod keys;
-pub(super) mod preserve;
-pub mod release;
-pub mod snapshots;
-pub mod trash;
-pub(super) mod versions;
 pub mod views;

@@ -3,6 +3,8 @@
 mod attr_rules;
 pub(crate) mod chunks;
 pub(crate) mod data;
+pub(crate) mod history;
 pub(crate) mod namespace;
 pub(crate) mod session;
 pub(crate) mod tree;
+pub(crate) mod tree_query;

@@ -1,8 +1,10 @@
 //! Tree operations: dispatches the commands of level 4, and makes every other command maintain history and usage.
 
 use crate::state::context::{ApplyContext, Caller};
-use crate::state::history::{self, preserve, release, snapshots, trash, versions};
+use crate::state::history;
 use crate::state::keys::tag;
+use crate::state::ops::history::{preserve, release, snapshots, versions};
+use crate::state::ops::namespace::trash;
 use crate::state::rows::{OpResult, refused};
 use crate::state::usage::{self, accounting, policy};
 use dfs_proto::InodeNo;

@@ -3,8 +3,8 @@
 use super::Line;
 use crate::state::context::ApplyContext;
 use crate::state::history::keys::history;
-use crate::state::history::snapshots;
 use crate::state::keys::{self, tag};
+use crate::state::ops::history::snapshots;
 use crate::state::rows::OpResult;
 use crate::state::usage::{accounting, policy};
 use dfs_proto::InodeNo;

@@ -6,4 +6,5 @@ pub(crate) mod orphan;
 pub(crate) mod remove;
 pub(crate) mod rename;
 mod storage_policy;
+pub mod trash;
 pub(crate) mod xattr;

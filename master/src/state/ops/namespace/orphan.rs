@@ -2,9 +2,10 @@
 
 use crate::state::access::parent_index::NO_PARENT;
 use crate::state::context::ApplyContext;
-use crate::state::history::{trash, versions};
 use crate::state::keys;
 use crate::state::ops::data::{prepared, replication_factor, slices};
+use crate::state::ops::history::versions;
+use crate::state::ops::namespace::trash;
 use crate::state::preallocation::Preallocation;
 use crate::state::rows::{OpResult, corrupt, refused};
 use dfs_proto::limits::REAP_ROWS_MAX;

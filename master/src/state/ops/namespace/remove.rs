@@ -3,7 +3,7 @@
 use super::orphan::{self, Orphan};
 use crate::state::access::parent_index;
 use crate::state::context::{ApplyContext, Caller, check_name, directory};
-use crate::state::history::trash;
+use crate::state::ops::namespace::trash;
 use crate::state::permissions::{self, EXEC};
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;

@@ -4,8 +4,8 @@
 use super::create;
 use super::remove::lose_name;
 use crate::state::context::{ApplyContext, Caller, check_name, directory, is_dots};
-use crate::state::history::versions;
 use crate::state::kv::Tx;
+use crate::state::ops::history::versions;
 use crate::state::permissions::{self, EXEC, WRITE};
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;

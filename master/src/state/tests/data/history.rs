@@ -2,8 +2,9 @@
 //! counters must equal a walk (I15), and nothing may be left once all history is deleted.
 
 use super::*;
-use crate::state::history::{release, trash};
 use crate::state::keys::tag;
+use crate::state::ops::history::release;
+use crate::state::ops::namespace::trash;
 use dfs_proto::v1::tree_change::Op as Change;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::tree_step::Op as Step;

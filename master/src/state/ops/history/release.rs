@@ -1,8 +1,9 @@
 //! Release: hands each history row of a deleted snapshot to the next older snapshot that sees it, or frees it.
 
-use super::keys::{history, history_by_id, owner_of, release, split_history};
-use super::{coverage, preserve};
+use super::preserve;
 use crate::state::context::ApplyContext;
+use crate::state::history::coverage;
+use crate::state::history::keys::{history, history_by_id, owner_of, release, split_history};
 use crate::state::keys::{self, tag};
 use crate::state::kv::{Kv, Tx};
 use crate::state::ops::data::{replication_factor, slices};

@@ -4,10 +4,10 @@
 //! collection, compaction, repair and key rotation need no knowledge of snapshots. A holder gets the slices that one inode had at one
 //! snapshot, which cannot overlap.
 
-use super::as_of::{AsOf, NOW};
-use super::coverage;
-use super::keys::{history, history_by_id, owner_of};
 use crate::state::context::ApplyContext;
+use crate::state::history::as_of::{AsOf, NOW};
+use crate::state::history::coverage;
+use crate::state::history::keys::{history, history_by_id, owner_of};
 use crate::state::keys::{self, tag};
 use crate::state::kv::{Changes, Tx};
 use crate::state::ops::data::{replication_factor, slices};

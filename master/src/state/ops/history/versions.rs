@@ -1,8 +1,9 @@
 //! File versions: numbered snapshots of one file, of which the newest `Attr.versions` are kept.
 
-use super::keys::{listed, listed_by};
-use super::{coverage, snapshots};
+use super::snapshots;
 use crate::state::context::{ApplyContext, Caller};
+use crate::state::history::coverage;
+use crate::state::history::keys::{listed, listed_by};
 use crate::state::permissions;
 use crate::state::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;

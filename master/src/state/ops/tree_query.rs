@@ -1,15 +1,17 @@
 //! Tree queries: usage, and paged lists of snapshots, versions, trash entries and quotas.
 
-use super::access::scope;
-use super::feature_level;
-use super::history::keys::{history_by_id, listed, listed_by};
-use super::history::release::Heirs;
-use super::history::{self, snapshots, trash};
-use super::keys::{self, KeyRange, tag};
-use super::kv::Tx;
-use super::permissions::{self, EXEC, READ};
-use super::rows::{Inode, OpResult, refused};
-use super::usage::{self, Directories, Totals};
+use crate::state::access::scope;
+use crate::state::feature_level;
+use crate::state::history;
+use crate::state::history::keys::{history_by_id, listed, listed_by};
+use crate::state::keys::{self, KeyRange, tag};
+use crate::state::kv::Tx;
+use crate::state::ops::history::release::Heirs;
+use crate::state::ops::history::snapshots;
+use crate::state::ops::namespace::trash;
+use crate::state::permissions::{self, EXEC, READ};
+use crate::state::rows::{Inode, OpResult, refused};
+use crate::state::usage::{self, Directories, Totals};
 use bytes::Bytes;
 use dfs_proto::tree::{FEATURE, InodeClass};
 use dfs_proto::v1::tree_query::Topic;

@@ -8,9 +8,9 @@
 //!
 //! Entries sort by retention and then by age. The first entry of each retention is thus both its oldest and the next to expire.
 
-use super::keys::trash;
 use crate::state::access::scope;
 use crate::state::context::ApplyContext;
+use crate::state::history::keys::trash;
 use crate::state::keys::{self, tag};
 use crate::state::kv::{Kv, Tx};
 use crate::state::ops::namespace::orphan::{self, Orphan};

@@ -1,8 +1,8 @@
 //! Snapshots of directories: their rows, and the commands that create, lock and delete them.
 
-use super::keys::{listed, listed_by, release, snapshot, snapshot_name, snapshot_root};
-use super::{coverage, views};
 use crate::state::context::{ApplyContext, Caller, check_name, is_dots};
+use crate::state::history::keys::{listed, listed_by, release, snapshot, snapshot_name, snapshot_root};
+use crate::state::history::{coverage, views};
 use crate::state::keys;
 use crate::state::kv::{Kv, Tx, at_one_moment};
 use crate::state::rows::{Inode, OpResult, decode, number, refused};
