@@ -20,7 +20,8 @@ SNAPSHOTS = 1000
 
 
 def run(*command: str | Path) -> None:
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=3600)
+    # With its own timeout, subprocess polls, which would round the times up to 50 ms.
+    subprocess.run(["timeout", "--foreground", "3600", *command], check=True, stdout=subprocess.DEVNULL)
 
 
 class Cluster:
@@ -85,15 +86,6 @@ def main() -> None:
     with contextlib.ExitStack() as cleanup:
         os.environ["DFS_MASTER_SETTINGS"] = "trash_s = 0"
         clusters = base, other = [Cluster(work, name, cleanup) for name in ("base", "other")]
-        base.create("many", PER_DIRECTORY)
-        other.create("many", files)
-        compare(f"{PER_DIRECTORY} files, and {files}", clusters, rounds, {
-            "snapshot_create": lambda cluster: cluster.dfs("snapshot", "create", "/many", "s"),
-            "du": lambda cluster: cluster.dfs("du", "/many"),
-            "_delete": lambda cluster: cluster.dfs("snapshot", "rm", "/many", "s"),
-        })
-        base.create("more", files - PER_DIRECTORY)
-
         other.dfs("set", "--trash", "24h", "/")
         other.dfs("quota", "set", "/", "--bytes", "10GiB", "--files", str(10 * files))
         compare("without trash and quota, and with both", clusters, rounds, {
@@ -113,6 +105,14 @@ def main() -> None:
         compare(f"without snapshots, and with {SNAPSHOTS}", clusters, rounds, {
             "_remount": Cluster.remount,
             "read_tree_cold": lambda cluster: run("sh", "-c", 'tar -cf - -C "$0" tree | wc -c', cluster.top),
+        })
+
+        base.create("many", PER_DIRECTORY)
+        other.create("many", files)
+        compare(f"{PER_DIRECTORY} files, and {files}", clusters, rounds, {
+            "snapshot_create": lambda cluster: cluster.dfs("snapshot", "create", "/many", "s"),
+            "du": lambda cluster: cluster.dfs("du", "/many"),
+            "_delete": lambda cluster: cluster.dfs("snapshot", "rm", "/many", "s"),
         })
 
 

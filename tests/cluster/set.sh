@@ -6,6 +6,7 @@ short_sessions
 up --masters 1 --chunkds 5 --replicas 3 --chunk-size 1MiB
 . "$HOME_DIR/cluster.env"
 export DFS_MASTERS
+dfs set --trash off /   # a file in the trash keeps its replication factor
 KEY=(--cluster-key-file "$HOME_DIR/cluster.key")
 
 status() { dfs status --json | python3 -c "import json, sys; s = json.load(sys.stdin); print($1)"; }

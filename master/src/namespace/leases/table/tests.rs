@@ -403,6 +403,7 @@ struct Belief {
 }
 
 /// The master, its clients and the messages between them.
+#[derive(Clone)]
 struct World {
     leases: LeaseTable,
     /// The lease hints in the log, for each session.
@@ -745,8 +746,9 @@ fn every_short_interleaving_of_three_clients_and_two_inodes() {
     for _ in 0..4 {
         let mut longer = Vec::new();
         for path in &paths {
+            let reached = replay(path);
             for step in &all {
-                let mut world = replay(path);
+                let mut world = reached.clone();
                 world.step(step);
                 world.check();
                 if seen.insert(world.fingerprint()) {
