@@ -5,6 +5,7 @@ usage: scripts/bench --history [--quick] [--rounds N], which calls: bench-histor
 
 import contextlib
 import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -83,6 +84,7 @@ def compare(title: str, clusters: list[Cluster], rounds: int, steps: dict[str, C
 
 def main() -> None:
     work, archive, rounds, files = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), int(sys.argv[4])
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with contextlib.ExitStack() as cleanup:
         os.environ["DFS_MASTER_SETTINGS"] = "trash_s = 0"
         clusters = base, other = [Cluster(work, name, cleanup) for name in ("base", "other")]

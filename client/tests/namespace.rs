@@ -441,7 +441,7 @@ async fn statahead_results_are_current_when_the_traversal_reaches_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_buffered_chown_counts_when_a_rename_replaces_the_file_in_a_sticky_directory() {
-    let cluster = Cluster::start(Shape::default()).await;
+    let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
     let client = cluster.client().await;
     let sticky = v1::Create { mode: 0o1777, ..new(ROOT, "sticky", v1::Kind::Dir) };
     let dir = ino(&client.create(&root(), sticky).await.expect("created").attr);

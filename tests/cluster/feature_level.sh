@@ -62,29 +62,29 @@ mkdir "$NEW_MNT"
 ) || fail "the locks of an old and a new mount do not exclude each other"
 [[ $(dfs cluster upgrade --json | tr -d ' \n') == *'"raised":true'* ]] || fail "not raised"
 [[ $(dfs cluster upgrade --json | tr -d ' \n') == *'"raised":false'* ]] || fail "raised twice"
-[[ $(status_of 's["level"], s["upgrade_available"]') == "3 False" ]] || fail "$(dfs status)"
+[[ $(status_of 's["level"], s["upgrade_available"]') == "4 False" ]] || fail "$(dfs status)"
 cp "$WORK/files/a" "$MNT/copy"
 umount "$MNT"
 "$OLD/dfs" cat /copy | cmp - "$WORK/files/a"
 
 step "an old master refuses a data directory and a backup of level 4"
-wait_for 30 grep -q '^format = 3' "$WORK/m3/IDENTITY" || fail "master 3 has not recorded the level"
+wait_for 30 grep -q '^format = 4' "$WORK/m3/IDENTITY" || fail "master 3 has not recorded the level"
 stop TERM m3
 checksums "$WORK/m3" >"$WORK/before"
-refused 2 "it has format 3, this program knows 1" "$OLD/dfs-master" --config "$WORK/m3.toml"
-refused 2 "it has format 3, this program knows 1" "$OLD/dfs-master" --config "$WORK/m3.toml" recover --others-are-lost
+refused 2 "it has format 4, this program knows 1" "$OLD/dfs-master" --config "$WORK/m3.toml"
+refused 2 "it has format 4, this program knows 1" "$OLD/dfs-master" --config "$WORK/m3.toml" recover --others-are-lost
 checksums "$WORK/m3" | cmp - "$WORK/before" || fail "the old master has changed the directory"
 ready 2
-dfs-master --config "$WORK/m1.toml" backup "$WORK/level-3.backup"
-refused 2 "keyspace format 3, this program knows 1" "$OLD/dfs-master" --config "$WORK/m5.toml" restore "$WORK/level-3.backup"
+dfs-master --config "$WORK/m1.toml" backup "$WORK/level-4.backup"
+refused 2 "keyspace format 4, this program knows 1" "$OLD/dfs-master" --config "$WORK/m5.toml" restore "$WORK/level-4.backup"
 [[ $(ls "$WORK/m5") == LOCK ]] || fail "the refused restore has left $(ls "$WORK/m5")"
-dfs-master --config "$WORK/m5.toml" restore "$WORK/level-3.backup"
-refused 2 "it has format 3, this program knows 1" "$OLD/dfs-master" --config "$WORK/m5.toml"
+dfs-master --config "$WORK/m5.toml" restore "$WORK/level-4.backup"
+refused 2 "it has format 4, this program knows 1" "$OLD/dfs-master" --config "$WORK/m5.toml"
 
 step "an old master on an empty directory gets nothing, and cannot be added"
 mv "$WORK/m3" "$WORK/m3.new"
 start_from "$OLD" m3
-logs m3 "protocol version 3, this master speaks 1"
+logs m3 "protocol version 4, this master speaks 1"
 shows "master 3 at ${ADDRESS[m3]} does not answer"
 [[ -e $WORK/m3/JOINING && -z $(ls "$WORK/m3/snapshots") ]] || fail "the old master has taken part"
 stop TERM m3

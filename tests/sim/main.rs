@@ -258,7 +258,7 @@ fn the_mishaps_of_an_operator_lose_nothing() {
 #[allow(clippy::match_same_arms, reason = "each defect records its own seed")]
 fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     match defect {
-        Defect::NoGrace => (Scenario::Failovers, "no order", 6),
+        Defect::NoGrace => (Scenario::Failovers, "no order", 8),
         Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
         Defect::GrantedTwice => (Scenario::Shared, "no order", 1),
         Defect::AckBeforeSync => (Scenario::World, "I1:", 36),
