@@ -2,6 +2,7 @@
 //! sealed ones directly (short-circuit reads).
 
 pub mod format;
+pub mod hot_chunks;
 pub mod index_cache;
 pub mod read;
 

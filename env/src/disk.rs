@@ -119,6 +119,11 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(())
     }
 
+    /// The same file as if opened with [`OpenMode::ReadCached`], if this disk supports that.
+    fn nonblocking(&self) -> Option<Box<dyn DiskFile>> {
+        None
+    }
+
     /// Adds exactly `length` bytes at `offset` to a buffer; `UnexpectedEof` when the file ends before, and then the buffer
     /// is as it was.
     fn append_exact_at(&self, buffer: &mut Vec<u8>, length: usize, offset: u64) -> io::Result<()> {
@@ -153,7 +158,7 @@ impl Disk for RealDisk {
             OpenMode::Write => options.write(true),
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
-        Ok(Arc::new(RealFile { file: options.open(path)?, waits: true }))
+        Ok(Arc::new(RealFile { file: options.open(path)?.into(), waits: true }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -215,7 +220,7 @@ const PREFETCH_STEP: usize = 128 << 10;
 const SYS_CACHESTAT: libc::c_long = 451;
 
 struct RealFile {
-    file: fs::File,
+    file: Arc<fs::File>,
     /// Whether reads may wait for the medium.
     waits: bool,
 }
@@ -232,7 +237,7 @@ impl RealFile {
         };
         let fd = RawFd::try_from(opened).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error)?;
         // SAFETY: the descriptor is new, and nobody else's.
-        Ok(Self { file: unsafe { fs::File::from_raw_fd(fd) }, waits: false })
+        Ok(Self { file: unsafe { fs::File::from_raw_fd(fd) }.into(), waits: false })
     }
 
     /// Reads into the beginning of `target`. Returns the number of bytes.
@@ -311,6 +316,10 @@ impl RealFile {
 }
 
 impl DiskFile for RealFile {
+    fn nonblocking(&self) -> Option<Box<dyn DiskFile>> {
+        Some(Box::new(Self { file: Arc::clone(&self.file), waits: false }))
+    }
+
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         // SAFETY: both have one layout, and the kernel writes nothing there but bytes.
         let target = unsafe { &mut *(std::ptr::from_mut(buffer) as *mut [MaybeUninit<u8>]) };

@@ -49,7 +49,7 @@ impl Drop for InlineWakeGuard {
 }
 
 /// Hands a result over, and goes on with the work that this wakes and with what that wakes in turn, as long as it need not wait.
-pub(crate) fn hand_over(result: impl FnOnce()) {
+pub fn hand_over(result: impl FnOnce()) {
     let _goes_on = InlineWakeGuard::begin();
     result();
     while let Some((runtime, work)) = WOKEN.with_borrow_mut(|woken| woken.as_mut().and_then(Vec::pop)) {

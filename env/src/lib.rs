@@ -19,7 +19,7 @@ pub mod tls;
 
 pub use clock::Clock;
 pub use disk::{Disk, DiskFile};
-pub use eager_task::begin;
+pub use eager_task::{begin, hand_over};
 pub use log_rate_limit::LogRateLimit;
 pub use net::{Listener, Net, Stream};
 pub use tls::Tls;
@@ -84,7 +84,7 @@ impl Env {
         tokio::task::spawn_blocking(move || {
             let result = call();
             // The caller may have been cancelled.
-            eager_task::hand_over(|| drop(sender.send(result)));
+            hand_over(|| drop(sender.send(result)));
         });
         result.await.unwrap_or_else(|_| {
             Err(std::io::Error::other(

@@ -12,7 +12,15 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 #[must_use]
 pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     // A fuzzer guesses no checksums: what it makes up shall be looked at.
-    if cfg!(fuzzing) { 0 } else { crc32c::crc32c_append(crc, bytes) }
+    if cfg!(fuzzing) {
+        return 0;
+    }
+    if crc == 0 {
+        return crc_fast::crc32_iscsi(bytes);
+    }
+    let mut digest = crc_fast::Digest::new_with_init_state(crc_fast::CrcAlgorithm::Crc32Iscsi, (!crc).into());
+    digest.update(bytes);
+    u32::try_from(digest.finalize()).expect("a CRC-32")
 }
 
 /// The checksums of a record's payload, one for each unit; the last unit may be short. Empty for an empty payload.

@@ -8,6 +8,7 @@ pub mod dirs;
 pub mod disk_watchdog;
 mod duplicates;
 pub mod durable;
+mod hot_reads;
 pub(crate) mod load;
 pub mod queue;
 pub mod recovery;
@@ -55,6 +56,7 @@ pub struct StoreContext {
     pub(crate) dirs: Dirs,
     pub(crate) counters: load::Counters,
     cache: cache::Cache,
+    prefetcher: hot_reads::Prefetcher,
     /// Distinguishes the files of one chunk.
     generations: AtomicU64,
     /// Chunks for the next report to the master, such as those found corrupt.
@@ -95,6 +97,7 @@ impl Store {
             dirs,
             counters: load::Counters::default(),
             cache: cache::Cache::default(),
+            prefetcher: hot_reads::Prefetcher::default(),
             generations: AtomicU64::new(0),
             unreported: Mutex::default(),
             found: Notify::new(),
@@ -300,6 +303,13 @@ impl Store {
     /// # Errors
     /// See [`Chunk::read`].
     pub async fn read(&self, id: ChunkId, offset: u64, length: usize) -> FsResult<Piece> {
+        if length <= dfs_chunkfile::hot_chunks::SHORT {
+            let chunk = self.existing(id)?;
+            if let Some(piece) = chunk.read_cached(offset, length) {
+                return Ok(piece);
+            }
+            chunk.count_miss();
+        }
         self.reading(id, move |chunk| chunk.read(offset, length)).await
     }
 

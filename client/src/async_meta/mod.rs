@@ -6,6 +6,7 @@
 //! same name drive it: `vfs/async_meta.rs` decides whether an operation may be asynchronous and updates the caches,
 //! and `session/async_meta/` sends it, checks the answer and replays it.
 
+pub(crate) mod contention;
 pub(crate) mod deferred_errors;
 pub(crate) mod idle_leases;
 pub(crate) mod inode_numbers;

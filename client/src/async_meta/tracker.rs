@@ -54,6 +54,8 @@ pub(crate) struct OpTracker {
     touched: HashMap<u64, QueuePosition>,
     born: HashMap<u64, QueuePosition>,
     opened: HashMap<u64, QueuePosition>,
+    /// The last resize, which needs the file to be open.
+    resized: HashMap<u64, QueuePosition>,
     last_frame_at: Option<Instant>,
     refused: Option<Instant>,
     pub deferred_errors: DeferredErrors,
@@ -109,6 +111,11 @@ impl OpTracker {
         self.opened.insert(ino, place);
     }
 
+    /// Records that an operation resizes a file.
+    pub fn resizes(&mut self, place: QueuePosition, ino: u64) {
+        self.resized.insert(ino, place);
+    }
+
     /// An operation was answered, or never will be.
     pub fn ended(&mut self, place: QueuePosition) {
         if !self.unanswered.remove(&place) {
@@ -126,7 +133,7 @@ impl OpTracker {
     }
 
     fn places(&mut self) -> impl Iterator<Item = &mut HashMap<u64, QueuePosition>> {
-        [&mut self.touched, &mut self.born, &mut self.opened].into_iter()
+        [&mut self.touched, &mut self.born, &mut self.opened, &mut self.resized].into_iter()
     }
 
     /// An operation on these inodes failed.
@@ -192,7 +199,9 @@ impl OpTracker {
             Needs::Nothing => Barrier::Nothing,
             Needs::Born(ino) => self.birth(ino),
             // A create also opens the file.
-            Needs::Opened(ino) => self.birth(ino).max(self.last(&self.opened, [ino])),
+            Needs::Opened(ino) => {
+                self.birth(ino).max(self.last(&self.opened, [ino])).max(self.last(&self.resized, [ino]))
+            }
             Needs::Settled(inos) => self.last(&self.touched, inos),
             Needs::All(_) => self.all(),
         }
@@ -220,7 +229,7 @@ enum Needs {
     Nothing,
     /// An inode, whatever its names and attributes are.
     Born(u64),
-    /// An inode, and this client's opens of it.
+    /// An inode, and this client's opens of it with the resizes that they authorize.
     Opened(u64),
     /// These inodes in the state that programs have seen.
     Settled([u64; 2]),
@@ -280,6 +289,15 @@ impl Needs {
             | request::Op::Query(v1::Query { op: None })
             | request::Op::Hold(v1::Hold { op: None }) => Self::Nothing,
         }
+    }
+}
+
+/// The file whose size an asynchronous operation changes.
+pub(crate) fn resized(op: &mutation::Op) -> Option<u64> {
+    match op {
+        mutation::Op::SetAttr(v1::SetAttr { ino, size: Some(_), .. })
+        | mutation::Op::Fallocate(v1::Fallocate { ino, .. }) => Some(*ino),
+        _ => None,
     }
 }
 

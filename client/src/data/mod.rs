@@ -310,6 +310,23 @@ impl DataPlane {
         Ok(data.freeze())
     }
 
+    /// The committed slices from the start of `first` on, and the offset up to which the list is complete. It has at least `count`
+    /// slices, or covers `first`.
+    pub(crate) async fn slices_from(
+        &self,
+        ino: InodeNo,
+        version: u64,
+        first: std::ops::Range<u64>,
+        count: u32,
+    ) -> FsResult<(Vec<v1::Slice>, u64)> {
+        self.reader.slices_from(ino, version, first, count).await
+    }
+
+    /// Gives buffered writes the time of a resize that will overtake them. False: a commit, attributes or an error are pending.
+    pub(crate) fn touch_between_commits(&self, ino: InodeNo, mtime: v1::Timestamp) -> bool {
+        self.writer.touch_between_commits(ino, mtime)
+    }
+
     /// Call this before sending a request whose response includes a layout.
     #[must_use]
     pub fn asking(&self) -> LayoutTicket {

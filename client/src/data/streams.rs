@@ -1,6 +1,7 @@
 //! Streams to chunk daemons: for each address, one long-lived stream for appends and a few for reads.
 
 use super::encrypt::{self, Encryption};
+use dfs_chunkfile::hot_chunks::SHORT;
 use dfs_env::{Env, rpc};
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
@@ -195,11 +196,19 @@ async fn run_reads(
     let mut client = client(env, address).await?;
     let mut replies = in_time(address, client.read(ReceiverStream::new(requests))).await?.into_inner();
     while let Some(reply) = replies.message().await.map_err(|status| status_error(address, &status))? {
-        let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = pending.as_mut().and_then(|pending| pending.remove(&reply.id));
-        if let Some(waiting) = waiting {
-            // The caller may have got the data from another replica by now.
-            drop(waiting.send(reply));
+        let waiting = pending
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_mut()
+            .and_then(|pending| pending.remove(&reply.id));
+        let Some(waiting) = waiting else { continue };
+        let is_short = reply.data.len() <= SHORT;
+        // The caller may have got the data from another replica by now.
+        let deliver = || drop(waiting.send(reply));
+        if is_short {
+            dfs_env::hand_over(deliver);
+        } else {
+            deliver();
         }
     }
     Ok(())

@@ -14,6 +14,7 @@
 //! This module does no I/O. The session reports grants and recalls in the order in which they arrived.
 
 mod takeover;
+mod time_slice;
 
 #[doc(hidden)]
 pub use crate::compat::leases::*;
@@ -25,6 +26,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use time_slice::TimeSlice;
 use tokio::sync::Notify;
 
 /// The number of mutexes over which the inodes' leases are spread.
@@ -102,6 +104,8 @@ struct HeldLease {
     /// the kind to keep. Otherwise two clients would pass the lease back and forth forever.
     reserved: bool,
     wanted: Option<Option<Kind>>,
+    /// Set for a write lease that a caller waited for. It defers a recall as `reserved` does.
+    slice: Option<TimeSlice>,
     /// It is being returned, or downgraded to this kind.
     returning_to: Option<Option<Kind>>,
     /// The kernel wrote back pages under it, so data may be buffered even under a read lease.
@@ -121,6 +125,7 @@ impl HeldLease {
             version: 0,
             reserved,
             wanted: None,
+            slice: None,
             returning_to: None,
             has_kernel_writes,
             is_unshared,
@@ -278,6 +283,13 @@ impl Leases {
         }
     }
 
+    /// Data buffered under a lost lease must not be committed, whichever version the inode has.
+    pub(crate) fn spoil_lost(&self, ino: InodeNo) {
+        if let Some(version) = self.lost().get_mut(&ino) {
+            *version = u64::MAX;
+        }
+    }
+
     /// The data buffered under a lease that was lost at this version may now be committed, or is gone.
     pub fn settle_lost(&self, ino: InodeNo, version: u64) {
         let mut lost = self.lost();
@@ -378,6 +390,9 @@ impl Leases {
     }
 
     fn spend(&self, held: &mut HeldLease) {
+        if let Some(slice) = &mut held.slice {
+            slice.record_use(self.now());
+        }
         if std::mem::take(&mut held.reserved) && held.wanted.is_some() {
             self.used.notify_waiters();
         }
@@ -411,7 +426,32 @@ impl Leases {
         }
     }
 
-    /// Starts returning a recalled lease, at once or after the caller that waited for it has used it. Returns the kind
+    /// Begins the time slice of a write lease that a caller has waited for.
+    pub(crate) fn begin_slice(&self, ino: InodeNo, waited: Duration) {
+        if let Some(held) = self
+            .shard(ino)
+            .peek_mut(&ino)
+            .filter(|held| held.kind == Kind::Write && held.returning_to.is_none())
+        {
+            held.slice = held.slice.or(TimeSlice::after_waiting(waited));
+        }
+    }
+
+    /// Ends a time slice, and returns how often the lease was used in it.
+    pub(crate) fn end_slice(&self, ino: InodeNo) -> Option<u32> {
+        Some(self.shard(ino).peek_mut(&ino)?.slice.take()?.uses)
+    }
+
+    /// How much longer a recall has to wait for a time slice.
+    fn slice_left(&self, ino: InodeNo) -> Option<Duration> {
+        self.shard(ino)
+            .peek(&ino)
+            .filter(|held| held.wanted.is_some() && held.returning_to.is_none())?
+            .slice?
+            .left(self.now())
+    }
+
+    /// Starts returning a recalled lease, at once or after its first use and its time slice. Returns the kind
     /// that is held. None: no lease is held any more.
     pub async fn depart(&self, ino: InodeNo) -> Option<Kind> {
         let used = async {
@@ -425,6 +465,12 @@ impl Leases {
         };
         // A caller that does not use the lease in time has given up.
         let _in_time = tokio::time::timeout(USE, used).await;
+        let slice = async {
+            while let Some(left) = self.slice_left(ino) {
+                tokio::time::sleep(left).await;
+            }
+        };
+        let _in_time = tokio::time::timeout(time_slice::LENGTH, slice).await;
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
         if let Some(keep) = held.wanted.take() {
@@ -450,7 +496,10 @@ impl Leases {
         held.is_unshared = false;
         match held.returning_to.or(held.wanted) {
             Some(returning_to) if returning_to <= keep => Err(None),
-            _ if held.reserved => {
+            _ if held.reserved
+                || held.returning_to.is_none()
+                    && held.slice.is_some_and(|slice| slice.defers_recall(self.now())) =>
+            {
                 held.wanted = Some(keep);
                 Ok(held.kind)
             }
@@ -525,7 +574,7 @@ impl Leases {
         if held.kind != Kind::Write || held.returning_to.is_some() || held.reserved || !clean() {
             return None;
         }
-        (held.kind, held.is_unshared) = (Kind::Read, false);
+        (held.kind, held.is_unshared, held.slice) = (Kind::Read, false, None);
         Some(held.grant)
     }
 

@@ -15,11 +15,13 @@
 //! for hours must not force it to keep every later answer.
 
 use super::async_meta::submit::{FailedOp, PendingOp};
+use super::classify::change_in;
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
 use super::delegation::opens::Opens;
 use super::reclaim::{overlap, parts_outside};
 use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
+use crate::async_meta::tracker;
 use crate::async_meta::tracker::Barrier;
 use crate::leases::{Kind, LeaseTerm, Seen, Unclean};
 use dfs_env::defect::{self, Defect};
@@ -414,6 +416,7 @@ impl SessionState {
                     && pending.reply.as_ref().is_some_and(|reply| !reply.is_closed())
                 {
                     self.leasing.leases.reserve(InodeNo(take.ino));
+                    self.leasing.leases.begin_slice(InodeNo(take.ino), pending.since.elapsed());
                 }
                 let seen =
                     (reply.seen > 0).then_some(Seen { stream: self.connection.stream, clock: reply.seen });
@@ -445,7 +448,16 @@ impl SessionState {
         }
         let result = &response.result;
         match result {
-            Err(error) => self.async_meta.undo(&pending.request, error, outcome),
+            Err(error) => {
+                if let Some(ino) = change_in(&pending.request)
+                    .filter(|_| pending.pending_op.is_some())
+                    .and_then(tracker::resized)
+                {
+                    // The version that the resize would have produced may now be that of another client's change.
+                    self.leasing.leases.spoil_lost(InodeNo(ino));
+                }
+                self.async_meta.undo(&pending.request, error, outcome);
+            }
             Ok(body) => {
                 if let Some(pending_op) = &pending.pending_op {
                     if pending.awaits.is_some() || pending_op.came_after_bytes(body) {
@@ -544,6 +556,10 @@ impl SessionState {
                     if matches!(body, Body::Lock(given) if given.alone) {
                         self.begin_lock_delegation(lock.ino);
                     }
+                }
+                hold::Op::TakeLease(take) if matches!(result, Ok(Body::Leased(leased)) if leased.delegates_locks) =>
+                {
+                    self.begin_lock_delegation(take.ino);
                 }
                 hold::Op::ReleaseLocks(release) if result.is_ok() => {
                     self.handles.reclaim.release_locks(release.ino, release.owner);

@@ -6,6 +6,7 @@
 //!   data is committed in the next session only if no other client has changed the file. Otherwise the writer gets
 //!   a write-back error.
 
+use super::async_meta::AsyncMeta;
 use super::own_cred;
 use crate::cache::{Cache, MutationGuard, Touched};
 use crate::leases::Kind;
@@ -22,13 +23,14 @@ use tokio::sync::watch;
 pub(super) struct CommitObserver {
     session: Arc<Session>,
     cache: Arc<Cache>,
+    async_meta: AsyncMeta,
     /// The ctimes of commits whose outcome is unknown if their session is lost, because they are unanswered or only prepared.
     unsure: Mutex<HashMap<InodeNo, Vec<Option<Timestamp>>>>,
 }
 
 impl CommitObserver {
-    pub fn new(session: Arc<Session>, cache: Arc<Cache>) -> Self {
-        Self { session, cache, unsure: Mutex::default() }
+    pub fn new(session: Arc<Session>, cache: Arc<Cache>, async_meta: AsyncMeta) -> Self {
+        Self { session, cache, async_meta, unsure: Mutex::default() }
     }
 
     // Every update is a single step, so a poisoned map is consistent.
@@ -93,6 +95,8 @@ impl Master for CommitObserver {
         last_for: &[QueuePosition],
     ) -> FsResult<answer::Body> {
         let (ino, made, prepare) = (InodeNo(commit.ino), commit.ctime, commit.prepare);
+        // An asynchronous resize that has not seen this commit must be queued before it.
+        drop(self.async_meta.order());
         if self.session.leases().lost_at(ino).is_some() {
             // Whatever the cause, the buffered data must no longer be committed. The data plane drops it and reports the error.
             let regained = self.regain(ino).await;

@@ -133,6 +133,7 @@ impl ClientState {
     async fn leave(&self, recall: LeaseRecall) {
         let (LeaseRecall { ino, held, keep, term }, leases) = (recall, self.session.leases());
         let held = leases.depart(ino).await.unwrap_or(held);
+        self.end_turn(ino);
         self.share_names(ino);
         if defect::has(Defect::LateInvalidation) {
             tokio::time::sleep(TICK / 10).await;
@@ -297,14 +298,14 @@ impl ClientState {
         if let Some(term) = leases.term(ino) {
             return Some(term);
         }
-        self.take_lease(ino, LeaseKind::LeaseRead).await.ok()?;
+        self.take_lease(&own_cred(), ino, LeaseKind::LeaseRead).await.ok()?;
         leases.term(ino)
     }
 
-    async fn take_lease(&self, ino: InodeNo, kind: LeaseKind) -> FsResult<()> {
+    pub(super) async fn take_lease(&self, cred: &v1::Cred, ino: InodeNo, kind: LeaseKind) -> FsResult<()> {
         let ticket = self.cache.ticket();
         let take = v1::TakeLease { ino: ino.get(), kind: kind.into() };
-        let response = self.session.get(&own_cred(), hold::Op::TakeLease(take)).await;
+        let response = self.session.get(cred, hold::Op::TakeLease(take)).await;
         match response.result? {
             answer::Body::Leased(leased) => {
                 if kind == LeaseKind::LeaseWrite {
@@ -325,7 +326,7 @@ impl ClientState {
         if leases.writing(ino, None, || ()).is_some() {
             return Ok(());
         }
-        self.take_lease(ino, LeaseKind::LeaseWrite).await?;
+        self.take_lease(&own_cred(), ino, LeaseKind::LeaseWrite).await?;
         if leases.left().is_zero() {
             // No lease is valid until the next keep-alive is answered.
             tokio::time::sleep(UNCONFIRMED).await;

@@ -116,7 +116,9 @@ impl Client {
         }
         let leases = session.leases();
         let cache = Arc::new(Cache::new(Arc::clone(leases), limits::ATTR_CACHE_ENTRIES, session.hash_key()));
-        let master: Arc<dyn Master> = Arc::new(CommitObserver::new(Arc::clone(&session), Arc::clone(&cache)));
+        let async_meta = AsyncMeta::default();
+        let master: Arc<dyn Master> =
+            Arc::new(CommitObserver::new(Arc::clone(&session), Arc::clone(&cache), async_meta.clone()));
         let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
         let data = DataPlane::new(
             env.clone(),
@@ -145,7 +147,7 @@ impl Client {
                 metrics: metrics::Metrics::new(env),
                 xattrs: KnownXattrs::default(),
                 background: Background::default(),
-                async_meta: AsyncMeta::default(),
+                async_meta,
                 statahead: Statahead::default(),
                 removed: RemovedInodes::default(),
                 closings: Arc::default(),

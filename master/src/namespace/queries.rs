@@ -1,8 +1,8 @@
-//! Queries: the read path. It answers lookups, opens and lease requests from the applied state and the session tables, and grants
+//! Queries: the read path. It answers lookups and opens from the applied state and the session tables, and grants
 //! leases on what it returns.
 
 use super::leases::table::{Clock, Kind};
-use super::link::{SessionLink, not_opened, opened};
+use super::link::{SessionLink, opened};
 use super::locks::table::Owner;
 use super::opens::Access;
 use super::reply::{Done, Shown, answer, empty, failed, leased, reply};
@@ -10,7 +10,6 @@ use super::{quotas, recall_guard, write_barrier};
 use crate::chunks::locations::Appends;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
-use crate::state::history::views;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::chunk_state::Phase;
@@ -480,7 +479,7 @@ fn hold_now(link: &SessionLink, hold: &hold::Op) -> Answer {
     }
 }
 
-fn gone(ino: InodeNo) -> FsError {
+pub(super) fn gone(ino: InodeNo) -> FsError {
     FsError::new(ErrorCode::ErrorStale, format!("inode {ino} is gone"))
 }
 
@@ -593,47 +592,6 @@ impl Drop for Opening {
             }
         }
     }
-}
-
-/// Grants a lease, once no other session's lease conflicts.
-pub async fn take_lease(link: Arc<SessionLink>, seq: u64, take: v1::TakeLease) -> Result<Done, NotLeading> {
-    let refused = |error: FsError| Ok(Done::Reply(reply(seq, failed(error))));
-    let ino = InodeNo(take.ino);
-    let kind = if take.kind() == v1::LeaseKind::LeaseWrite { Kind::Write } else { Kind::Read };
-    if kind == Kind::Write {
-        let access = opened(&link, take.ino);
-        if !access.as_ref().is_ok_and(|access| access.write) {
-            return refused(access.err().unwrap_or_else(|| not_opened(take.ino)));
-        }
-    }
-    match views::attr(&*link.namespace.kv(), ino) {
-        Ok(Some(_)) => {}
-        Ok(None) => return refused(gone(ino)),
-        Err(error) => return refused(store_failed("reading an inode", &error)),
-    }
-    if link.namespace.tables().leases.is_full(link.session, ino) {
-        // A reader can do without a lease; a writer retries.
-        let code = if kind == Kind::Read { ErrorCode::ErrorNoLocks } else { ErrorCode::ErrorUnavailable };
-        return refused(FsError::new(code, "the lease table is full; recalling some leases"));
-    }
-    if !ino.is_leasable() {
-        return refused(FsError::new(ErrorCode::ErrorNoLocks, "this inode cannot be cached"));
-    }
-    let pass = if kind == Kind::Write {
-        Some(write_barrier::Pass::take(&link.namespace, vec![ino]).await)
-    } else {
-        None
-    };
-    recall_guard::take(&link, ino, kind).await?;
-    let credit = pass.and_then(|_| quotas::initial_credit(&link, ino));
-    link.namespace.leader.master.confirm().await?;
-    let seen = link.namespace.tables().leases.clock();
-    let answer = match views::attr(&*link.namespace.kv(), ino) {
-        Ok(Some(attr)) => answer(Body::Leased(v1::Leased { attr: Some(attr), credit })),
-        Ok(None) => failed(gone(ino)),
-        Err(error) => failed(store_failed("reading an inode", &error)),
-    };
-    Ok(Done::Reply(leased(seq, Shown { answer, seen, leases: vec![ino] })))
 }
 
 /// The client appends no more to one of its chunks.

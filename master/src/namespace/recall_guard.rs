@@ -5,6 +5,7 @@ use super::link::SessionLink;
 use super::state::Namespace;
 use crate::leader::NotLeading;
 use dfs_proto::{InodeNo, SessionId};
+use futures::future::try_join_all;
 use std::sync::Arc;
 
 /// A claim that has passed; it ends when it is dropped.
@@ -60,4 +61,10 @@ pub async fn see(link: &SessionLink, ino: InodeNo) -> Result<Claim, NotLeading> 
 /// Waits for a lease, which the caller must send with the response.
 pub async fn take(link: &SessionLink, ino: InodeNo, kind: Kind) -> Result<(), NotLeading> {
     Claim::of(&link.namespace, link.session, What::Take(kind), vec![ino]).await.map(drop)
+}
+
+/// Waits until no other session has a lease on these inodes. Each has its own claim, because a waiting claim is checked in full at every return.
+pub async fn exclude(link: &SessionLink, inos: Vec<InodeNo>) -> Result<Vec<Claim>, NotLeading> {
+    try_join_all(inos.into_iter().map(|ino| Claim::of(&link.namespace, link.session, What::Names, vec![ino])))
+        .await
 }

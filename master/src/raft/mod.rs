@@ -14,6 +14,7 @@ mod checkpointer;
 mod codec;
 #[cfg(fuzzing)]
 pub mod fuzz;
+mod leader_lease;
 mod leadership;
 pub(crate) mod log;
 mod membership;

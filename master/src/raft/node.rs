@@ -169,13 +169,17 @@ impl Node {
         };
         let detector =
             Detector { id, raft: raft.clone(), network: network.clone(), shared: Arc::clone(&shared) };
+        let lease = super::leader_lease::length(config.election.0);
         let mut tasks = vec![
             spawn_vital(fails.clone(), admission.run()),
             spawn_vital(fails.clone(), detector.run()),
             tokio::spawn(Arc::clone(&marks).keep()),
             spawn_vital(fails.clone(), watcher.run()),
             spawn_vital(fails.clone(), batcher.run()),
-            spawn_vital(fails, read_barrier::run(raft.clone(), leadership.clone(), reading)),
+            spawn_vital(
+                fails,
+                read_barrier::run(raft.clone(), Arc::clone(&shared), leadership.clone(), reading, lease),
+            ),
             tokio::spawn(purge(raft.clone(), shared.purges())),
             tokio::spawn(take_snapshots(raft.clone(), Arc::clone(&shared))),
             tokio::spawn(watch_disk_space(Arc::clone(&shared))),
@@ -254,7 +258,10 @@ impl Node {
             return Err(self.not_leader(false));
         }
         self.catch_up().await?;
-        if self.sole_voter.load(Ordering::Acquire) {
+        let term = self.leadership.borrow().term;
+        if self.sole_voter.load(Ordering::Acquire)
+            || self.shared.leader_lease.is_valid(term, self.env.clock.boot())
+        {
             return Ok(());
         }
         let (reader, confirmed) = oneshot::channel();

@@ -1,7 +1,9 @@
 //! The read barrier (ReadIndex): one round of heartbeats confirms leadership for all waiting reads.
 
+use super::replica::ReplicaState;
 use super::types::Raft;
 use super::{Leadership, NotLeader};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -14,9 +16,21 @@ const RETRY: Duration = Duration::from_millis(20);
 
 pub type Reader = oneshot::Sender<Result<(), NotLeader>>;
 
-/// Serves readers until all senders are dropped.
-pub async fn run(raft: Raft, leadership: watch::Receiver<Leadership>, readers: mpsc::Receiver<Reader>) {
-    in_rounds(readers, move || confirm(raft.clone(), leadership.clone())).await;
+/// Serves readers until all senders are dropped. Each successful round renews the leader lease for `lease`.
+pub async fn run(
+    raft: Raft,
+    shared: Arc<ReplicaState>,
+    leadership: watch::Receiver<Leadership>,
+    readers: mpsc::Receiver<Reader>,
+    lease: Duration,
+) {
+    in_rounds(readers, || async {
+        let (term, began) = (leadership.borrow().term, shared.env.clock.boot());
+        confirm(raft.clone(), leadership.clone())
+            .await
+            .inspect(|()| shared.leader_lease.renew(term, began + lease))
+    })
+    .await;
 }
 
 /// A read that arrives during a round waits for the next one: a round confirms only reads that arrived before it began.

@@ -1,6 +1,7 @@
 //! The local replica: the state store, its applied index and its checkpoints, shared by all Raft tasks of one master.
 
 use super::checkpointer::{CheckpointBuilder, Next};
+use super::leader_lease::LeaderLease;
 use super::service::backpressure::Backlog;
 use super::types::{Answers, Entry, Payload};
 use super::voter::candidacy::Elections;
@@ -38,6 +39,7 @@ pub struct ReplicaState {
     pub rollback: Arc<RollbackCheck>,
     /// What the other masters have acknowledged to this one.
     pub marks: Arc<Marks>,
+    pub leader_lease: LeaderLease,
     pub disk_reserve: Arc<DiskReserve>,
     /// Set by the leader: so many masters lack disk space that mutations are refused.
     pub crowded: AtomicBool,
@@ -96,6 +98,7 @@ impl ReplicaState {
             joining: Arc::new(joining),
             rollback: Arc::default(),
             marks: Arc::default(),
+            leader_lease: LeaderLease::default(),
             disk_reserve,
             crowded: AtomicBool::new(false),
             owed: AtomicU64::new(0),

@@ -13,6 +13,7 @@ use super::session::gone;
 use crate::leader::context::RAFT_WAIT;
 use crate::leader::{NotLeading, clock_skew};
 use crate::monitor::requests::RequestObserver;
+use crate::namespace::lease_requests;
 use crate::namespace::leases::table::{self, Kind};
 use crate::namespace::link::SessionLink;
 use crate::namespace::locks::requests;
@@ -238,7 +239,8 @@ impl Connection {
                         self.running.push(quotas::take_credit(link, seq, take).boxed());
                     }
                     Some(hold::Op::TakeLease(take)) => {
-                        self.running.push(span.instrument(queries::take_lease(link, seq, take)).boxed());
+                        self.running
+                            .push(span.instrument(lease_requests::take_lease(link, seq, cred, take)).boxed());
                     }
                     Some(op) => reads.push(queries::Read { seq, cred, span, op: queries::ReadOp::Hold(op) }),
                     None => self.respond(reply::not_understood(seq)),
@@ -246,6 +248,12 @@ impl Connection {
                 Some(request::Op::Query(query)) if queries::surveys_tree(&query) => {
                     let op = queries::ReadOp::Query(query);
                     self.running.push(queries::survey(link, queries::Read { seq, cred, span, op }).boxed());
+                }
+                Some(request::Op::Query(query)) if lease_requests::recalls_entries(&query) => {
+                    let op = queries::ReadOp::Query(query);
+                    self.running.push(
+                        lease_requests::take_entries(link, queries::Read { seq, cred, span, op }).boxed(),
+                    );
                 }
                 Some(request::Op::Query(query)) => {
                     let op = queries::ReadOp::Query(query);

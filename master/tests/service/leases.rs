@@ -114,7 +114,7 @@ async fn a_page_of_a_directory_brings_leases_on_everything_in_it() {
     }
     lease(&mut b, ROOT).await;
     lease(&mut b, inos[0]).await;
-    let list = ReadDir { ino: ROOT, cookie: 0, max_entries: 1000, plus: true, take: false };
+    let list = ReadDir { ino: ROOT, cookie: 0, max_entries: 1000, plus: true, ..Default::default() };
     let Body::DirPage(page) = b.query(query::Op::ReadDir(list)).await else { panic!("no page") };
     assert_eq!(page.entries.len(), 300);
     for ino in inos {

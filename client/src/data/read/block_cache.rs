@@ -79,6 +79,25 @@ impl BlockCache {
         Run { start: key.1, bytes }.part(from, len)
     }
 
+    /// Drops the run that has the byte at `from`, if it begins in the same or the previous megabyte.
+    pub(super) fn evict(&self, chunk: ChunkId, from: u64) {
+        for megabyte in (from >> 20).saturating_sub(1)..=from >> 20 {
+            let mut shard = self.shard(chunk, megabyte).lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(key) = shard.keys.range((chunk, megabyte << 20)..=(chunk, from)).next_back().copied()
+                && shard.runs.peek(&key).is_some_and(|run| key.1 + run.len() as u64 > from)
+                && let Some(run) = shard.runs.pop(&key)
+            {
+                shard.used -= run.len() as u64 + ENTRY;
+                shard.keys.remove(&key);
+            }
+        }
+    }
+
+    /// How many bytes it can hold.
+    pub(super) fn capacity(&self) -> u64 {
+        self.each * SHARDS as u64
+    }
+
     /// Caches a run.
     pub fn put(&self, chunk: ChunkId, run: &Run) {
         if run.bytes.is_empty() || !self.keeps(run.bytes.len() as u64) {

@@ -149,8 +149,12 @@ impl Layouts {
     #[must_use]
     pub fn new(leases: Option<Arc<Leases>>) -> Self {
         let most = NonZeroUsize::MIN.saturating_add(INODES - 1);
-        let inner =
-            LayoutTable { known: lru::LruCache::new(most), slices: 0, clock: 0, changes: vec![0; CHANGES] };
+        let inner = LayoutTable {
+            known: lru::LruCache::sparse(most),
+            slices: 0,
+            clock: 0,
+            changes: vec![0; CHANGES],
+        };
         Self { inner: Mutex::new(inner), leases }
     }
 
@@ -165,6 +169,27 @@ impl Layouts {
         let mut inner = self.lock();
         let known = inner.known.get(&ino)?;
         self.covers(known, ino, from, to, version).then(|| known.segments(from, to))
+    }
+
+    /// At most `count` slices from the start of `first` on, and the offset up to which they are complete. None: `first` is not cached.
+    pub(super) fn slices_from(
+        &self,
+        ino: InodeNo,
+        version: u64,
+        first: &std::ops::Range<u64>,
+        count: usize,
+    ) -> Option<(Vec<Slice>, u64)> {
+        let mut inner = self.lock();
+        let known =
+            inner.known.get(&ino).filter(|known| self.covers(known, ino, first.start, first.end, version))?;
+        let before = known.slices.range(..=first.start).next_back().map_or(first.start, |(start, _)| *start);
+        let mut later = known
+            .slices
+            .range(before..known.to)
+            .map(|(_, slice)| *slice)
+            .filter(|slice| slice.file_offset + slice.length > first.start);
+        let slices = later.by_ref().take(count).collect();
+        Some((slices, later.next().map_or(known.to, |next| next.file_offset)))
     }
 
     /// Whether [`Layouts::get`] would hit.

@@ -14,7 +14,6 @@ pub mod block_cache;
 pub(crate) mod chunk_locations;
 mod decrypt;
 pub(crate) mod fetch;
-mod hot_chunks;
 pub mod layout;
 pub(crate) mod layout_prefetch;
 pub mod readahead;
@@ -34,6 +33,7 @@ use block_cache::{BlockCache, Run};
 use bytes::{Bytes, BytesMut};
 use chunk_locations::{ChunkLocations, ChunkRef};
 use decrypt::Decryptor;
+use dfs_chunkfile::hot_chunks::SHORT;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{CHECKSUM_UNIT, FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
@@ -56,8 +56,8 @@ use tokio::runtime::Handle;
 
 /// Pass this as the version if the data need not match the version of the attributes.
 pub const ANY_VERSION: u64 = u64::MAX;
-/// Up to this length the request costs more than its data, so the surrounding bytes may be worth fetching too.
-const SHORT: usize = 64 << 10;
+/// The least that stays cached behind a sequential reader, whose requests may arrive out of order.
+const KEPT_BEHIND: u64 = 4 * BLOCK;
 /// Parts of one read that are fetched at the same time.
 const PARTS_AT_ONCE: usize = 64;
 /// Slices per query for a random read, except for one in every `SCATTERED` reads.
@@ -264,6 +264,24 @@ impl Reader {
         Err(FsError::new(ErrorCode::ErrorIo, format!("the master's layout of inode {ino} does not end")))
     }
 
+    /// See [`super::DataPlane::slices_from`].
+    pub(crate) async fn slices_from(
+        &self,
+        ino: InodeNo,
+        version: u64,
+        first: Range<u64>,
+        count: u32,
+    ) -> FsResult<(Vec<Slice>, u64)> {
+        if let Some(cached) = self.layouts.slices_from(ino, version, &first, count as usize) {
+            return Ok(cached);
+        }
+        let ticket = self.layouts.asking();
+        let (layout, complete) = self.fetch_layout(ino, first.start, count.max(SLICES_FEW)).await?;
+        // The chunks are not cached: a file that is open only for writing gets no tokens.
+        self.layouts.learn(ino, &layout, first.start, complete, ticket);
+        Ok((layout.slices, complete))
+    }
+
     async fn fetch_layout(&self, ino: InodeNo, from: u64, max_slices: u32) -> FsResult<(Layout, u64)> {
         let query = query::Op::GetSlices(GetSlices {
             ino: ino.get(),
@@ -296,6 +314,9 @@ impl Reader {
         let end = offset + len as u64;
         let most = self.ahead.min(self.peers().pace.ahead());
         let plan = state.plan(offset, end, attr.size.max(end), most);
+        if attr.size > self.blocks.capacity() {
+            self.drop_behind(ino, &plan.ahead);
+        }
         let (range, version) = (offset..end, attr.version);
         let mut result =
             self.read_once(ino, range.clone(), version, plan.sequential, plan.ahead.clone()).await;
@@ -504,6 +525,20 @@ impl Reader {
             at = next;
         }
         Ok(data.freeze())
+    }
+
+    /// Evicts as much behind a sequential reader as it fetches ahead. A file that exceeds the cache would only displace other data.
+    fn drop_behind(&self, ino: InodeNo, ahead: &Range<u64>) {
+        let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(2 * self.ahead + KEPT_BEHIND));
+        if from >= to {
+            return;
+        }
+        for slice in
+            self.layouts.get(ino, from, to, 0).into_iter().flatten().filter_map(|segment| segment.slice)
+        {
+            parts(ino, &slice, from..to, true)
+                .for_each(|part| self.blocks.evict(part.place.chunk, part.cache_offset()));
+        }
     }
 
     /// Starts fetches for a range that will be read soon. Errors surface when the range is read.

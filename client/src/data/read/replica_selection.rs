@@ -15,6 +15,8 @@ use tokio::runtime::Handle;
 
 /// Streams to one daemon, each on a connection of its own: one connection is decoded by one core.
 const LINKS: usize = 2;
+/// A chunk's favoured replica is read until it costs this many times as much as another.
+const AFFINITY: u128 = 16;
 /// Latency samples kept per daemon.
 const LATENCIES: usize = 64;
 /// A daemon that failed is asked last for this long.
@@ -184,7 +186,14 @@ impl Peers {
     /// The replicas in order of preference: healthy before corrupt or slow, local before remote, idle before busy.
     pub(crate) fn order(&self, chunk: ChunkId, replicas: &[Replica]) -> Vec<Arc<Peer>> {
         let mut rated = self.rated(chunk, replicas);
-        rated.sort_by_key(|(rating, peer)| (*rating, peer.cost()));
+        // All clients favour the same replica, so that the daemons' page caches hold a chunk only once.
+        let home = chunk
+            .get()
+            .checked_rem(replicas.len() as u64)
+            .and_then(|at| replicas.get(usize::try_from(at).ok()?));
+        let weight =
+            |peer: &Peer| if home.is_some_and(|home| home.address == peer.address) { 1 } else { AFFINITY };
+        rated.sort_by_cached_key(|(rating, peer)| (*rating, peer.cost() * weight(peer)));
         rated.into_iter().map(|(_, peer)| peer).collect()
     }
 
@@ -212,7 +221,8 @@ impl Peers {
         let rate = |replica: &Replica| {
             let peer = self.peer(&replica.address);
             let rating = Rating {
-                bad: damaged.get(&(chunk, replica.address.clone())).is_some_and(|until| now < *until),
+                bad: !damaged.is_empty()
+                    && damaged.get(&(chunk, replica.address.clone())).is_some_and(|until| now < *until),
                 late: millis(now) < peer.penalty_ms.load(Ordering::Relaxed),
                 slow: self.master.is_slow(replica.node),
                 remote: host.is_empty() || replica.host != *host,

@@ -6,8 +6,8 @@
 
 use super::SHORT;
 use super::block_cache::Run;
-use super::hot_chunks::HotChunks;
 use dfs_chunkfile::format::chunk_length;
+use dfs_chunkfile::hot_chunks::HotChunks;
 use dfs_chunkfile::read::covering;
 use dfs_chunkfile::{ChunkFile, Entry, Indexes, path_in};
 use dfs_env::disk::OpenMode;
@@ -144,7 +144,7 @@ impl ShortCircuit {
             env,
             indexes: Arc::new(Indexes::new(ENTRIES_MAX)),
             places: Arc::new(Semaphore::new(READS_MAX)),
-            prefetches: HotChunks::new(),
+            prefetches: HotChunks::default(),
             prefetcher: Arc::new(Semaphore::new(1)),
             reads: AtomicU64::new(0),
             reads_at_once: AtomicU64::new(0),

@@ -522,6 +522,10 @@ impl Writer {
         self.lock().core.lacks_room(ino)
     }
 
+    pub(crate) fn touch_between_commits(&self, ino: InodeNo, mtime: v1::Timestamp) -> bool {
+        self.enter().0.core.inodes.get_mut(&ino).is_none_or(|inode| inode.touch_between_commits(mtime))
+    }
+
     pub(crate) fn hurry(&self) {
         self.with(Core::hurry);
     }

@@ -340,6 +340,18 @@ impl<P: PoolKey> Inode<P> {
         bytes
     }
 
+    /// Sets the time of the next commit, unless anything but plain data is pending.
+    pub(super) fn touch_between_commits(&mut self, mtime: Timestamp) -> bool {
+        let is_plain = self.committing.is_none()
+            && self.prepared.is_none()
+            && self.attrs.is_none()
+            && self.error.is_none();
+        if is_plain {
+            self.mtime = mtime;
+        }
+        is_plain
+    }
+
     /// Drops a buffered mtime, because a later write supersedes it.
     pub fn forget_set_mtime(&mut self) {
         let setting = self.committing.as_mut().and_then(|commit| commit.attrs.as_mut());

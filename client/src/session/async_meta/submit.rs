@@ -119,6 +119,11 @@ impl SessionState {
         let deferred_errors =
             |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
         let opens_registered = !loses_name(&change, &made).is_some_and(deferred_errors);
+        // A truncation may destroy the only other copy of data that an earlier operation still waits for.
+        let resized = tracker::resized(&change);
+        if resized.is_some() && !(self.async_meta.queue.is_empty() && self.async_meta.replay.is_over()) {
+            return Err(MustWait);
+        }
         if !self.connection.welcomed
             || self.identity.session != pending_op.session.get()
             || !leased
@@ -132,6 +137,9 @@ impl SessionState {
         let surplus = born.and_then(|ino| self.leasing.leases.born(InodeNo(ino), self.connection.stream));
         touched.iter().for_each(|ino| self.leasing.leases.used(InodeNo(*ino)));
         let place = self.async_meta.place(touched.iter().copied(), born);
+        if let Some(ino) = resized {
+            self.async_meta.tracker.resizes(place, ino);
+        }
         let request = in_order(cred, change, made);
         let mut pending = PendingRequest::new(request, since);
         (pending.pending_op, pending.place) = (Some(pending_op), Some(place));

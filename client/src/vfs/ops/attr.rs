@@ -16,6 +16,8 @@ impl Client {
     /// ErrorNotFound, ErrorNotDir, ErrorAccess (no right to search the directory), and the session's.
     pub async fn lookup(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<Attr> {
         check_name(name)?;
+        // The kernel looks a name up before it changes it.
+        self.inner.take_turn(cred, parent).await;
         match self.cached_lookup(parent, name) {
             Some(Ok((attr, _))) => Ok(attr),
             // Other users may lack the permission to learn that the name is absent.
@@ -206,6 +208,11 @@ impl Client {
         }
         if let Some(attr) = async_result {
             return Ok(self.inner.overlaid(attr));
+        }
+        if change.size.is_some()
+            && let Some(attr) = self.inner.resize(cred, ino, &mutation::Op::SetAttr(change)).await?
+        {
+            return Ok(attr);
         }
         // A commit that came later would bring back the old size, or the time of the write.
         self.inner.flush_if_dirty(ino).await?;

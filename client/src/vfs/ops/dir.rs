@@ -122,7 +122,7 @@ impl ClientState {
     ) -> FsResult<(v1::DirPage, Option<Edition>)> {
         let cache = &self.cache;
         let ticket = cache.ticket();
-        let query = v1::ReadDir { ino: dir.get(), cookie, max_entries: max, plus, take: false };
+        let query = v1::ReadDir { ino: dir.get(), cookie, max_entries: max, plus, ..Default::default() };
         let response = self.session.ask(cred, query::Op::ReadDir(query)).await;
         let ticket = ticket.at(response.seen);
         let mut page = match response.result? {

@@ -28,6 +28,7 @@ impl Client {
             check_name(&what.name)?;
         }
         let parent = InodeNo(what.parent);
+        self.inner.take_turn(cred, parent).await;
         self.inner.session.before_change(&[parent], false).await?;
         let mut made = self.inner.create_async(cred, &what);
         if made.is_none() && self.inner.learn_names(parent).await {
@@ -37,7 +38,7 @@ impl Client {
             return Ok(Entry { attr: self.inner.overlaid(attr), created: true });
         }
         let made = self.create_sync(cred, what).await;
-        self.inner.know_dir(parent).await;
+        self.inner.changed_synchronously(parent).await;
         made
     }
 
@@ -172,6 +173,9 @@ impl Client {
         check_name(name)?;
         check_name(new_name)?;
         let inner = &self.inner;
+        if parent == new_parent {
+            inner.take_turn(cred, parent).await;
+        }
         inner.session.before_change(&[parent, new_parent], true).await?;
         let (old, new) = ((parent, name), (new_parent, new_name));
         let try_async = || (!exchange).then(|| inner.rename_async(cred, old, new, no_replace)).flatten();
@@ -220,7 +224,7 @@ impl Client {
         self.inner.settle_owner(cred, InodeNo(change.new_parent), &change.new_name).await;
         self.inner.async_meta.moved_bytes.store(0, Ordering::Relaxed);
         let renamed = self.rename_at_master(cred, change).await;
-        self.inner.know_dir(InodeNo(change.parent)).await;
+        self.inner.changed_synchronously(InodeNo(change.parent)).await;
         self.inner.know_dir(InodeNo(change.new_parent)).await;
         renamed
     }
@@ -315,6 +319,7 @@ impl Client {
 impl ClientState {
     async fn remove(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
         check_name(name)?;
+        self.take_turn(cred, parent).await;
         self.session.before_change(&[parent], true).await?;
         let mut removed = self.remove_async(cred, parent, name, directory);
         if removed.is_none() && self.lacks_entry(parent, name) && self.take_entries(parent).await {
@@ -324,7 +329,7 @@ impl ClientState {
             return Ok(());
         }
         let removed = self.remove_sync(cred, parent, name, directory).await;
-        self.know_dir(parent).await;
+        self.changed_synchronously(parent).await;
         removed
     }
 

@@ -17,6 +17,8 @@ const SPACE_REPORT_PERIOD: Duration = Duration::from_millis(limits::NODE_SUSPECT
 
 /// A block that contains any data counts as data, as on a disk. Programs look up the block size and expect nothing smaller.
 const BLOCK: u64 = 4096;
+/// How many slices a seek examines first.
+const SEEK_SLICES: u32 = 4;
 
 /// What lseek(2) looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub enum SeekKind {
 }
 
 impl Client {
-    /// fallocate(2). Flushes the file's buffered data first.
+    /// fallocate(2).
     ///
     /// # Errors
     /// ErrorInvalid, ErrorFileTooBig, ErrorNotSupported, ErrorNoSpace (more than the free space), and those of the flush.
@@ -46,12 +48,16 @@ impl Client {
         }
         check_end(offset, length)?;
         let inner = &self.inner;
-        inner.flush_if_dirty(file.ino).await?;
         if !punch_hole && !zero_range {
             self.check_free_space(file.ino, length).await?;
         }
         inner.mark_modified(file.ino);
         let change = v1::Fallocate { ino: file.ino.get(), offset, length, keep_size, punch_hole, zero_range };
+        inner.session.before_change(&[], false).await?;
+        if inner.resize(cred, file.ino, &mutation::Op::Fallocate(change)).await?.is_some() {
+            return Ok(());
+        }
+        inner.flush_if_dirty(file.ino).await?;
         let touched = Touched::inode(file.ino);
         let (made, answer) = inner.change(cred, mutation::Op::Fallocate(change), touched).await;
         inner.data.forget_layout(file.ino);
@@ -100,27 +106,27 @@ impl Client {
     pub async fn seek(&self, file: &OpenFile, offset: u64, kind: SeekKind) -> FsResult<u64> {
         let inner = &self.inner;
         inner.flush_if_dirty(file.ino).await?;
-        let size = inner.attr_now(file.ino).await?.size;
+        let v1::Attr { size, version, .. } = inner.attr_now(file.ino).await?;
         let past_the_end = || FsError::new(ErrorCode::ErrorNoDeviceAddress, "no data there");
         if offset >= size {
             return Err(past_the_end());
         }
-        let mut at = offset;
+        let (mut at, mut batch) = (offset, SEEK_SLICES);
         while at < size {
             let from = at - at % BLOCK;
-            let layout = self.layout(file.ino, from, size - from).await?;
-            if let Some(found) = scan(&layout.slices, &mut at, size, kind) {
+            let (slices, complete_to) =
+                inner.data.slices_from(file.ino, version, from..size.min(from + BLOCK), batch).await?;
+            if let Some(found) = scan(&slices, &mut at, size, kind) {
                 return Ok(found);
             }
-            // Slices up to `complete_to` were looked at; without progress there would be no end.
-            let next = layout.complete_to.max(at);
-            if next <= at && layout.slices.is_empty() {
-                break;
-            }
-            if kind == SeekKind::Hole && layout.complete_to > at {
+            let scanned = if complete_to < size { complete_to - complete_to % BLOCK } else { size };
+            if kind == SeekKind::Hole && scanned > at {
                 return Ok(at);
             }
-            at = next;
+            if scanned <= at && slices.is_empty() {
+                break;
+            }
+            (at, batch) = (at.max(scanned), (batch * 4).min(limits::LAYOUT_SLICES_MAX));
         }
         match kind {
             SeekKind::Data => Err(past_the_end()),

@@ -10,18 +10,24 @@ use tokio::sync::oneshot;
 
 /// The most locks a session may hold and wait for.
 const LOCKS_PER_SESSION: usize = 65_536;
+/// A longer queue of waiters is served strictly in order.
+const REQUEUED_MAX: usize = 8;
 
 /// How a wait for a lock ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
     Held,
     Interrupted,
+    /// The locks were delegated to this session. The request must recall them and wait again.
+    Requeued(SessionId),
 }
 
 struct Waiting {
     session: SessionId,
     seq: u64,
     verdict: oneshot::Sender<Verdict>,
+    /// The sessions for which it was requeued.
+    yielded_to: Vec<SessionId>,
 }
 
 /// The byte-range locks, and the requests that wait for them.
@@ -54,13 +60,36 @@ impl Locks {
         lock: Lock,
         wait: bool,
         seq: u64,
+        yielded_to: &[SessionId],
     ) -> Result<Outcome, (WaiterId, oneshot::Receiver<Verdict>)> {
         let (outcome, granted) = self.table.request(ino, lock, wait);
         self.wake(granted);
         let Outcome::Waiting(id) = outcome else { return Ok(outcome) };
         let (verdict, end) = oneshot::channel();
-        self.waiting.insert(id, Waiting { session: lock.owner.session, seq, verdict });
+        self.waiting.insert(
+            id,
+            Waiting { session: lock.owner.session, seq, verdict, yielded_to: yielded_to.to_vec() },
+        );
         Err((id, end))
+    }
+
+    /// Takes the waiters off a file whose locks all belong to `holder`, so that these can be delegated for one time slice. A waiter
+    /// yields to each session only once, so it cannot starve. False: nothing has changed.
+    pub fn requeue_waiters(&mut self, ino: InodeNo, holder: SessionId) -> bool {
+        let waiters = self.table.waiting_only_for(ino, holder);
+        let yields = |id| {
+            self.waiting
+                .get(id)
+                .is_some_and(|wait| wait.session != holder && !wait.yielded_to.contains(&holder))
+        };
+        if !(1..=REQUEUED_MAX).contains(&waiters.len()) || !waiters.iter().all(yields) {
+            return false;
+        }
+        for id in waiters {
+            self.table.cancel(id);
+            self.end_wait(id, Verdict::Requeued(holder));
+        }
+        true
     }
 
     /// A wait ends without the lock, because its stream is gone.

@@ -54,40 +54,53 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
     // A lock that its holder has yet to reclaim must not be granted to another session.
     link.namespace.reclaimed().await?;
     link.namespace.leader.master.confirm().await?;
-    let taken = with_all_locks(&link, ino, |tables| {
-        if !tables.serves(link.session, link.generation) {
-            return Err(NotLeading::default());
+    let mut yielded_to = Vec::new();
+    loop {
+        let taken = with_all_locks(&link, ino, |tables| {
+            if !tables.serves(link.session, link.generation) {
+                return Err(NotLeading::default());
+            }
+            if !tables.locks.expects_lock(link.session, seq, link.generation) {
+                return Ok(None);
+            }
+            let outcome = tables.locks.lock(ino, wanted, lock.wait, seq, &yielded_to);
+            if outcome.is_err() {
+                // A cancellation must also reach a request that is being requeued.
+                tables.locks.expect_lock(link.session, seq, link.generation);
+            }
+            Ok(Some((outcome, tables.may_delegate_locks(ino, link.session))))
+        });
+        let Some((outcome, alone)) = taken.await?? else {
+            return done(failed(ErrorCode::ErrorInterrupted));
+        };
+        let verdict = match outcome {
+            // No frame of this client is read before this response is on its way. So `alone` applies to the lease that the client
+            // holds when the response arrives, if it holds any.
+            Ok(Outcome::Held) => {
+                return done(answer(Body::Lock(v1::LockState { alone, ..Default::default() })));
+            }
+            Ok(Outcome::WouldBlock | Outcome::Waiting(_)) => return done(failed(ErrorCode::ErrorWouldBlock)),
+            Ok(Outcome::Deadlock) => return done(failed(ErrorCode::ErrorDeadlock)),
+            Ok(Outcome::TooMany) => return done(failed(ErrorCode::ErrorNoLocks)),
+            Err((id, verdict)) => {
+                let _wait = Wait { link: Arc::clone(&link), id };
+                verdict.await
+            }
+        };
+        match verdict {
+            Ok(Verdict::Held) => {
+                // The grant may have taken hours: it counts only if this master still leads.
+                link.namespace.leader.master.confirm().await?;
+                return done(empty());
+            }
+            Ok(Verdict::Interrupted) => return done(failed(ErrorCode::ErrorInterrupted)),
+            Ok(Verdict::Requeued(holder)) => {
+                yielded_to.push(holder);
+                link.namespace.leader.master.confirm().await?;
+            }
+            // The session was reattached or has ended. The client resends the request on its next stream.
+            Err(_) => return Err(NotLeading::default()),
         }
-        if !tables.locks.expects_lock(link.session, seq, link.generation) {
-            return Ok(None);
-        }
-        let outcome = tables.locks.lock(ino, wanted, lock.wait, seq);
-        Ok(Some((outcome, tables.may_delegate_locks(ino, link.session))))
-    });
-    let Some((outcome, alone)) = taken.await?? else {
-        return done(failed(ErrorCode::ErrorInterrupted));
-    };
-    let verdict = match outcome {
-        // No frame of this client is read before this response is on its way. So `alone` applies to the lease that the client
-        // holds when the response arrives, if it holds any.
-        Ok(Outcome::Held) => return done(answer(Body::Lock(v1::LockState { alone, ..Default::default() }))),
-        Ok(Outcome::WouldBlock | Outcome::Waiting(_)) => return done(failed(ErrorCode::ErrorWouldBlock)),
-        Ok(Outcome::Deadlock) => return done(failed(ErrorCode::ErrorDeadlock)),
-        Ok(Outcome::TooMany) => return done(failed(ErrorCode::ErrorNoLocks)),
-        Err((id, verdict)) => {
-            let _wait = Wait { link: Arc::clone(&link), id };
-            verdict.await
-        }
-    };
-    match verdict {
-        Ok(Verdict::Held) => {
-            // The grant may have taken hours: it counts only if this master still leads.
-            link.namespace.leader.master.confirm().await?;
-            done(empty())
-        }
-        Ok(Verdict::Interrupted) => done(failed(ErrorCode::ErrorInterrupted)),
-        // The session was reattached or has ended. The client resends the request on its next stream.
-        Err(_) => Err(NotLeading::default()),
     }
 }
 

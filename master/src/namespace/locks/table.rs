@@ -190,6 +190,14 @@ impl LockTable {
         !self.files.get(&ino).is_some_and(wanted)
     }
 
+    /// A file's waiters in order of arrival, if all its locks belong to one session.
+    #[must_use]
+    pub fn waiting_only_for(&self, ino: InodeNo, holder: SessionId) -> Vec<WaiterId> {
+        let file =
+            self.files.get(&ino).filter(|file| file.held.iter().all(|lock| lock.owner.session == holder));
+        file.into_iter().flat_map(|file| &file.waiting).map(|waiter| waiter.id).collect()
+    }
+
     /// Unlocks a range. Returns the waiters that have their locks now.
     pub fn unlock(&mut self, ino: InodeNo, owner: Owner, range: Range) -> Vec<WaiterId> {
         self.replace(ino, owner, range, None);

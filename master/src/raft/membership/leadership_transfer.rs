@@ -148,6 +148,7 @@ impl Node {
         if seen.vote.leader_id().node_id != self.id || !seen.vote.is_committed() {
             return Err("this master is no longer the leader".to_owned());
         }
+        self.shared.leader_lease.revoke(seen.vote.leader_id().term);
         let next = Vote::new(seen.vote.leader_id().term + 1, to);
         let membership = seen.membership_config.membership();
         let voters: Vec<u64> =

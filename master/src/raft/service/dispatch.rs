@@ -176,6 +176,9 @@ async fn vote(raft: &Raft, shared: &Arc<ReplicaState>, from: u64, row: VoteReque
     }
     let request = VoteRequest::new(codec::vote(row.vote.as_ref())?, last);
     let answer = raft.vote(request).await.map_err(stopped)?;
+    if answer.vote_granted {
+        shared.leader_lease.revoke(answer.vote.leader_id().term);
+    }
     if answer.vote_granted && last.is_some_and(|last| last.index == 0) && !shared.joining.is_admitted() {
         let joining = Arc::clone(&shared.joining);
         shared.env.blocking(move || joining.admit_as_founding()).await?;

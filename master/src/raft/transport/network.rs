@@ -202,6 +202,10 @@ impl Peer {
         self.id
     }
 
+    pub fn heartbeat(&self) -> Duration {
+        self.network.shared.heartbeat
+    }
+
     pub fn marks(&self) -> &Marks {
         &self.network.shared.marks
     }

@@ -20,10 +20,17 @@ use futures::future::BoxFuture;
 use openraft::raft::AppendEntriesResponse;
 use std::io;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
 /// Appends with more bytes than this use the bulk connection: 100 ms at 5 Mbit/s.
 const BULK_BYTES: usize = 64 << 10;
+
+/// How long entries collect for a follower that the majority has overtaken. If a faster follower fails, a commit waits for up to twice this.
+const BATCH_DELAY: Duration = Duration::from_millis(4);
+/// An append with more entries is a batch already.
+const BATCH_ENTRIES: usize = 32;
 
 type Response = AppendEntriesResponse<u64>;
 
@@ -54,6 +61,8 @@ pub struct Replication {
     used: bool,
     /// The follower's last entry, once the search for it is over: the follower lacks the entries that come next.
     end: Option<LogId>,
+    /// The last entry that the follower stored, and when it acknowledged that.
+    stored: Option<(Vote, Option<LogId>, Instant)>,
 }
 
 impl Replication {
@@ -65,6 +74,14 @@ impl Replication {
         let vote = codec::vote(row.vote.as_ref())?;
         let (previous, last) = (raft_meta::log_id(row.previous.as_ref()), last_of(&row));
         let is_replication = std::mem::replace(&mut self.used, true);
+        let has_entries = !row.entries.is_empty();
+        // openraft announces each commit in a message of its own. The next append or heartbeat carries the commit index as well.
+        let is_recent = |(leader, stored, at): (Vote, _, Instant)| {
+            (leader, stored) == (vote, previous) && at.elapsed() < peer.heartbeat() / 10
+        };
+        if !has_entries && self.stored.is_some_and(is_recent) {
+            return Ok(Response::Success);
+        }
         let slot = if row.entries.is_empty() {
             &mut self.empty
         } else {
@@ -102,6 +119,7 @@ impl Replication {
         };
         Ok(match outcome {
             Outcome::Matched(matched) => {
+                self.stored = has_entries.then(|| (vote, matched, Instant::now()));
                 if lacked || self.end.is_some() {
                     self.end = matched;
                 }
@@ -144,9 +162,18 @@ fn bytes_of(row: &AppendRow) -> usize {
     row.entries.iter().map(|entry| entry.data.len()).sum()
 }
 
+/// Whether a small append begins with a committed entry, so that the other masters evidently form a majority without this follower.
+fn can_wait(row: &AppendRow) -> bool {
+    let is_overtaken = raft_meta::log_id(row.previous.as_ref()) < raft_meta::log_id(row.commit.as_ref());
+    is_overtaken && (1..=BATCH_ENTRIES).contains(&row.entries.len()) && bytes_of(row) <= BULK_BYTES
+}
+
 /// openraft finds the end of a follower's log by a binary search with a full batch in each step. Most of these batches are rejected or
 /// already there, so before a large one the follower is asked where its log ends.
 async fn deliver(peer: Peer, mut row: AppendRow, at_end: bool) -> io::Result<(Outcome, bool)> {
+    if can_wait(&row) {
+        sleep(BATCH_DELAY).await;
+    }
     if at_end || bytes_of(&row) <= BULK_BYTES {
         return Ok((send(&peer, row).await?, false));
     }

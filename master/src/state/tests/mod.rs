@@ -209,7 +209,7 @@ impl World {
     }
 
     fn page(&self, ino: u64, cookie: u64, max_entries: u32) -> v1::DirPage {
-        let op = v1::ReadDir { ino, cookie, max_entries, plus: true, take: false };
+        let op = v1::ReadDir { ino, cookie, max_entries, plus: true, ..Default::default() };
         match self.ask(&root(), v1::query::Op::ReadDir(op)).unwrap() {
             answer::Body::DirPage(page) => page,
             other => panic!("{other:?}"),

@@ -280,6 +280,18 @@ impl LeaseTable {
         self.lease(session, ino).map(|lease| lease.kind)
     }
 
+    /// How many other sessions have claims on an inode.
+    #[must_use]
+    pub fn contenders(&self, session: SessionId, ino: InodeNo) -> usize {
+        let claims = self
+            .nodes
+            .get(&ino)
+            .into_iter()
+            .flat_map(|node| &node.claims)
+            .filter_map(|id| self.claims.get(id));
+        claims.map(|claim| claim.session).filter(|other| *other != session).collect::<BTreeSet<_>>().len()
+    }
+
     /// How many leases a session holds.
     #[must_use]
     pub fn count(&self, session: SessionId) -> usize {

@@ -16,12 +16,17 @@
 //! The master applies the operations in order, so a crash leaves a prefix of them. `fsync` on any file or directory
 //! waits for all of them.
 
+mod acquire;
+mod resize;
+
 use super::lease_recall::let_go;
 use super::open_files::FileState;
 use super::ops::namespace::is_dir;
 use super::{Client, ClientState, own_cred};
+use crate::async_meta::contention::{ContendedDirs, Streak};
 use crate::async_meta::idle_leases::IdleLeases;
 use crate::async_meta::inode_numbers::InodeNumbers;
+use crate::async_meta::tracker;
 use crate::cache::ENTRIES_LEARNED_MAX;
 use crate::data::AttrSet;
 use crate::leases::LeaseTerm;
@@ -57,7 +62,11 @@ struct AsyncState {
     /// When the last setattr on an inode without a write lease happened, and how many came in a row.
     sync_setattr_streak: Option<(Duration, u32)>,
     /// The cookie up to which this client has write leases on a directory's entries. None: to the end.
-    taken: HashMap<InodeNo, (LeaseTerm, Option<u64>)>,
+    /// The flag: other clients' leases on them were recalled.
+    taken: HashMap<InodeNo, (LeaseTerm, bool, Option<u64>)>,
+    contended: ContendedDirs,
+    /// Operations on entries whose write lease was missing.
+    entry_misses: Streak,
 }
 
 /// An inode whose names are to change.
@@ -74,7 +83,7 @@ pub(super) struct AsyncMeta {
     state: Arc<Mutex<AsyncState>>,
     /// How many asynchronous operations were acknowledged.
     acknowledged: Arc<AtomicU64>,
-    /// The sizes of the files that were linked or moved since the last synchronous link or rename.
+    /// The sizes of the files that were linked or moved, and the growth of resized ones, since the last such operation that was synchronous.
     pub moved_bytes: Arc<AtomicU64>,
 }
 
@@ -131,18 +140,18 @@ impl Order<'_> {
     }
 
     /// The cookie from which to lease a directory's entries. None: no entries are left.
-    fn next_page(&self, dir: InodeNo, term: LeaseTerm) -> Option<u64> {
+    fn next_page(&self, dir: InodeNo, term: LeaseTerm, recall: bool) -> Option<u64> {
         match self.0.taken.get(&dir) {
-            Some((of, next)) if *of == term => *next,
+            Some((of, recalled, next)) if *of == term && (*recalled || !recall) => *next,
             _ => Some(0),
         }
     }
 
-    fn took_page(&mut self, dir: InodeNo, term: LeaseTerm, next: Option<u64>) {
+    fn took_page(&mut self, dir: InodeNo, term: LeaseTerm, recall: bool, next: Option<u64>) {
         if self.0.taken.len() >= TAKEN_MAX {
             self.0.taken.clear();
         }
-        self.0.taken.insert(dir, (term, next));
+        self.0.taken.insert(dir, (term, recall, next));
     }
 }
 
@@ -408,8 +417,13 @@ impl ClientState {
             }
             last_cookie = Some(cookie);
             let ticket = self.cache.ticket();
-            let query =
-                v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: false, take: false };
+            let query = v1::ReadDir {
+                ino: dir.get(),
+                cookie,
+                max_entries: DIR_PAGE_MAX,
+                plus: false,
+                ..Default::default()
+            };
             let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;
             let Ok(answer::Body::DirPage(page)) = response.result else { return false };
             self.cache.put_page(&ticket.at(response.seen), dir, cookie, &page);
@@ -440,60 +454,6 @@ impl ClientState {
         if !stays {
             self.session.write_no_more(ino, || self.data.dirty(ino).is_none());
         }
-    }
-
-    /// Acquires write leases on the next page of a directory's entries, for a program that is about to rename or remove
-    /// existing entries one after another. False: there are no more.
-    pub(super) async fn take_entries(&self, dir: InodeNo) -> bool {
-        let leases = self.session.leases();
-        let Some(term) = leases.term(dir) else { return false };
-        let Some(cookie) = self.async_meta.order().next_page(dir, term) else { return false };
-        let ticket = self.cache.ticket();
-        let query = v1::ReadDir { ino: dir.get(), cookie, max_entries: DIR_PAGE_MAX, plus: true, take: true };
-        let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;
-        let Ok(answer::Body::DirPage(page)) = response.result else { return false };
-        let ticket = ticket.at(response.seen);
-        for entry in &page.entries {
-            if let Some(attr) = &entry.attr {
-                self.cache.put_attr(&ticket, attr);
-                self.cache.put_name(&ticket, dir, &entry.name, Some(InodeNo(entry.ino)));
-            }
-        }
-        let mut order = self.async_meta.order();
-        let has_write_lease = leases.may_write(dir);
-        // If another client reads the directory too, its entries stay shared for the rest of this lease term.
-        let next = page.entries.last().filter(|_| has_write_lease && !page.end).map(|entry| entry.cookie);
-        order.took_page(dir, term, next);
-        if !has_write_lease {
-            return false;
-        }
-        // Entries beyond the idle lease limit are shared on demand. Entries that other clients use get no write lease.
-        let is_leased = |ino| leases.may_write(ino);
-        let mut taken = page.entries.iter().map(|entry| InodeNo(entry.ino)).filter(|ino| is_leased(*ino));
-        taken.all(|ino| order.0.idle_leases.add(dir, ino, is_leased));
-        !page.entries.is_empty()
-    }
-
-    /// Acquires write leases on an inode and its siblings, for a program that sets attributes of existing inodes one
-    /// after another, as `chown -R` does. False: that does not help.
-    pub(super) async fn lease_siblings(&self, cred: &Cred, ino: InodeNo) -> bool {
-        if !self.allows_async(cred) {
-            return false;
-        }
-        let leases = self.session.leases();
-        if leases.may_write(ino) || !self.async_meta.order().sets_many(leases.now()) {
-            return false;
-        }
-        let home = self.cache.home_of(ino).filter(|dir| !self.session.is_contested(*dir));
-        let taken = match home {
-            Some(dir) => self.take_entries(dir).await,
-            None => false,
-        };
-        if !taken {
-            // Finding that out scans many names, so start counting again.
-            self.async_meta.order().0.sync_setattr_streak = None;
-        }
-        taken && leases.may_write(ino)
     }
 
     /// Another client wants to read or change a directory: downgrades the idle leases on its entries, so that it can
@@ -529,6 +489,12 @@ impl ClientState {
                 self.data.keep_error(InodeNo(made.ino), error.clone());
             }
             let_go(&self.session, &self.data, InodeNo(made.ino));
+        }
+        if let Some(ino) = tracker::resized(change).map(InodeNo) {
+            self.data.forget_layout(ino);
+            if self.files.is_written(ino) {
+                self.data.keep_error(ino, error.clone());
+            }
         }
         for ino in touched.iter().copied() {
             self.xattrs.forget(ino);
@@ -603,7 +569,12 @@ impl ClientState {
 
     /// Counts a file that is about to get a name in another directory. False: the master must check its quotas first.
     fn may_move(&self, file: Attr) -> bool {
-        let size = self.overlaid(file).size.min(MOVED_BYTES_MAX);
+        self.may_charge(self.overlaid(file).size)
+    }
+
+    /// Counts bytes that may enter a quota. False: the master must check them first.
+    fn may_charge(&self, bytes: u64) -> bool {
+        let size = bytes.min(MOVED_BYTES_MAX);
         self.async_meta.moved_bytes.fetch_add(size, Ordering::Relaxed) + size < MOVED_BYTES_MAX
     }
 

@@ -1,4 +1,4 @@
-//! Hot chunk detection: picks the local chunk files that are worth prefetching whole into the page cache. No I/O.
+//! Hot chunk detection: picks the chunk files that are worth prefetching whole into the page cache. No I/O.
 //!
 //! A disk delivers one contiguous megabyte in the time of a few short random reads. A chunk that gets one short
 //! read for each of its megabytes within a second is therefore prefetched. Later reads then need neither the disk
@@ -10,6 +10,8 @@ use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+/// Up to this length the request costs more than its data.
+pub const SHORT: usize = 64 << 10;
 /// A chunk is hot if it gets one short read for every this many bytes of its length.
 const BYTES_A_READ: u64 = 1 << 20;
 /// The minimum number of reads that makes a chunk hot.
@@ -29,20 +31,22 @@ enum Heat {
 }
 
 /// Recent read counts of files. All times come from one monotonic clock.
-pub(super) struct HotChunks<K: Hash + Eq>(Mutex<LruCache<K, Heat>>);
+pub struct HotChunks<K: Hash + Eq>(Mutex<LruCache<K, Heat>>);
 
-impl<K: Hash + Eq> HotChunks<K> {
-    pub(super) fn new() -> Self {
+impl<K: Hash + Eq> Default for HotChunks<K> {
+    fn default() -> Self {
         Self(Mutex::new(LruCache::new(REMEMBERED)))
     }
+}
 
+impl<K: Hash + Eq> HotChunks<K> {
     fn lock(&self) -> MutexGuard<'_, LruCache<K, Heat>> {
         // Every update is a single step, so a poisoned map is consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a short read that waited for the disk, in a chunk of `length` bytes. Returns whether to prefetch the file.
-    pub(super) fn waited(&self, file: K, length: u64, now: Duration) -> bool {
+    pub fn waited(&self, file: K, length: u64, now: Duration) -> bool {
         let mut files = self.lock();
         let (since, reads) = match files.get(&file) {
             Some(Heat::Prefetched { at }) if now < *at + AGAIN => return false,
@@ -54,12 +58,12 @@ impl<K: Hash + Eq> HotChunks<K> {
     }
 
     /// Records that a prefetch has started.
-    pub(super) fn begun(&self, file: K, now: Duration) {
+    pub fn begun(&self, file: K, now: Duration) {
         self.lock().put(file, Heat::Prefetched { at: now });
     }
 
     /// Whether a file is likely to be in memory.
-    pub(super) fn has(&self, file: &K) -> bool {
+    pub fn has(&self, file: &K) -> bool {
         matches!(self.lock().get(file), Some(Heat::Prefetched { .. }))
     }
 }
@@ -83,7 +87,7 @@ mod tests {
     #[test]
     fn a_chunk_is_hot_with_a_read_for_each_megabyte_within_a_second() {
         let hot = |length, millis| {
-            reads_until_hot(&HotChunks::new(), length, Duration::ZERO, Duration::from_millis(millis))
+            reads_until_hot(&HotChunks::default(), length, Duration::ZERO, Duration::from_millis(millis))
         };
         assert_eq!((hot(LENGTH, 1), hot(LENGTH, 15), hot(LENGTH, 17)), (Some(64), Some(64), None));
         assert_eq!(hot(100, 1), Some(16));
@@ -91,7 +95,7 @@ mod tests {
 
     #[test]
     fn what_did_not_stay_in_memory_is_not_brought_again_soon() {
-        let (prefetches, pause) = (HotChunks::new(), Duration::from_millis(1));
+        let (prefetches, pause) = (HotChunks::default(), Duration::from_millis(1));
         assert!(!prefetches.has(&0));
         prefetches.begun(0, Duration::ZERO);
         assert!(prefetches.has(&0) && !prefetches.has(&1));

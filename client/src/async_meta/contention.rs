@@ -1,0 +1,97 @@
+//! Contention policy: when a client should take leases away from other clients instead of changing names synchronously. No I/O.
+
+use dfs_proto::InodeNo;
+use lru::LruCache;
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+/// This many synchronous changes, at most `GAP` apart, suggest that many more will follow.
+const STREAK: u32 = 8;
+const GAP: Duration = Duration::from_millis(100);
+/// A time slice with fewer operations costs more than it saves. After `WASTED_MAX` of those in a row, the client backs off.
+const USES_MIN: u32 = 8;
+const WASTED_MAX: u32 = 3;
+const BACKOFF: Duration = Duration::from_secs(1);
+const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
+
+/// Events in quick succession.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Streak {
+    last: Duration,
+    count: u32,
+}
+
+impl Streak {
+    pub fn add(&mut self, now: Duration) {
+        let before = if now < self.last + GAP { self.count } else { 0 };
+        *self = Self { last: now, count: before.saturating_add(1) };
+    }
+
+    /// Keeps the streak going across a pause that the program did not cause.
+    pub fn resume(&mut self, now: Duration) {
+        self.last = now;
+    }
+
+    pub fn is_long(self, now: Duration) -> bool {
+        self.count >= STREAK && now < self.last + GAP
+    }
+}
+
+#[derive(Default)]
+struct Directory {
+    changes: Streak,
+    wasted: u32,
+    not_before: Duration,
+}
+
+/// The directories that this client has recently changed without their write lease.
+pub(crate) struct ContendedDirs(LruCache<InodeNo, Directory>);
+
+impl Default for ContendedDirs {
+    fn default() -> Self {
+        Self(LruCache::new(DIRECTORIES_MAX))
+    }
+}
+
+impl ContendedDirs {
+    pub fn changed_synchronously(&mut self, dir: InodeNo, now: Duration) {
+        self.0.get_or_insert_mut(dir, Directory::default).changes.add(now);
+    }
+
+    pub fn wants_lease(&self, dir: InodeNo, now: Duration) -> bool {
+        self.0.peek(&dir).is_some_and(|dir| dir.changes.is_long(now) && now >= dir.not_before)
+    }
+
+    /// Records what a lease was worth. A refused request counts as a slice without uses.
+    pub fn slice_ended(&mut self, dir: InodeNo, uses: u32, now: Duration) {
+        let Some(dir) = self.0.get_mut(&dir) else { return };
+        dir.wasted = if uses < USES_MIN { dir.wasted.saturating_add(1) } else { 0 };
+        match dir.wasted {
+            0 => dir.changes.resume(now),
+            WASTED_MAX.. => dir.not_before = now + BACKOFF,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_takes_turns_only_while_they_pay() {
+        let (mut dirs, dir, mut now) = (ContendedDirs::default(), InodeNo(5), Duration::ZERO);
+        for _ in 0..2 * STREAK {
+            now += GAP;
+            dirs.changed_synchronously(dir, now);
+        }
+        assert!(!dirs.wants_lease(dir, now), "occasional changes");
+        (0..STREAK).for_each(|_| dirs.changed_synchronously(dir, now));
+        assert!(dirs.wants_lease(dir, now) && !dirs.wants_lease(dir, now + GAP));
+        now += GAP;
+        dirs.slice_ended(dir, USES_MIN, now);
+        assert!(dirs.wants_lease(dir, now));
+        (0..WASTED_MAX).for_each(|_| dirs.slice_ended(dir, 1, now));
+        assert!(!dirs.wants_lease(dir, now));
+    }
+}

@@ -1,0 +1,110 @@
+//! Asynchronous resizing: truncation to zero, and growth by ftruncate or fallocate, under the file's write lease.
+//!
+//! Growth commutes with buffered writes, which all lie below the new size. But a resize must not overlap a commit of the file,
+//! or the client could not predict the version. So it needs a moment without one, and later commits are sent after it.
+
+use crate::vfs::ClientState;
+use dfs_proto::limits::FILE_SIZE_MAX;
+use dfs_proto::v1::{self, Attr, Cred, Kind, mutation};
+use dfs_proto::{FeatureLevel, FsResult, InodeNo};
+use std::sync::atomic::Ordering;
+
+/// The unit of `Attr::blocks`.
+const SECTOR: u64 = 512;
+/// The leader may truncate a larger file in several steps, and the session's later operations would wait for them all.
+const EMPTIED_MAX: u64 = 16 << 20;
+
+/// The new size and the allocated blocks that it adds, if they are predictable. `file` includes the buffered writes.
+fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
+    match *change {
+        mutation::Op::SetAttr(set @ v1::SetAttr { ino, size: Some(size), kill_priv, mtime_now, .. }) => {
+            let plain = v1::SetAttr {
+                ino,
+                size: Some(size),
+                by_handle: true,
+                kill_priv,
+                mtime_now,
+                ..v1::SetAttr::default()
+            };
+            (set == plain && (size > file.size || (size == 0 && file.size <= EMPTIED_MAX)))
+                .then_some((size, 0))
+        }
+        mutation::Op::Fallocate(v1::Fallocate {
+            offset,
+            length,
+            keep_size: false,
+            punch_hole: false,
+            zero_range: false,
+            ..
+        }) => {
+            // Without holes and preallocated blocks, the file stays fully allocated.
+            let (size, is_full) = (offset.checked_add(length)?, file.blocks == file.size.div_ceil(SECTOR));
+            (is_full && offset <= file.size && size > file.size)
+                .then(|| (size, size.div_ceil(SECTOR) - file.blocks))
+        }
+        _ => None,
+    }
+}
+
+impl ClientState {
+    /// Resizes a file that is open for writing, if possible without waiting for the Raft log. None: only the master can decide the outcome.
+    pub(in crate::vfs) async fn resize(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        change: &mutation::Op,
+    ) -> FsResult<Option<Attr>> {
+        let is_candidate = self.allows_async(cred)
+            && self.session.level() >= FeatureLevel::V2
+            && self.files.is_written(ino)
+            && self.cache.last_attr(ino).is_some_and(|attr| outcome(change, &self.overlaid(attr)).is_some());
+        let mut resized = None;
+        if is_candidate {
+            self.settle_lost(ino).await;
+            if !self.session.leases().may_write(ino) {
+                self.take_write_lease(ino).await?;
+            }
+            resized = self.resize_async(cred, ino, change);
+            if resized.is_none() && self.data.dirty(ino).is_some() {
+                self.flush_if_dirty(ino).await?;
+                resized = self.resize_async(cred, ino, change);
+            }
+        }
+        if resized.is_none() {
+            self.async_meta.moved_bytes.store(0, Ordering::Relaxed);
+        }
+        Ok(resized.map(|attr| self.overlaid(attr)))
+    }
+
+    fn resize_async(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<Attr> {
+        self.files.state(ino).filter(|file| !file.is_near_quota())?;
+        // A commit that begins from here on waits for this lock (`commit_observer.rs`).
+        let _order = self.async_meta.order();
+        let now = self.time_after(&[&self.overlaid(self.cache.attr(ino)?.0)]);
+        if !self.data.touch_between_commits(ino, now) {
+            return None;
+        }
+        let (mut attr, _) = self.cache.attr(ino)?;
+        let shown = self.overlaid(attr);
+        let (size, blocks) = outcome(change, &shown)?;
+        let is_plain =
+            attr.kind() == Kind::File && attr.flags == 0 && !attr.is_privileged() && size <= FILE_SIZE_MAX;
+        let cuts_buffered_data = size == 0 && self.data.dirty(ino).is_some();
+        if !is_plain || cuts_buffered_data || !self.may_charge(size.saturating_sub(shown.size)) {
+            return None;
+        }
+        self.submit_async(
+            cred,
+            change.clone(),
+            v1::Behind { made: Some(now), ..v1::Behind::default() },
+            &attr,
+            false,
+        )?;
+        // The block count includes the estimate for buffered writes until their commit replaces it.
+        (attr.size, attr.blocks) = (size, if size == 0 { 0 } else { shown.blocks + blocks });
+        attr.modified(now);
+        self.cache.did(&attr);
+        self.data.forget_layout(ino);
+        Some(attr)
+    }
+}

@@ -1,0 +1,123 @@
+//! Lease requests: a session asks for leases that other sessions must return first.
+
+use super::leases::table::Kind;
+use super::link::{SessionLink, not_opened, opened};
+use super::queries::{self, Read, ReadOp, gone};
+use super::reply::{Done, Shown, answer, failed, leased, reply};
+use super::{quotas, recall_guard, write_barrier};
+use crate::leader::{NotLeading, store_failed};
+use crate::state::{self, history::views};
+use dfs_proto::v1::answer::Body;
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Query, query};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most other sessions that may be waiting for a directory when one asks for its write lease. More are faster in shared mode.
+const CONTENDERS_MAX: usize = 3;
+/// How long a listing waits for the leases of its entries.
+const RECALL_WAIT: Duration = Duration::from_millis(250);
+
+/// Grants a lease, once no other session's lease conflicts.
+pub async fn take_lease(
+    link: Arc<SessionLink>,
+    seq: u64,
+    cred: Cred,
+    take: v1::TakeLease,
+) -> Result<Done, NotLeading> {
+    let refused = |error: FsError| Ok(Done::Reply(reply(seq, failed(error))));
+    let ino = InodeNo(take.ino);
+    let kind = if take.kind() == v1::LeaseKind::LeaseWrite { Kind::Write } else { Kind::Read };
+    let is_dir = match check(&link, &cred, ino, kind) {
+        Ok(attr) => attr.kind() == v1::Kind::Dir,
+        Err(error) => return refused(error),
+    };
+    let pass = if kind == Kind::Write {
+        Some(write_barrier::Pass::take(&link.namespace, vec![ino]).await)
+    } else {
+        None
+    };
+    if is_dir && kind == Kind::Write {
+        let contenders = link.namespace.tables().leases.contenders(link.session, ino);
+        if contenders > CONTENDERS_MAX || quotas::is_near(&link.namespace, ino) {
+            return refused(ErrorCode::ErrorBusy.into());
+        }
+    }
+    recall_guard::take(&link, ino, kind).await?;
+    let credit = pass.filter(|_| !is_dir).and_then(|_| quotas::initial_credit(&link, ino));
+    link.namespace.leader.master.confirm().await?;
+    let seen = link.namespace.tables().leases.clock();
+    let answer = attr(&link, ino).map_or_else(failed, |attr| {
+        // No frame of this client is read before this response is on its way.
+        let mut tables = link.namespace.tables();
+        let delegates_locks = tables.serves(link.session, link.generation)
+            && tables.leases.held(link.session, ino) == Some(Kind::Write)
+            && tables.locks.requeue_waiters(ino, link.session);
+        answer(Body::Leased(v1::Leased { attr: Some(attr), credit, delegates_locks }))
+    });
+    Ok(Done::Reply(leased(seq, Shown { answer, seen, leases: vec![ino] })))
+}
+
+fn attr(link: &SessionLink, ino: InodeNo) -> FsResult<Attr> {
+    views::attr(&*link.namespace.kv(), ino)
+        .map_err(|error| store_failed("reading an inode", &error))?
+        .ok_or_else(|| gone(ino))
+}
+
+/// Returns the inode's attributes if the session may have this lease.
+fn check(link: &SessionLink, cred: &Cred, ino: InodeNo, kind: Kind) -> FsResult<Attr> {
+    let attr = attr(link, ino);
+    let changes_names = |dir: &Attr| may_change_names(link, cred, dir);
+    if kind == Kind::Write && !attr.as_ref().is_ok_and(changes_names) && !opened(link, ino.get())?.write {
+        return Err(not_opened(ino.get()));
+    }
+    let attr = attr?;
+    if link.namespace.tables().leases.is_full(link.session, ino) {
+        // Only the writer of a file cannot do without a lease, and retries.
+        let retries = kind == Kind::Write && attr.kind() != v1::Kind::Dir;
+        let code = if retries { ErrorCode::ErrorUnavailable } else { ErrorCode::ErrorNoLocks };
+        return Err(FsError::new(code, "the lease table is full; recalling some leases"));
+    }
+    if !ino.is_leasable() {
+        return Err(FsError::new(ErrorCode::ErrorNoLocks, "this inode cannot be cached"));
+    }
+    Ok(attr)
+}
+
+fn may_change_names(link: &SessionLink, cred: &Cred, dir: &Attr) -> bool {
+    dir.kind() == v1::Kind::Dir
+        && InodeNo(dir.ino).is_live()
+        && !link.rule.read_only
+        && dir.surely_lets_change_names(cred)
+}
+
+/// Whether a query is a listing that asks for [`take_entries`].
+pub fn recalls_entries(query: &Query) -> bool {
+    matches!(query.op, Some(query::Op::ReadDir(v1::ReadDir { take: true, recall: true, .. })))
+}
+
+/// Recalls the leases on a page of files at once, and then answers the listing, which grants them to this session.
+pub async fn take_entries(link: Arc<SessionLink>, read: Read) -> Result<Done, NotLeading> {
+    if let Some(files) = idle_files(&link, &read)
+        && let Ok(claim) = tokio::time::timeout(RECALL_WAIT, recall_guard::exclude(&link, files)).await
+    {
+        drop(claim?);
+    }
+    queries::read(link, vec![read]).await
+}
+
+/// The files of a directory page that no session has open. None: the session has no right to them.
+fn idle_files(link: &SessionLink, read: &Read) -> Option<Vec<InodeNo>> {
+    let ReadOp::Query(Query { op: Some(query::Op::ReadDir(list)) }) = read.op else { return None };
+    let (dir, names) =
+        (InodeNo(list.ino), Query { op: Some(query::Op::ReadDir(v1::ReadDir { plus: false, ..list })) });
+    link.confinement().check_query(&names).ok()?;
+    attr(link, dir).ok().filter(|dir| may_change_names(link, &read.cred, dir))?;
+    let listed = state::query_below(&*link.namespace.kv(), link.rule.root(), &read.cred, &names).ok()?;
+    let Body::DirPage(page) = listed.body? else { return None };
+    let tables = link.namespace.tables();
+    let files =
+        page.entries.iter().filter(|entry| entry.kind() != v1::Kind::Dir).map(|entry| InodeNo(entry.ino));
+    (tables.leases.held(link.session, dir) == Some(Kind::Write))
+        .then(|| files.filter(|ino| !tables.opens.is_open(*ino)).collect())
+}
