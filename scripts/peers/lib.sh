@@ -4,11 +4,17 @@
 # Called as NAME packages | up DIR MOUNTPOINT | remount DIR MOUNTPOINT | down DIR MOUNTPOINT. A system says what it needs (PACKAGES), starts
 # its daemons (start_daemons), mounts (mount_it) and proves that files get 3 copies (prove_copies). Daemons start by hand: no service, no systemd.
 # The namespace gives ports that nobody else uses, an address that is not 127.0.0.1 (some refuse it), and says which processes are ours.
+#
+# Two more verbs take the same arguments. "second" adds a mount at MOUNTPOINT.second, which "down" removes. "rtt" sets the round-trip time to
+# RTT_US microseconds and prints the measured time in milliseconds; RTT_US must also be set for "up" and all other verbs (delay-line.sh).
 set -euo pipefail
 
 NAME=$(basename "$0")
-readonly NAME ADDRESS=10.77.0.1
+PEERS=$(dirname "${BASH_SOURCE[0]}")
+readonly NAME PEERS ADDRESS=10.77.0.1
 PACKAGES=()
+# shellcheck source=scripts/peers/delay-line.sh
+. "$PEERS/delay-line.sh"
 
 fail() { echo "peers/$NAME: $*" >&2; exit 1; }
 misuse() { echo "peers/$NAME: $*" >&2; exit 2; }
@@ -44,20 +50,24 @@ make_namespace() {
     apart() { [[ $(namespace "$(holder)") != "$(namespace self)" ]]; }
     wait_for 10 "a network namespace" apart
     namespace "$(holder)" >"$DIR/namespace"
-    nsenter --net="/proc/$(holder)/ns/net" sh -c "ip link set lo up && ip address add $ADDRESS/32 dev lo"
+    in_namespace sh -c "ip link set lo up && ip address add $ADDRESS/32 dev lo"
+    [[ ! ${RTT_US:-} ]] || start_delay_line
 }
 
+in_namespace() { nsenter --net="/proc/$(holder)/ns/net" "$@"; }
+
 # Runs a verb of this script inside the namespace.
-inside() { nsenter --net="/proc/$(holder)/ns/net" "$0" "$1" "$DIR" "$MNT"; }
+inside() { in_namespace "$0" "$1" "$DIR" "$MNT"; }
 
 # Who lives in our namespace. The holder keeps it alive: without one its number may belong to somebody else.
 members() {
-    local process ours
+    local process ours holder
     ours=$(cat "$DIR/namespace" 2>/dev/null) || return 0
     [[ $(namespace "$(holder)") == "$ours" && $ours != "$(namespace 1)" ]] || return 0
+    holder=$(holder)
     for process in /proc/[0-9]*; do
         process=${process#/proc/}
-        [[ $process == "$(holder)" || $(namespace "$process") != "$ours" ]] || echo "$process"
+        [[ $process == "$holder" || ! /proc/$process/ns/net -ef /proc/$holder/ns/net ]] || echo "$process"
     done
 }
 
@@ -72,9 +82,13 @@ signal_members() { # SIGNAL
     done
 }
 
+unmount() { ! is_mounted || umount "$MNT" 2>/dev/null || umount -l "$MNT" || true; }
+
 down() {
     local deadline=$((SECONDS + 30))
-    ! is_mounted || umount "$MNT" 2>/dev/null || umount -l "$MNT" || true
+    bypass_delay_line
+    MNT=$MNT.second unmount
+    unmount
     before_end
     signal_members TERM
     until nobody_left || ((SECONDS >= deadline)); do sleep 0.2; done
@@ -89,10 +103,11 @@ down() {
     rm -f "$DIR/holder" "$DIR/namespace"
 }
 
-# Processes of our namespace that serve a FUSE mount.
+# Processes of our namespace that serve the first mount.
 clients() {
     local process
     for process in $(members); do
+        ! grep -qsx "$process" "$DIR/second.pids" || continue
         [[ $(readlink "/proc/$process"/fd/* 2>/dev/null) != */dev/fuse* ]] || echo "$process"
     done
 }
@@ -113,8 +128,19 @@ remount() {
     wait_for 60 "the mount" is_mounted
 }
 
+second() {
+    local MNT=$MNT.second before after
+    before=$(clients)
+    mkdir -p "$MNT"
+    mount_second
+    wait_for 60 "the second mount" is_mounted
+    after=$(clients)
+    grep -vxF "$before" <<<"$after" >"$DIR/second.pids" || true
+}
+
 # ---- what a system may leave out ----
 
+mount_second() { mount_it; }
 start_daemons() { :; }
 prove_copies() { :; }
 before_end() { :; }
@@ -126,7 +152,7 @@ main() {
         return
     fi
     [[ $# == 3 && ${2:-} == /* && ${3:-} == /* ]] ||
-        misuse "usage: packages | up DIR MOUNTPOINT | remount DIR MOUNTPOINT | down DIR MOUNTPOINT"
+        misuse "usage: packages | {up|remount|second|rtt|down} DIR MOUNTPOINT"
     DIR=$2 MNT=$3
     case $verb in
         up)
@@ -142,6 +168,12 @@ main() {
             ;;
         remount) inside remount-inside ;;
         remount-inside) remount ;;
+        second) inside second-inside ;;
+        second-inside) second ;;
+        rtt)
+            set_rtt
+            in_namespace "$PEERS/measure-rtt"
+            ;;
         down) down ;;
         *) misuse "unknown verb '$verb'" ;;
     esac
