@@ -135,6 +135,7 @@ impl Daemon {
         ));
         let awaiting_admission = Arc::clone(&context.awaiting_admission);
         awaiting_admission.store(!claim.terms.has_followed(), Ordering::Relaxed);
+        let incoming = server::framed::divert(Arc::clone(&context), listener);
         let service = v1::chunk_server::ChunkServer::new(ChunkService(context))
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
@@ -143,7 +144,7 @@ impl Daemon {
         let serving = rpc::server(Tuning::default())
             .add_service(service)
             .add_service(logs)
-            .serve_with_incoming_shutdown(rpc::incoming_identified(listener), async move {
+            .serve_with_incoming_shutdown(incoming, async move {
                 drop(stopped.wait_for(|stopping| *stopping).await);
             });
         let info = NodeInfo {

@@ -92,7 +92,7 @@ async fn an_invalid_token_or_another_version_is_rejected() {
         length: 10,
         token,
         files: false,
-        trace: None,
+        ..Default::default()
     };
     for (token, version, code) in [
         (bytes::Bytes::new(), 1, ErrorCode::ErrorBadToken),

@@ -1,7 +1,7 @@
 //! Hot chunk detection: picks the chunk files that are worth prefetching whole into the page cache. No I/O.
 //!
 //! A disk delivers one contiguous megabyte in the time of a few short random reads. A chunk that gets one short
-//! read for each of its megabytes within a second is therefore prefetched. Later reads then need neither the disk
+//! read for each of its megabytes within two seconds is therefore prefetched. Later reads then need neither the disk
 //! nor a thread that waits for it.
 
 use lru::LruCache;
@@ -18,16 +18,20 @@ const BYTES_A_READ: u64 = 1 << 20;
 const READS_MIN: u64 = 16;
 /// The period in which reads are counted. It is short, so that random reads over more data than fits in memory make no
 /// chunk hot.
-const WITHIN: Duration = Duration::from_secs(1);
-/// A file is not prefetched again for this long, even if the page cache has evicted it.
-const AGAIN: Duration = Duration::from_secs(600);
+const WITHIN: Duration = Duration::from_secs(2);
+/// A file is not prefetched again for this long, even if the page cache has evicted it. The pause grows fourfold each time.
+const AGAIN: Duration = Duration::from_secs(5);
+const AGAIN_MAX: Duration = Duration::from_secs(600);
 /// Number of files tracked.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
-#[derive(Clone, Copy)]
-enum Heat {
-    Counted { since: Duration, reads: u64 },
-    Prefetched { at: Duration },
+#[derive(Default)]
+struct Heat {
+    /// The reads since this time. After a prefetch it is the end of the pause.
+    since: Duration,
+    reads: u64,
+    /// The pause after the last prefetch; zero before the first.
+    pause: Duration,
 }
 
 /// Recent read counts of files. All times come from one monotonic clock.
@@ -48,23 +52,28 @@ impl<K: Hash + Eq> HotChunks<K> {
     /// Records a short read that waited for the disk, in a chunk of `length` bytes. Returns whether to prefetch the file.
     pub fn waited(&self, file: K, length: u64, now: Duration) -> bool {
         let mut files = self.lock();
-        let (since, reads) = match files.get(&file) {
-            Some(Heat::Prefetched { at }) if now < *at + AGAIN => return false,
-            Some(Heat::Counted { since, reads }) if now < *since + WITHIN => (*since, reads + 1),
-            _ => (now, 1),
-        };
-        files.put(file, Heat::Counted { since, reads });
-        reads >= READS_MIN.max(length / BYTES_A_READ)
+        let heat = files.get_or_insert_mut(file, Heat::default);
+        if now < heat.since {
+            return false;
+        }
+        if heat.reads == 0 || now >= heat.since + WITHIN {
+            (heat.since, heat.reads) = (now, 0);
+        }
+        heat.reads += 1;
+        heat.reads >= READS_MIN.max(length / BYTES_A_READ)
     }
 
     /// Records that a prefetch has started.
     pub fn begun(&self, file: K, now: Duration) {
-        self.lock().put(file, Heat::Prefetched { at: now });
+        let mut files = self.lock();
+        let heat = files.get_or_insert_mut(file, Heat::default);
+        let pause = (4 * heat.pause).clamp(AGAIN, AGAIN_MAX);
+        *heat = Heat { since: now + pause, reads: 0, pause };
     }
 
     /// Whether a file is likely to be in memory.
     pub fn has(&self, file: &K) -> bool {
-        matches!(self.lock().get(file), Some(Heat::Prefetched { .. }))
+        self.lock().get(file).is_some_and(|heat| !heat.pause.is_zero() && heat.reads < READS_MIN)
     }
 }
 
@@ -85,11 +94,11 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_hot_with_a_read_for_each_megabyte_within_a_second() {
+    fn a_chunk_is_hot_with_a_read_for_each_megabyte_within_the_period() {
         let hot = |length, millis| {
             reads_until_hot(&HotChunks::default(), length, Duration::ZERO, Duration::from_millis(millis))
         };
-        assert_eq!((hot(LENGTH, 1), hot(LENGTH, 15), hot(LENGTH, 17)), (Some(64), Some(64), None));
+        assert_eq!((hot(LENGTH, 1), hot(LENGTH, 30), hot(LENGTH, 34)), (Some(64), Some(64), None));
         assert_eq!(hot(100, 1), Some(16));
     }
 
@@ -102,5 +111,7 @@ mod tests {
         assert_eq!(reads_until_hot(&prefetches, LENGTH, AGAIN / 2, pause), None);
         assert_eq!(reads_until_hot(&prefetches, LENGTH, AGAIN, pause), Some(64));
         assert!(!prefetches.has(&0));
+        prefetches.begun(0, 2 * AGAIN);
+        assert_eq!(reads_until_hot(&prefetches, LENGTH, 5 * AGAIN, pause), None);
     }
 }

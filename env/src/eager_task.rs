@@ -108,6 +108,11 @@ pub fn begin<G: Send + 'static>(
     });
 }
 
+/// [`begin`] on the current runtime, in place of `tokio::spawn`.
+pub fn spawn_eager(work: impl Future<Output = ()> + Send + 'static) {
+    step(&Handle::current(), Box::pin(work), |rest| rest);
+}
+
 /// Makes one step of some work here. What is left of it, as `waits` returns it, is the runtime's when it is woken.
 fn step(runtime: &Handle, mut work: Work, waits: impl FnOnce(Work) -> Work) {
     let begun = Arc::new(EagerTask { runtime: runtime.clone(), state: Mutex::new(TaskState::Beginning) });

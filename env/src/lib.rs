@@ -6,6 +6,7 @@
 
 pub mod allocator;
 pub mod bucket;
+pub mod chunk_stream;
 pub mod clock;
 pub mod defect;
 pub mod disk;
@@ -19,7 +20,7 @@ pub mod tls;
 
 pub use clock::Clock;
 pub use disk::{Disk, DiskFile};
-pub use eager_task::{begin, hand_over};
+pub use eager_task::{begin, hand_over, spawn_eager};
 pub use log_rate_limit::LogRateLimit;
 pub use net::{Listener, Net, Stream};
 pub use tls::Tls;

@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::AsyncBufReadExt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
@@ -207,6 +208,21 @@ pub struct Accepted<P = Peer> {
     peer: P,
     /// Until the first byte.
     silence: Option<Pin<Box<Sleep>>>,
+}
+
+impl<P> Accepted<P> {
+    /// Waits for the peer's first byte, which stays unread. None: the connection ended or stayed silent.
+    pub async fn peek(self) -> Option<(u8, Self)> {
+        // Reads of more than this one byte bypass the buffer.
+        let mut stream = tokio::io::BufReader::with_capacity(1, self.stream);
+        let first = *tokio::time::timeout(SILENCE, stream.fill_buf()).await.ok()?.ok()?.first()?;
+        Some((first, Self { stream: Box::new(stream), ..self }))
+    }
+
+    /// The connection and its peer, for a protocol other than gRPC.
+    pub fn into_parts(self) -> (Box<dyn Stream>, P) {
+        (self.stream, self.peer)
+    }
 }
 
 /// The address of the remote peer. Every request carries it in its extensions.

@@ -12,15 +12,7 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 #[must_use]
 pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     // A fuzzer guesses no checksums: what it makes up shall be looked at.
-    if cfg!(fuzzing) {
-        return 0;
-    }
-    if crc == 0 {
-        return crc_fast::crc32_iscsi(bytes);
-    }
-    let mut digest = crc_fast::Digest::new_with_init_state(crc_fast::CrcAlgorithm::Crc32Iscsi, (!crc).into());
-    digest.update(bytes);
-    u32::try_from(digest.finalize()).expect("a CRC-32")
+    if cfg!(fuzzing) { 0 } else { crc32c::crc32c_append(crc, bytes) }
 }
 
 /// The checksums of a record's payload, one for each unit; the last unit may be short. Empty for an empty payload.
@@ -43,7 +35,7 @@ mod tests {
     #[test]
     fn matches_the_rfc_3720_test_vectors() {
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);
-        assert_eq!(crc32c(&[0xff; 32]), 0x62a8_ab43);
+        assert_eq!(crc32c(&[0xff; 32]), 0x62a8_ab43);assert_eq!(crc32c_append(crc32c(b"1234"), b"56789"), 0xe306_9283);
     }
 
     #[test]

@@ -246,6 +246,9 @@ class Truth(Base):
             began = time.monotonic()
             if rng.random() < 0.2:
                 os.truncate(self.at(one, "f"), len(content))
+            elif rng.random() < 0.2:
+                content.append(0)
+                os.ftruncate(fds[one], len(content))
             else:
                 os.pwrite(fds[one], data, at)
                 content[at:at + 8] = data

@@ -213,7 +213,7 @@ async fn nobody_reads_or_appends_without_the_masters_token() {
         length: 20,
         token: chunk.token.clone(),
         files: false,
-        trace: None,
+        ..Default::default()
     };
     let reply = cluster.read(request.clone()).await;
     assert!(reply.failure.is_none(), "{:?}", reply.failure);
@@ -339,7 +339,7 @@ async fn replays_old_epochs_and_absurd_values_change_nothing() {
         length: u32::try_from(payload.len()).expect("short"),
         token: read,
         files: false,
-        trace: None,
+        ..Default::default()
     };
     let reads = [
         ("nothing", v1::ReadRequest { length: 0, ..whole.clone() }),

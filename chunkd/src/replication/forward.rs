@@ -11,19 +11,17 @@
 
 use crate::lock;
 use dfs_env::Env;
-use dfs_env::rpc::{self, Tuning};
+use dfs_env::chunk_stream::{self, Incoming, Sender};
 use dfs_proto::error::ErrorCode;
-use dfs_proto::limits::{
-    APPEND_STREAM_REQUESTS, FORWARD_IDLE_MS, FORWARD_PROGRESS_MS, FORWARD_REQUESTS, MESSAGE_MAX,
-};
+use dfs_proto::limits::{APPEND_STREAM_REQUESTS, FORWARD_IDLE_MS, FORWARD_PROGRESS_MS, FORWARD_REQUESTS};
 use dfs_proto::{FsError, FsResult, v1};
+use futures::future::FusedFuture;
+use futures::{FutureExt, TryStreamExt};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 
 type Answer = FsResult<v1::AppendReply>;
 
@@ -81,8 +79,8 @@ struct Link {
 
 /// Both directions of an established stream.
 struct Streams {
-    requests: mpsc::Sender<v1::AppendRequest>,
-    answers: Streaming<v1::AppendReply>,
+    requests: Sender<v1::AppendRequest>,
+    answers: Incoming<v1::AppendReply>,
 }
 
 impl Link {
@@ -123,17 +121,9 @@ impl Link {
 
     async fn connect(&self) -> FsResult<Streams> {
         let connecting = async {
-            let channel = rpc::connect(&self.env, &self.address, Tuning::default())
+            let (requests, answers) = chunk_stream::open(&self.env, &self.address)
                 .await
                 .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, error.to_string()))?;
-            let mut client =
-                v1::chunk_client::ChunkClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-            let (requests, outgoing) = mpsc::channel(32);
-            let answers = client
-                .append(ReceiverStream::new(outgoing))
-                .await
-                .map_err(|status| self.error(status.message()))?
-                .into_inner();
             Ok(Streams { requests, answers })
         };
         let bound = Duration::from_millis(FORWARD_PROGRESS_MS);
@@ -145,27 +135,26 @@ impl Link {
     /// Works until the stream breaks (and says why) or there is nothing to do for long.
     async fn stream(&mut self, mut streams: Streams, first: Call) -> Option<FsError> {
         let mut waiting = PendingForwards::default();
-        let mut next = Some(waiting.add(first));
+        let mut sending = std::pin::pin!(streams.requests.send(waiting.add(first)).fuse());
         let bound = Duration::from_millis(FORWARD_PROGRESS_MS);
         let idle = Duration::from_millis(FORWARD_IDLE_MS);
         let mut progress = Instant::now();
         let error = loop {
             let deadline = progress + if waiting.is_empty() { idle } else { bound };
             tokio::select! {
-                permit = streams.requests.reserve(), if next.is_some() => match (permit, next.take()) {
-                    (Ok(permit), Some(request)) => permit.send(request),
-                    _ => break self.error("the stream broke"),
+                sent = &mut sending => if let Err(error) = sent {
+                    break self.error(error);
                 },
-                call = self.calls.recv(), if next.is_none() && waiting.has_capacity() => match call {
+                call = self.calls.recv(), if sending.is_terminated() && waiting.has_capacity() => match call {
                     Some(call) => {
                         if waiting.is_empty() {
                             progress = Instant::now();
                         }
-                        next = Some(waiting.add(call));
+                        sending.set(streams.requests.send(waiting.add(call)).fuse());
                     }
                     None => return None,
                 },
-                answer = streams.answers.message() => match answer {
+                answer = streams.answers.try_next() => match answer {
                     Ok(Some(answer)) => {
                         progress = Instant::now();
                         waiting.answered(answer);

@@ -60,7 +60,7 @@ impl ReadStream {
             length: u32::try_from(length).expect("at most STORED_READ_MAX"),
             token,
             files: false,
-            trace: None,
+            ..Default::default()
         };
         let ended = || FsError::new(ErrorCode::ErrorUnavailable, "the peer ended the stream");
         self.requests.send(request).await.map_err(|_| ended())?;

@@ -8,6 +8,7 @@
 use super::{Context, RequestValidator};
 use crate::store::append::NewRecord;
 use crate::store::durable::WriteProgress;
+use dfs_env::chunk_stream::{FrameSender, Incoming};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, RECORD_MAX, REPLICAS_MAX};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, FsError, FsResult, InodeNo, v1};
@@ -17,9 +18,23 @@ use futures::{FutureExt, StreamExt};
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
-type Replies = mpsc::Sender<Result<v1::AppendReply, Status>>;
+#[derive(Clone)]
+pub(super) enum Replies {
+    Grpc(mpsc::Sender<Result<v1::AppendReply, Status>>),
+    Framed(FrameSender),
+}
+
+impl Replies {
+    /// False: the client is gone.
+    async fn send(&self, reply: v1::AppendReply) -> bool {
+        match self {
+            Self::Grpc(queue) => queue.send(Ok(reply)).await.is_ok(),
+            Self::Framed(frames) => frames.send(reply).await.is_ok(),
+        }
+    }
+}
 
 /// A replica's progress, or which replica failed and why.
 type ReplicaResult = Result<Reached, Failed>;
@@ -41,29 +56,24 @@ struct Failed {
 pub(super) async fn serve(
     context: Arc<Context>,
     gate: RequestValidator,
-    mut requests: Streaming<v1::AppendRequest>,
+    requests: Incoming<v1::AppendRequest>,
     replies: Replies,
 ) {
     let slots = Arc::new(Semaphore::new(APPEND_STREAM_REQUESTS));
     let mut stopping = context.stopping.clone();
-    loop {
-        let request = tokio::select! {
-            request = requests.message() => match request {
-                Ok(Some(request)) => request,
-                Ok(None) => return,
-                Err(status) => {
-                    tracing::debug!(%status, "an append stream broke");
-                    return;
-                }
-            },
-            _ = stopping.wait_for(|stopping| *stopping) => return,
+    let mut requests =
+        pin!(requests.take_until(async move { drop(stopping.wait_for(|stopping| *stopping).await) }));
+    while let Some(request) = requests.next().await {
+        let Ok(request) = request.inspect_err(|status| tracing::debug!(%status, "an append stream ended"))
+        else {
+            return;
         };
         let (id, chunk) = (request.id, request.chunk);
         let mut operation =
             Operation::begin(if request.sync { "append_sync" } else { "append" }, request.trace);
         if let Err(error) = take(&context, &gate, &slots, request, &mut operation, &replies).await {
             operation.span().fail(error.code);
-            if replies.send(Ok(context.refusal(id, chunk, error))).await.is_err() {
+            if !replies.send(context.refusal(id, chunk, error)).await {
                 return;
             }
         }
@@ -114,7 +124,7 @@ async fn take(
     let disk = operation.span().phase("disk");
     let here = context.store.append(chunk, new_record(request), sync);
     let (context, replies) = (Arc::clone(context), replies.clone());
-    tokio::spawn(async move {
+    dfs_env::spawn_eager(async move {
         let mut all = FuturesUnordered::new();
         let local = context.append_here(chunk, here).inspect(|_| drop(disk));
         let remote = answers.into_iter().map(async |(address, answer, _phase)| {
@@ -156,11 +166,14 @@ async fn take(
                 ..Default::default()
             },
         };
-        // The client may be gone; nobody else wants the answer.
-        drop(replies.send(Ok(reply)).await);
-        // After a failure others may still work on the bytes: these are counted until they are done, which is bounded.
-        while all.next().await.is_some() {}
-        drop(permits);
+        // After a failure other replicas may still work on the bytes. A client that reads no replies holds only its own stream's slots.
+        let (slot, memory) = permits;
+        let release = async {
+            while all.next().await.is_some() {}
+            drop(memory);
+        };
+        tokio::join!(replies.send(reply), release);
+        drop(slot);
     });
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod append;
 mod fetch;
+pub(crate) mod framed;
 mod read;
 mod read_backpressure;
 
@@ -99,8 +100,13 @@ impl v1::chunk_server::Chunk for ChunkService {
         request: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let (replies, outgoing) = mpsc::channel(dfs_proto::limits::APPEND_STREAM_REQUESTS);
-        let gate = RequestValidator::new(&self.0, request.extensions(), Rights::APPEND)?;
-        tokio::spawn(append::serve(Arc::clone(&self.0), gate, request.into_inner(), replies));
+        let gate = RequestValidator::new(&self.0, &IdentifiedPeer::of(request.extensions()), Rights::APPEND)?;
+        tokio::spawn(append::serve(
+            Arc::clone(&self.0),
+            gate,
+            Box::pin(request.into_inner()),
+            append::Replies::Grpc(replies),
+        ));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 
@@ -109,15 +115,20 @@ impl v1::chunk_server::Chunk for ChunkService {
         request: Request<Streaming<v1::ReadRequest>>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let (replies, outgoing) = mpsc::channel(dfs_proto::limits::READ_STREAM_REQUESTS);
-        let gate = RequestValidator::new(&self.0, request.extensions(), Rights::READ)?;
-        tokio::spawn(read::serve(Arc::clone(&self.0), gate, request.into_inner(), replies));
+        let gate = RequestValidator::new(&self.0, &IdentifiedPeer::of(request.extensions()), Rights::READ)?;
+        tokio::spawn(read::serve(
+            Arc::clone(&self.0),
+            gate,
+            Box::pin(request.into_inner()),
+            read::Replies::Grpc(replies),
+        ));
         Ok(Response::new(read_backpressure::answers(outgoing)))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<Self::FetchStream>, Status> {
         // One message is on its way while the next one is read from the disk.
         let (replies, outgoing) = mpsc::channel(1);
-        let gate = RequestValidator::new(&self.0, request.extensions(), Rights::READ)?;
+        let gate = RequestValidator::new(&self.0, &IdentifiedPeer::of(request.extensions()), Rights::READ)?;
         tokio::spawn(fetch::serve(Arc::clone(&self.0), gate, request.into_inner(), replies));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
@@ -135,8 +146,8 @@ struct RequestValidator {
 }
 
 impl RequestValidator {
-    fn new(context: &Arc<Context>, request: &tonic::Extensions, right: Rights) -> Result<Self, Status> {
-        let caller = context.access.caller(&IdentifiedPeer::of(request))?;
+    fn new(context: &Arc<Context>, peer: &IdentifiedPeer, right: Rights) -> Result<Self, Status> {
+        let caller = context.access.caller(peer)?;
         Ok(Self { context: Arc::clone(context), right, caller, good: Mutex::new(LruCache::new(TOKENS)) })
     }
 

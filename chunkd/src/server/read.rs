@@ -4,6 +4,7 @@ use super::read_backpressure::ReplyPermit;
 use super::read_backpressure::{Answer, StreamBudget};
 use super::{Context, RequestValidator, beyond_token};
 use dfs_chunkfile::Piece;
+use dfs_env::chunk_stream::{FrameSender, Incoming};
 use dfs_proto::FsError;
 use dfs_proto::access::scoped_token::WHOLE;
 use dfs_proto::checksum::crc32c;
@@ -11,15 +12,22 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::READ_STREAM_REQUESTS;
 use dfs_proto::{ChunkId, FsResult, v1};
 use dfs_telemetry::trace::{self, Operation, Span};
+use futures::StreamExt;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::{Semaphore, mpsc};
-use tonic::Streaming;
 
 /// How long a read waits for a bucket. It is below the client's time-out, so that the client does not take this daemon for hung.
 const TIER_WAIT: Duration = Duration::from_secs(4);
+
+#[derive(Clone)]
+pub(super) enum Replies {
+    Grpc(mpsc::Sender<Answer>),
+    Framed(FrameSender),
+}
 
 /// The resources of one read. While it waits for a bucket, it holds none that reads of local data need.
 struct Reservation {
@@ -42,30 +50,25 @@ impl Reservation {
 pub(super) async fn serve(
     context: Arc<Context>,
     gate: RequestValidator,
-    mut requests: Streaming<v1::ReadRequest>,
-    replies: mpsc::Sender<Answer>,
+    requests: Incoming<v1::ReadRequest>,
+    replies: Replies,
 ) {
     let gate = Arc::new(gate);
     let [slots, tier_slots] = [(); 2].map(|()| Arc::new(Semaphore::new(READ_STREAM_REQUESTS)));
     let share = StreamBudget::new(&context.read_bytes);
     let mut stopping = context.stopping.clone();
-    loop {
-        let request = tokio::select! {
-            request = requests.message() => match request {
-                Ok(Some(request)) => request,
-                Ok(None) => return,
-                Err(status) => {
-                    tracing::debug!(%status, "a read stream broke");
-                    return;
-                }
-            },
-            _ = stopping.wait_for(|stopping| *stopping) => return,
+    let mut requests =
+        pin!(requests.take_until(async move { drop(stopping.wait_for(|stopping| *stopping).await) }));
+    while let Some(request) = requests.next().await {
+        let Ok(request) = request.inspect_err(|status| tracing::debug!(%status, "a read stream ended"))
+        else {
+            return;
         };
         // The semaphore is never closed; a closed one would mean that nothing more is served.
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
         let (context, gate) = (Arc::clone(&context), Arc::clone(&gate));
         let (share, replies, tier_slots) = (Arc::clone(&share), replies.clone(), Arc::clone(&tier_slots));
-        tokio::spawn(Operation::begin("read", request.trace).finish_with(async move {
+        dfs_env::spawn_eager(Operation::begin("read", request.trace).finish_with(async move {
             let id = request.id;
             // Before the disk is read: a client that takes nothing gets nothing more.
             let mut held =
@@ -82,7 +85,10 @@ pub(super) async fn serve(
                 None => share.reserve(reply.data.len()).await,
             };
             // The client may have gone.
-            drop(replies.send((v1::ReadReply { id, ..reply }, permit)).await);
+            match replies {
+                Replies::Grpc(queue) => drop(queue.send((v1::ReadReply { id, ..reply }, permit)).await),
+                Replies::Framed(frames) => drop(frames.send(v1::ReadReply { id, ..reply }).await),
+            }
             drop(held.slot);
         }));
     }
@@ -130,14 +136,14 @@ impl Context {
         self.store.0.counters.read_bytes.add(piece.data.len() as u64);
         let reply =
             v1::ReadReply { start: piece.start, units: piece.units, data: piece.data, ..Default::default() };
-        if allowed != WHOLE {
-            return Ok(trimmed(&reply, &allowed));
-        }
-        Ok(v1::ReadReply { files: request.files.then(|| self.store.files()), ..reply })
+        let files = (request.files && allowed == WHOLE).then(|| self.store.files());
+        let kept =
+            if request.exact { request.offset..request.offset + u64::from(request.length) } else { allowed };
+        Ok(v1::ReadReply { files, ..if kept == WHOLE { reply } else { trimmed(&reply, &kept) } })
     }
 }
 
-/// Cuts a reply down to the bytes that a token opens: its first and last unit may hold other files' bytes too.
+/// Cuts a reply down to a range. Its first and last unit may hold other files' bytes too.
 fn trimmed(reply: &v1::ReadReply, allowed: &Range<u64>) -> v1::ReadReply {
     let index = |offset: u64| {
         usize::try_from(offset.saturating_sub(reply.start)).unwrap_or(usize::MAX).min(reply.data.len())

@@ -214,7 +214,7 @@ impl Chunk {
     /// Answers `done` when everything below `upto` is on disk.
     fn request_sync(self: &Arc<Self>, upto: u64, done: ProgressSender) {
         if lock(&self.syncs).ask(upto, done) {
-            tokio::spawn(Arc::clone(self).run_syncs());
+            dfs_env::spawn_eager(Arc::clone(self).run_syncs());
         }
     }
 

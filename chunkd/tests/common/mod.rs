@@ -168,7 +168,7 @@ impl Client {
             length,
             token: token(chunk),
             files: false,
-            trace: None,
+            ..Default::default()
         };
         let reply = self.ask(request).await;
         assert_eq!(reply.id, 7);

@@ -8,10 +8,11 @@ use std::time::Duration;
 /// This many synchronous changes, at most `GAP` apart, suggest that many more will follow.
 const STREAK: u32 = 8;
 const GAP: Duration = Duration::from_millis(100);
-/// A time slice with fewer operations costs more than it saves. After `WASTED_MAX` of those in a row, the client backs off.
+/// A time slice with fewer operations costs more than it saves. After `WASTED_MAX` of those in a row, the client backs off, twice as long each time.
 const USES_MIN: u32 = 8;
-const WASTED_MAX: u32 = 3;
-const BACKOFF: Duration = Duration::from_secs(1);
+const WASTED_MAX: u32 = 2;
+const BACKOFF: Duration = Duration::from_millis(100);
+const DOUBLINGS_MAX: u32 = 5;
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 /// Events in quick succession.
@@ -23,17 +24,18 @@ pub(crate) struct Streak {
 
 impl Streak {
     pub fn add(&mut self, now: Duration) {
-        let before = if now < self.last + GAP { self.count } else { 0 };
+        let before = if self.is_recent(now) { self.count } else { 0 };
         *self = Self { last: now, count: before.saturating_add(1) };
     }
 
-    /// Keeps the streak going across a pause that the program did not cause.
+    /// Makes it long, and keeps it going across a pause that the program did not cause.
     pub fn resume(&mut self, now: Duration) {
-        self.last = now;
+        *self = Self { last: now, count: STREAK };
     }
 
-    pub fn is_long(self, now: Duration) -> bool {
-        self.count >= STREAK && now < self.last + GAP
+    pub fn is_recent(self, now: Duration) -> bool { self.count > 0 && now < self.last + GAP }
+
+pub fn is_long(self, now: Duration) -> bool { self.count >= STREAK && self.is_recent(now)
     }
 }
 
@@ -68,7 +70,7 @@ impl ContendedDirs {
         dir.wasted = if uses < USES_MIN { dir.wasted.saturating_add(1) } else { 0 };
         match dir.wasted {
             0 => dir.changes.resume(now),
-            WASTED_MAX.. => dir.not_before = now + BACKOFF,
+            WASTED_MAX.. => dir.not_before = now + BACKOFF * (1 << (dir.wasted - WASTED_MAX).min(DOUBLINGS_MAX)),
             _ => {}
         }
     }

@@ -11,5 +11,6 @@ pub(crate) mod deferred_errors;
 pub(crate) mod idle_leases;
 pub(crate) mod inode_numbers;
 pub(crate) mod ordered_queue;
+pub(crate) mod refused_resizes;
 pub(crate) mod tracker;
 pub(crate) mod xattrs;

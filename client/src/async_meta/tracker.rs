@@ -7,6 +7,7 @@
 
 use super::deferred_errors::DeferredErrors;
 use super::ordered_queue::QueuePosition;
+use super::refused_resizes::RefusedResizes;
 use dfs_proto::FsError;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::BEHIND_MAX;
@@ -59,6 +60,7 @@ pub(crate) struct OpTracker {
     last_frame_at: Option<Instant>,
     refused: Option<Instant>,
     pub deferred_errors: DeferredErrors,
+    pub refused_resizes: RefusedResizes,
     /// Inodes whose create failed, with the cause.
     unborn: HashMap<u64, FsError>,
 }
@@ -180,6 +182,11 @@ impl OpTracker {
         }
     }
 
+    /// The barrier for the resizes of a file.
+    pub fn last_resize(&self, ino: u64) -> Barrier {
+        self.last(&self.resized, [ino])
+    }
+
     /// The barrier for the create of an inode.
     pub fn birth(&self, ino: u64) -> Barrier {
         self.last(&self.born, [ino])
@@ -200,7 +207,7 @@ impl OpTracker {
             Needs::Born(ino) => self.birth(ino),
             // A create also opens the file.
             Needs::Opened(ino) => {
-                self.birth(ino).max(self.last(&self.opened, [ino])).max(self.last(&self.resized, [ino]))
+                self.birth(ino).max(self.last(&self.opened, [ino])).max(self.last_resize(ino))
             }
             Needs::Settled(inos) => self.last(&self.touched, inos),
             Needs::All(_) => self.all(),

@@ -11,7 +11,8 @@ impl Cache {
     /// Caches the attributes from a query response.
     pub fn put_attr(&self, ticket: &Ticket, attr: &Attr) {
         let ino = InodeNo(attr.ino);
-        let term = self.term_of(ticket, ino);
+        // A lookup or listing does not wait for a resize, whose cache entry may have been evicted.
+        let term = self.term_of(ticket, ino).filter(|_| !self.leases.predates_resize(ino, attr.version));
         // The master saw this version under the lease, whether or not it is cached.
         self.seen(attr, term);
         let shard = self.attr_shard(ino);

@@ -361,6 +361,11 @@ impl DataPlane {
         self.reader.forget_layout(ino);
     }
 
+    /// Drops an inode's buffered data, and reports the error to its writers.
+    pub(crate) fn fail(&self, ino: InodeNo, error: &dfs_proto::FsError) {
+        self.writer.fail(ino, error);
+    }
+
     /// Discards an inode's data that cannot or need not be written.
     pub fn discard(&self, ino: InodeNo) {
         self.writer.discard(ino);

@@ -2,27 +2,21 @@
 
 use super::encrypt::{self, Encryption};
 use dfs_chunkfile::hot_chunks::SHORT;
-use dfs_env::{Env, rpc};
+use dfs_env::Env;
+use dfs_env::chunk_stream::{self, Incoming, Request, Sender};
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
-use dfs_proto::limits::{CONNECT_MS, MESSAGE_MAX};
-use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::v1::{AppendReply, AppendRequest, ReadReply, ReadRequest};
 use dfs_proto::{FsError, FsResult};
-use futures::StreamExt;
+use futures::TryStreamExt;
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
+use tokio::sync::{SetOnce, mpsc, oneshot};
 
 /// Capacity of the append queue. The write path keeps fewer appends in flight, so it never fills.
 const APPENDS_QUEUED: usize = 16_384;
-/// Capacity of the read queue. Further callers block.
-const READS_QUEUED: usize = 256;
 
 /// Runs a task that ends with its owner.
 pub(crate) struct Task(tokio::task::JoinHandle<()>);
@@ -48,22 +42,10 @@ fn status_error(address: &str, status: &tonic::Status) -> FsError {
     unavailable(address, if message.is_empty() { status.code().description() } else { message })
 }
 
-async fn client(env: &Env, address: &str) -> FsResult<ChunkClient<Channel>> {
-    let channel = rpc::connect(env, address, rpc::Tuning::default())
+async fn connect<T: Request>(env: &Env, address: &str) -> FsResult<(Sender<T>, Incoming<T::Reply>)> {
+    chunk_stream::open(env, address)
         .await
-        .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, error.to_string()))?;
-    Ok(ChunkClient::new(channel)
-        .max_decoding_message_size(MESSAGE_MAX)
-        .max_encoding_message_size(MESSAGE_MAX))
-}
-
-/// Opening a stream on a connected channel takes one round trip. A daemon that does not respond in time is hung.
-async fn in_time<T>(address: &str, opening: impl Future<Output = Result<T, tonic::Status>>) -> FsResult<T> {
-    match tokio::time::timeout(Duration::from_millis(CONNECT_MS), opening).await {
-        Ok(Ok(opened)) => Ok(opened),
-        Ok(Err(status)) => Err(status_error(address, &status)),
-        Err(_) => Err(unavailable(address, "the stream was not opened in time")),
-    }
+        .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, error.to_string()))
 }
 
 /// The append stream to one daemon. Requests keep their order.
@@ -108,28 +90,38 @@ impl AppendLink {
 async fn run_appends(
     env: &Env,
     address: &str,
-    requests: mpsc::Receiver<(AppendRequest, Option<Encryption>)>,
+    mut requests: mpsc::Receiver<(AppendRequest, Option<Encryption>)>,
     each: &(impl Fn(AppendEvent) + Send + Sync),
 ) -> FsResult<()> {
-    let mut client = client(env, address).await?;
-    // Encrypt and compute checksums here, once per record and outside the write path's lock.
-    let requests = ReceiverStream::new(requests).map(|(request, encryption)| {
-        let mut request = encrypt::apply(request, encryption.as_ref());
-        request.checksums = unit_checksums(&request.payload);
-        request
-    });
-    let mut replies = in_time(address, client.append(requests)).await?.into_inner();
-    while let Some(reply) = replies.message().await.map_err(|status| status_error(address, &status))? {
-        each(AppendEvent::Reply(reply));
+    let (sender, mut replies) = connect::<AppendRequest>(env, address).await?;
+    let send = async {
+        while let Some((request, encryption)) = requests.recv().await {
+            // Encrypt and compute checksums here, once per record and outside the write path's lock.
+            let mut request = encrypt::apply(request, encryption.as_ref());
+            request.checksums = unit_checksums(&request.payload);
+            sender.send(request).await.map_err(|error| unavailable(address, error))?;
+        }
+        Ok(())
+    };
+    let receive = async {
+        while let Some(reply) = replies.try_next().await.map_err(|status| status_error(address, &status))? {
+            each(AppendEvent::Reply(reply));
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        ended = receive => ended,
+        ended = send => ended,
     }
-    Ok(())
 }
 
 type Pending = Mutex<Option<HashMap<u64, oneshot::Sender<ReadReply>>>>;
 
 /// A read stream to one daemon. Replies may arrive out of order.
 pub(crate) struct ReadLink {
-    requests: mpsc::Sender<ReadRequest>,
+    /// Set once it is connected. The task owns the sender, so that the connection closes with it.
+    requests: Arc<SetOnce<Weak<Sender<ReadRequest>>>>,
     /// The waiting callers, by request id. None: the stream has ended.
     pending: Arc<Pending>,
     _task: Task,
@@ -153,12 +145,13 @@ impl Drop for RequestGuard<'_> {
 impl ReadLink {
     /// Connects in the background.
     pub(crate) fn open(env: &Env, handle: &Handle, address: &str) -> Self {
-        let (requests, receiver) = mpsc::channel(READS_QUEUED);
+        let requests = Arc::new(SetOnce::new());
+        let connected = Arc::clone(&requests);
         let pending: Arc<Pending> = Arc::new(Mutex::new(Some(HashMap::new())));
         let task = {
             let (env, address, pending) = (env.clone(), address.to_owned(), Arc::clone(&pending));
             Task::spawn(handle, async move {
-                if let Err(error) = run_reads(&env, &address, receiver, &pending).await {
+                if let Err(error) = run_reads(&env, &address, &connected, &pending).await {
                     tracing::debug!(%error, "read stream ended");
                 }
                 pending.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -182,20 +175,25 @@ impl ReadLink {
             pending.as_mut().ok_or_else(gone)?.insert(id, sender);
         }
         let _guard = RequestGuard { pending: &self.pending, id };
-        self.requests.send(request).await.map_err(|_| gone())?;
-        answer.await.map_err(|_| gone())
+        let send = async { self.requests.wait().await.upgrade()?.send(request).await.ok() };
+        tokio::select! {
+            biased;
+            answer = answer => answer.map_err(|_| gone()),
+            None = send => Err(gone()),
+        }
     }
 }
 
 async fn run_reads(
     env: &Env,
     address: &str,
-    requests: mpsc::Receiver<ReadRequest>,
+    connected: &SetOnce<Weak<Sender<ReadRequest>>>,
     pending: &Pending,
 ) -> FsResult<()> {
-    let mut client = client(env, address).await?;
-    let mut replies = in_time(address, client.read(ReceiverStream::new(requests))).await?.into_inner();
-    while let Some(reply) = replies.message().await.map_err(|status| status_error(address, &status))? {
+    let (sender, mut replies) = connect::<ReadRequest>(env, address).await?;
+    let sender = Arc::new(sender);
+    let _only_call = connected.set(Arc::downgrade(&sender));
+    while let Some(reply) = replies.try_next().await.map_err(|status| status_error(address, &status))? {
         let waiting = pending
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -31,8 +31,6 @@ use tokio::sync::Notify;
 
 /// The number of mutexes over which the inodes' leases are spread.
 const SHARDS: usize = 16;
-/// How long a recall is delayed so that the caller that waited for the lease can use it.
-const USE: Duration = Duration::from_millis(20);
 /// How much earlier than the master the client treats its session as expired.
 const MARGIN: Duration = Duration::from_millis(limits::LEASE_MARGIN_MS);
 
@@ -100,6 +98,8 @@ struct HeldLease {
     term: LeaseTerm,
     /// The inode's version when it was last seen under it.
     version: u64,
+    /// The version after the last asynchronous resize.
+    resized: u64,
     /// A caller waited for this lease and has not used it yet. Until then a recall is only recorded in `wanted`, with
     /// the kind to keep. Otherwise two clients would pass the lease back and forth forever.
     reserved: bool,
@@ -126,6 +126,7 @@ impl HeldLease {
             reserved,
             wanted: None,
             slice: None,
+            resized: 0,
             returning_to: None,
             has_kernel_writes,
             is_unshared,
@@ -283,11 +284,16 @@ impl Leases {
         }
     }
 
-    /// Data buffered under a lost lease must not be committed, whichever version the inode has.
-    pub(crate) fn spoil_lost(&self, ino: InodeNo) {
-        if let Some(version) = self.lost().get_mut(&ino) {
-            *version = u64::MAX;
+    /// Records the version that an asynchronous resize will produce; 0 after its refusal.
+    pub(crate) fn resized(&self, ino: InodeNo, version: u64) {
+        if let Some(held) = self.shard(ino).peek_mut(&ino) {
+            held.resized = version;
         }
+    }
+
+    /// Whether this version of a file predates an acknowledged resize.
+    pub(crate) fn predates_resize(&self, ino: InodeNo, version: u64) -> bool {
+        self.shard(ino).peek(&ino).is_some_and(|held| version < held.resized)
     }
 
     /// The data buffered under a lease that was lost at this version may now be committed, or is gone.
@@ -427,13 +433,14 @@ impl Leases {
     }
 
     /// Begins the time slice of a write lease that a caller has waited for.
-    pub(crate) fn begin_slice(&self, ino: InodeNo, waited: Duration) {
+    pub(crate) fn begin_slice(&self, ino: InodeNo, waited: Duration, is_dir: bool) {
+        let limits = if is_dir { &time_slice::DIRECTORY } else { &time_slice::FILE };
         if let Some(held) = self
             .shard(ino)
             .peek_mut(&ino)
             .filter(|held| held.kind == Kind::Write && held.returning_to.is_none())
         {
-            held.slice = held.slice.or(TimeSlice::after_waiting(waited));
+            held.slice = held.slice.or(TimeSlice::after_waiting(waited, limits));
         }
     }
 
@@ -444,16 +451,14 @@ impl Leases {
 
     /// How much longer a recall has to wait for a time slice.
     fn slice_left(&self, ino: InodeNo) -> Option<Duration> {
-        self.shard(ino)
-            .peek(&ino)
-            .filter(|held| held.wanted.is_some() && held.returning_to.is_none())?
-            .slice?
-            .left(self.now())
+        let held = self.shard(ino).peek(&ino).copied().filter(|held| held.returning_to.is_none())?;
+        held.slice?.left(self.now(), held.wanted?.is_some())
     }
 
     /// Starts returning a recalled lease, at once or after its first use and its time slice. Returns the kind
     /// that is held. None: no lease is held any more.
     pub async fn depart(&self, ino: InodeNo) -> Option<Kind> {
+        let limits = self.shard(ino).peek(&ino)?.slice.map_or(&time_slice::FILE, |slice| slice.limits);
         let used = async {
             loop {
                 let used = self.used.notified();
@@ -464,13 +469,13 @@ impl Leases {
             }
         };
         // A caller that does not use the lease in time has given up.
-        let _in_time = tokio::time::timeout(USE, used).await;
+        let _in_time = tokio::time::timeout(limits.first_use, used).await;
         let slice = async {
             while let Some(left) = self.slice_left(ino) {
                 tokio::time::sleep(left).await;
             }
         };
-        let _in_time = tokio::time::timeout(time_slice::LENGTH, slice).await;
+        let _in_time = tokio::time::timeout(limits.length, slice).await;
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
         if let Some(keep) = held.wanted.take() {

@@ -3,26 +3,50 @@
 
 use std::time::Duration;
 
-/// The length of a slice, from the first use of the lease.
-pub(super) const LENGTH: Duration = Duration::from_millis(20);
-/// A slice ends early when the lease is not used for this long.
-const IDLE: Duration = Duration::from_millis(2);
+/// The limits of a slice.
+#[derive(Debug)]
+pub(super) struct Limits {
+    /// How long a recall waits for the first use.
+    pub first_use: Duration,
+    /// The length from the first use, if the other client wants to write.
+    pub length: Duration,
+    /// The slice ends early when the lease is not used for this long.
+    idle: Duration,
+}
+
+const fn limits(first_use: u64, length: u64, idle: u64) -> Limits {
+    Limits {
+        first_use: Duration::from_millis(first_use),
+        length: Duration::from_millis(length),
+        idle: Duration::from_millis(idle),
+    }
+}
+
+pub(super) const FILE: Limits = limits(20, 20, 2);
+/// A directory costs more to hand over: its next holder lists it and acquires its entries.
+pub(super) const DIRECTORY: Limits = limits(100, 60, 15);
 /// A client that waited longer for the lease gets no slice. This bounds the delay that slices add among many writers.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// After fewer uses, the program is more likely waiting for the other client than competing with it.
 const BUSY: u32 = 4;
 
 /// The use of one write lease. Times are since boot.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct TimeSlice {
+    pub limits: &'static Limits,
     first_use: Duration,
     last_use: Duration,
     pub uses: u32,
 }
 
 impl TimeSlice {
-    pub fn after_waiting(waited: Duration) -> Option<Self> {
-        (waited <= WAIT_MAX).then(Self::default)
+    pub fn after_waiting(waited: Duration, limits: &'static Limits) -> Option<Self> {
+        (waited <= WAIT_MAX).then_some(Self {
+            limits,
+            first_use: Duration::ZERO,
+            last_use: Duration::ZERO,
+            uses: 0,
+        })
     }
 
     pub fn record_use(&mut self, now: Duration) {
@@ -33,14 +57,15 @@ impl TimeSlice {
     }
 
     /// How long the slice lasts without a further use. None: it is over.
-    pub fn left(&self, now: Duration) -> Option<Duration> {
-        let end = (self.first_use + LENGTH).min(self.last_use + IDLE);
+    pub fn left(&self, now: Duration, for_reader: bool) -> Option<Duration> {
+        let length = if for_reader { FILE.length } else { self.limits.length };
+        let end = (self.first_use + length).min(self.last_use + self.limits.idle);
         (self.uses > 0 && now < end).then(|| end - now)
     }
 
     /// Whether a recall that arrives now has to wait.
     pub fn defers_recall(&self, now: Duration) -> bool {
-        self.uses >= BUSY && self.left(now).is_some()
+        self.uses >= BUSY && self.left(now, false).is_some()
     }
 }
 
@@ -50,13 +75,14 @@ mod tests {
 
     #[test]
     fn a_slice_ends_when_the_lease_is_idle_and_at_the_latest_after_its_length() {
-        let (mut slice, at) = (TimeSlice::default(), Duration::from_millis);
+        let (mut slice, at) =
+            (TimeSlice::after_waiting(WAIT_MAX, &FILE).expect("a slice"), Duration::from_millis);
         slice.record_use(at(100));
         assert!(!slice.defers_recall(at(100)), "a single write delays no reader");
         (101..110).for_each(|now| slice.record_use(at(now)));
-        assert!(slice.defers_recall(at(110)) && !slice.defers_recall(at(109) + IDLE));
+        assert!(slice.defers_recall(at(110)) && !slice.defers_recall(at(109) + FILE.idle));
         (110..=120).for_each(|now| slice.record_use(at(now)));
-        assert_eq!(slice.left(at(120)), None);
-        assert!(TimeSlice::after_waiting(2 * WAIT_MAX).is_none());
+        assert_eq!(slice.left(at(120), false), None);
+        assert!(TimeSlice::after_waiting(2 * WAIT_MAX, &FILE).is_none());
     }
 }

@@ -15,13 +15,11 @@
 //! for hours must not force it to keep every later answer.
 
 use super::async_meta::submit::{FailedOp, PendingOp};
-use super::classify::change_in;
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
 use super::delegation::opens::Opens;
 use super::reclaim::{overlap, parts_outside};
 use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
-use crate::async_meta::tracker;
 use crate::async_meta::tracker::Barrier;
 use crate::leases::{Kind, LeaseTerm, Seen, Unclean};
 use dfs_env::defect::{self, Defect};
@@ -414,9 +412,14 @@ impl SessionState {
                 if let Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::TakeLease(take)) })) =
                     &pending.request.op
                     && pending.reply.as_ref().is_some_and(|reply| !reply.is_closed())
+                    && let Ok(Body::Leased(leased)) = &result
                 {
                     self.leasing.leases.reserve(InodeNo(take.ino));
-                    self.leasing.leases.begin_slice(InodeNo(take.ino), pending.since.elapsed());
+                    self.leasing.leases.begin_slice(
+                        InodeNo(take.ino),
+                        pending.since.elapsed(),
+                        leased.attr.is_some_and(|attr| attr.kind() == v1::Kind::Dir),
+                    );
                 }
                 let seen =
                     (reply.seen > 0).then_some(Seen { stream: self.connection.stream, clock: reply.seen });
@@ -448,16 +451,7 @@ impl SessionState {
         }
         let result = &response.result;
         match result {
-            Err(error) => {
-                if let Some(ino) = change_in(&pending.request)
-                    .filter(|_| pending.pending_op.is_some())
-                    .and_then(tracker::resized)
-                {
-                    // The version that the resize would have produced may now be that of another client's change.
-                    self.leasing.leases.spoil_lost(InodeNo(ino));
-                }
-                self.async_meta.undo(&pending.request, error, outcome);
-            }
+            Err(error) => self.async_meta.undo(&pending.request, error, outcome),
             Ok(body) => {
                 if let Some(pending_op) = &pending.pending_op {
                     if pending.awaits.is_some() || pending_op.came_after_bytes(body) {

@@ -174,6 +174,10 @@ impl AsyncOps {
         {
             let (touched, born) = tracker::touched(change, &made);
             self.tracker.refused(&touched, born, error, Instant::now());
+            let empties = matches!(change, mutation::Op::SetAttr(v1::SetAttr { size: Some(0), .. }));
+            if let Some(ino) = tracker::resized(change).filter(|_| empties || !request.earlier.is_empty()) {
+                self.tracker.refused_resizes.add(ino);
+            }
             let touched = touched.into_iter().chain(born).map(InodeNo).collect();
             outcome.failed_ops.push(FailedOp { change: change.clone(), made, touched, error: error.clone() });
         }

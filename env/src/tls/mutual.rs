@@ -81,7 +81,8 @@ async fn handshake(
     stream: Box<dyn Stream>,
 ) -> io::Result<(Box<dyn Stream>, Vec<CertificateDer<'static>>)> {
     let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
-    let stream = connector.connect(name, stream).await.map_err(|error| {
+    // rustls begins each record with a read of 4 KiB, which is just too little for a page of data.
+    let stream = connector.connect(name, tokio::io::BufReader::new(stream)).await.map_err(|error| {
         let hint =
             if error.kind() == io::ErrorKind::InvalidData { "; is authentication off there?" } else { "" };
         io::Error::new(error.kind(), format!("the TLS handshake failed: {error}{hint}"))

@@ -105,7 +105,7 @@ impl Check<'_> {
             length: 1,
             token: self.key.issue(SessionId(0), ChunkId(needed.chunk), Rights::READ, expiry_ms).into(),
             files: false,
-            trace: None,
+            ..Default::default()
         }
     }
 }

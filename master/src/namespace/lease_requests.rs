@@ -118,6 +118,6 @@ fn idle_files(link: &SessionLink, read: &Read) -> Option<Vec<InodeNo>> {
     let tables = link.namespace.tables();
     let files =
         page.entries.iter().filter(|entry| entry.kind() != v1::Kind::Dir).map(|entry| InodeNo(entry.ino));
-    (tables.leases.held(link.session, dir) == Some(Kind::Write))
+    (tables.leases.writer(dir) == Some(link.session) && !tables.leases.pauses_write_grants)
         .then(|| files.filter(|ino| !tables.opens.is_open(*ino)).collect())
 }

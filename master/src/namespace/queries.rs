@@ -3,7 +3,7 @@
 
 use super::leases::table::{Clock, Kind};
 use super::link::{SessionLink, opened};
-use super::locks::table::Owner;
+use super::locks::table::{Owner, Range};
 use super::opens::Access;
 use super::reply::{Done, Shown, answer, empty, failed, leased, reply};
 use super::{quotas, recall_guard, write_barrier};
@@ -419,7 +419,8 @@ fn lease_returned_inodes(
     }
     let now = link.namespace.now();
     granted.retain(|ino| !tables.shared.is_shared(*ino, now));
-    let taken = taken.filter(|dir| !tables.shared.is_shared(*dir, now));
+    let taken = taken
+        .filter(|dir| !tables.shared.is_shared(*dir, now) || tables.leases.writer(*dir) == Some(session));
     let wanted = if taken.is_some() { Kind::Write } else { Kind::Read };
     // A replaced stream cannot deliver a lease.
     let serving = tables.serves(session, link.generation);
@@ -459,7 +460,9 @@ fn hold_now(link: &SessionLink, hold: &hold::Op) -> Answer {
         hold::Op::ReleaseLocks(release) => {
             let owner = Owner { session: link.session, key: release.owner };
             let mut tables = namespace.tables();
-            let granted = tables.locks.table.release_owner(InodeNo(release.ino), owner);
+            // As in Linux, another thread's wait for a lock goes on.
+            let granted =
+                tables.locks.table.unlock(InodeNo(release.ino), owner, Range { start: 0, end: u64::MAX });
             tables.locks.wake(granted);
             empty()
         }

@@ -64,6 +64,12 @@ impl Sampler {
             mutation::Op::Commit(op) => {
                 (op.ino, op.slices.iter().map(|slice| slice.length.min(SAMPLE_BYTES)).sum())
             }
+            mutation::Op::SetAttr(v1::SetAttr { ino, size: Some(bytes), .. })
+            | mutation::Op::Fallocate(v1::Fallocate { ino, length: bytes, .. })
+                if is_async =>
+            {
+                (*ino, SAMPLE_BYTES.min(*bytes))
+            }
             _ => return,
         };
         let weight = weight.max(SAMPLE_BYTES / SAMPLE_FILES);

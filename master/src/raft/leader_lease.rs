@@ -6,15 +6,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The longest lease. A longer one would save no measurable work.
-const LENGTH_MAX: Duration = Duration::from_millis(50);
-/// The lease is at most this fraction of the election timeout, which allows for clock drift and unequal settings.
-const MARGIN: u32 = 4;
-
-/// The length of a lease for the shortest election timeout.
-pub fn length(election: Duration) -> Duration {
-    LENGTH_MAX.min(election / MARGIN)
-}
+/// Half of the shortest `raft_election_ms` that any release accepts, so it does not depend on the followers' settings.
+const LENGTH: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 struct State {
@@ -33,10 +26,10 @@ impl LeaderLease {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a successful round. `term` and `until` must date from before it began.
-    pub fn renew(&self, term: u64, until: Duration) {
+    /// Records a successful round. `term` must date from before it began.
+    pub fn renew(&self, term: u64, began: Duration) {
         let mut state = self.state();
-        (state.term, state.until) = (term, until);
+        (state.term, state.until) = (term, began + LENGTH);
     }
 
     /// Ends the leases up to this term, including those of rounds that are still in flight.
@@ -59,7 +52,7 @@ mod tests {
     fn a_lease_ends_with_its_time_its_term_or_a_revocation() {
         let (lease, at) = (LeaderLease::default(), Duration::from_millis);
         assert!(!lease.is_valid(0, at(0)));
-        lease.renew(3, at(50));
+        lease.renew(3, at(40));
         assert!(lease.is_valid(3, at(49)) && !lease.is_valid(3, at(50)) && !lease.is_valid(4, at(0)));
         lease.revoke(3);
         lease.renew(3, at(100));

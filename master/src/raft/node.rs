@@ -64,6 +64,8 @@ pub struct Node {
     pub(crate) shared: Arc<ReplicaState>,
     proposals: mpsc::Sender<Proposal>,
     readers: mpsc::Sender<Reader>,
+    /// Each caller that waits for the read barrier holds a clone.
+    waiting_readers: Arc<()>,
     leadership: watch::Receiver<Leadership>,
     pub(crate) lead: Arc<PublishedLeadership>,
     /// Serialises membership changes and leadership transfers.
@@ -169,7 +171,7 @@ impl Node {
         };
         let detector =
             Detector { id, raft: raft.clone(), network: network.clone(), shared: Arc::clone(&shared) };
-        let lease = super::leader_lease::length(config.election.0);
+
         let mut tasks = vec![
             spawn_vital(fails.clone(), admission.run()),
             spawn_vital(fails.clone(), detector.run()),
@@ -178,7 +180,7 @@ impl Node {
             spawn_vital(fails.clone(), batcher.run()),
             spawn_vital(
                 fails,
-                read_barrier::run(raft.clone(), Arc::clone(&shared), leadership.clone(), reading, lease),
+                read_barrier::run(raft.clone(), Arc::clone(&shared), leadership.clone(), reading),
             ),
             tokio::spawn(purge(raft.clone(), shared.purges())),
             tokio::spawn(take_snapshots(raft.clone(), Arc::clone(&shared))),
@@ -200,6 +202,7 @@ impl Node {
             shared,
             proposals,
             readers,
+            waiting_readers: Arc::default(),
             leadership,
             lead,
             changing: tokio::sync::Mutex::new(()),
@@ -258,12 +261,15 @@ impl Node {
             return Err(self.not_leader(false));
         }
         self.catch_up().await?;
+        // Callers pass in order of arrival: a client's lock requests rely on that.
+        let is_first = Arc::strong_count(&self.waiting_readers) == 1;
         let term = self.leadership.borrow().term;
         if self.sole_voter.load(Ordering::Acquire)
-            || self.shared.leader_lease.is_valid(term, self.env.clock.boot())
+            || (is_first && self.shared.leader_lease.is_valid(term, self.env.clock.boot()))
         {
             return Ok(());
         }
+        let _waiting = Arc::clone(&self.waiting_readers);
         let (reader, confirmed) = oneshot::channel();
         if self.readers.send(reader).await.is_err() {
             return Err(self.not_leader(false));

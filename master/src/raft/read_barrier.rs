@@ -16,19 +16,19 @@ const RETRY: Duration = Duration::from_millis(20);
 
 pub type Reader = oneshot::Sender<Result<(), NotLeader>>;
 
-/// Serves readers until all senders are dropped. Each successful round renews the leader lease for `lease`.
+/// Serves readers until all senders are dropped. Each successful round renews the leader lease.
 pub async fn run(
     raft: Raft,
     shared: Arc<ReplicaState>,
     leadership: watch::Receiver<Leadership>,
     readers: mpsc::Receiver<Reader>,
-    lease: Duration,
 ) {
     in_rounds(readers, || async {
         let (term, began) = (leadership.borrow().term, shared.env.clock.boot());
-        confirm(raft.clone(), leadership.clone())
-            .await
-            .inspect(|()| shared.leader_lease.renew(term, began + lease))
+        if shared.leader_lease.is_valid(term, began) {
+            return Ok(());
+        }
+        confirm(raft.clone(), leadership.clone()).await.inspect(|()| shared.leader_lease.renew(term, began))
     })
     .await;
 }

@@ -7,6 +7,7 @@ use super::route::{self, StoredFile};
 use super::short_circuit::{Checksums, Locality};
 use dfs_proto::checksum::crc32c;
 use dfs_proto::error::ErrorCode;
+use dfs_proto::limits::CHECKSUM_UNIT;
 use dfs_proto::v1::Form;
 use dfs_proto::v1::{ChunkAccess, ReadReply, ReadRequest};
 use dfs_proto::{ChunkId, FsError, FsResult, PROTOCOL_VERSION};
@@ -221,6 +222,8 @@ impl Fetcher {
             length: u32::try_from(len).expect("at most READ_MAX"),
             token: access.token.clone(),
             files: false,
+            // The rest of a random page's checksum unit is rarely read.
+            exact: len < CHECKSUM_UNIT && len.is_multiple_of(4096),
             trace: dfs_telemetry::trace::context(),
         };
         let patience = ATTEMPT + self.peers.pace.patience(len);

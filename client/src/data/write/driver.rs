@@ -526,6 +526,13 @@ impl Writer {
         self.enter().0.core.inodes.get_mut(&ino).is_none_or(|inode| inode.touch_between_commits(mtime))
     }
 
+    pub(crate) fn fail(&self, ino: InodeNo, error: &FsError) {
+        self.with(|core, now| {
+            core.fail_inode(ino, error, now);
+            core.dispatch(now);
+        });
+    }
+
     pub(crate) fn hurry(&self) {
         self.with(Core::hurry);
     }

@@ -2,4 +2,5 @@
 //! top-level `async_meta/`.
 
 pub(super) mod replay;
+mod resizes;
 pub(super) mod submit;

@@ -119,7 +119,10 @@ impl SessionState {
         let deferred_errors =
             |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
         let opens_registered = !loses_name(&change, &made).is_some_and(deferred_errors);
-        // A truncation may destroy the only other copy of data that an earlier operation still waits for.
+        // The master does not order an open with mutations. These need the open, or could cause its refusal.
+let follows_open = match &change { mutation::Op::SetAttr(set) => set.by_handle || set.uid.is_some(), other => matches!(other, mutation::Op::Fallocate(_)) };
+if follows_open && self.async_meta.tracker.is_being_opened(pending_op.ino.get()) { return Err(MustWait); }
+// A truncation may destroy the only other copy of data that an earlier operation still waits for.
         let resized = tracker::resized(&change);
         if resized.is_some() && !(self.async_meta.queue.is_empty() && self.async_meta.replay.is_over()) {
             return Err(MustWait);

@@ -1,15 +1,42 @@
 //! Acquisition of the write leases that asynchronous operations need on existing directories and their entries.
 
 use crate::vfs::{ClientState, own_cred};
-use dfs_proto::InodeNo;
 use dfs_proto::limits::DIR_PAGE_MAX;
 use dfs_proto::v1::{self, Cred, LeaseKind, answer, query};
+use dfs_proto::{FsResult, InodeNo};
 
 impl ClientState {
     /// Records a synchronous change of a directory's entries.
     pub(in crate::vfs) async fn changed_synchronously(&self, dir: InodeNo) {
         self.async_meta.order().0.contended.changed_synchronously(dir, self.session.leases().now());
         self.know_dir(dir).await;
+    }
+
+    /// Records an operation on an existing entry that had to wait for the master.
+    pub(in crate::vfs) fn missed_entry(&self) {
+        self.async_meta.order().0.entry_misses.add(self.session.leases().now());
+    }
+
+    /// Remembers a file's directory for [`Self::lease_for_overwrite`].
+    pub(in crate::vfs) fn found_in(&self, dir: InodeNo, ino: InodeNo) {
+        self.async_meta.order().0.last_lookup = Some((dir, ino));
+    }
+
+    /// Acquires the write lease of a file that is opened with O_TRUNC. A program that overwrites many gets those of their siblings too.
+    pub(in crate::vfs) async fn lease_for_overwrite(&self, cred: &Cred, ino: InodeNo) -> FsResult<()> {
+        if self.session.leases().may_write(ino) || !self.allows_async(cred) {
+            return Ok(());
+        }
+        let last_lookup = self.async_meta.order().0.last_lookup;
+        if let Some((dir, _)) = last_lookup.filter(|(_, found)| *found == ino) {
+            self.missed_entry();
+            self.changed_synchronously(dir).await;
+            if self.session.leases().may_write(dir) {
+                self.take_entries(dir).await;
+            }
+        }
+        self.settle_lost(ino).await;
+        self.take_write_lease(ino).await
     }
 
     /// Queues for the write lease of a directory that this client is changing rapidly while other clients use it too.
@@ -25,14 +52,18 @@ impl ClientState {
         {
             return;
         }
-        let recalls_entries = self.async_meta.order().0.entry_misses.is_long(leases.now());
+        let recalls_entries = self.async_meta.order().0.entry_misses.is_recent(leases.now());
         if let Err(error) = self.take_lease(cred, dir, LeaseKind::LeaseWrite).await {
             tracing::debug!(%dir, %error, "no write lease on a contended directory");
             return self.async_meta.order().0.contended.slice_ended(dir, 0, leases.now());
         }
         // Before the first use of the lease, so that the waits do not end its time slice.
         self.async_meta.order().0.listed = None;
+        if recalls_entries {
+            self.async_meta.order().0.entry_misses.resume(leases.now());
+        }
         tokio::join!(self.learn_names(dir), async { recalls_entries && self.take_entries(dir).await });
+        leases.used(dir);
     }
 
     /// Ends the time slice of a lease that is being returned.
@@ -49,9 +80,7 @@ impl ClientState {
         let leases = self.session.leases();
         let Some(term) = leases.term(dir) else { return false };
         let recall = leases.may_write(dir) && self.async_meta.order().0.entry_misses.is_long(leases.now());
-        let next = self.async_meta.order().next_page(dir, term, recall);
-        let Some(cookie) = next else {
-            self.async_meta.order().0.entry_misses.add(leases.now());
+        let Some(cookie) = self.async_meta.order().next_page(dir, term, recall) else {
             return false;
         };
         let ticket = self.cache.ticket();

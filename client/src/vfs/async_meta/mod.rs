@@ -67,6 +67,8 @@ struct AsyncState {
     contended: ContendedDirs,
     /// Operations on entries whose write lease was missing.
     entry_misses: Streak,
+    /// The directory and the result of the last lookup at the master.
+    last_lookup: Option<(InodeNo, InodeNo)>,
 }
 
 /// An inode whose names are to change.
@@ -492,6 +494,9 @@ impl ClientState {
         }
         if let Some(ino) = tracker::resized(change).map(InodeNo) {
             self.data.forget_layout(ino);
+            self.session.leases().resized(ino, 0);
+            self.cache.disown_attr(ino);
+            self.session.settle_refused_resize(ino, || self.data.fail(ino, error));
             if self.files.is_written(ino) {
                 self.data.keep_error(ino, error.clone());
             }

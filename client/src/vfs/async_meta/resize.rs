@@ -1,7 +1,7 @@
 //! Asynchronous resizing: truncation to zero, and growth by ftruncate or fallocate, under the file's write lease.
 //!
 //! Growth commutes with buffered writes, which all lie below the new size. But a resize must not overlap a commit of the file,
-//! or the client could not predict the version. So it needs a moment without one, and later commits are sent after it.
+//! or the client could not predict the version. So it needs a moment without one, and later commits wait for its answer.
 
 use crate::vfs::ClientState;
 use dfs_proto::limits::FILE_SIZE_MAX;
@@ -17,11 +17,11 @@ const EMPTIED_MAX: u64 = 16 << 20;
 /// The new size and the allocated blocks that it adds, if they are predictable. `file` includes the buffered writes.
 fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
     match *change {
-        mutation::Op::SetAttr(set @ v1::SetAttr { ino, size: Some(size), kill_priv, mtime_now, .. }) => {
+        mutation::Op::SetAttr(set @ v1::SetAttr { ino, size: Some(size), by_handle, kill_priv, mtime_now, .. }) => {
             let plain = v1::SetAttr {
                 ino,
                 size: Some(size),
-                by_handle: true,
+                by_handle,
                 kill_priv,
                 mtime_now,
                 ..v1::SetAttr::default()
@@ -47,7 +47,13 @@ fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
 }
 
 impl ClientState {
-    /// Resizes a file that is open for writing, if possible without waiting for the Raft log. None: only the master can decide the outcome.
+    /// Opens a write-leased file for O_TRUNC without a round trip, and returns its attributes. None: ask the master.
+pub(in crate::vfs) fn open_to_overwrite(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
+let _order = self.async_meta.order();
+let attr = self.at_rest(InodeNo(open.ino)).filter(|attr| attr.surely_lets_overwrite(cred))?;
+(!open.exec && self.allows_async(cred) && self.session.open_async(cred, open)).then_some(attr) }
+
+/// Resizes a file that the caller may write, if possible without waiting for the Raft log. None: only the master can decide the outcome.
     pub(in crate::vfs) async fn resize(
         &self,
         cred: &Cred,
@@ -57,20 +63,19 @@ impl ClientState {
         let is_candidate = self.allows_async(cred)
             && self.session.level() >= FeatureLevel::V2
             && self.files.is_written(ino)
+// A wait for the lease could deadlock: the kernel writes no mapped pages back while it truncates.
+&& self.session.leases().may_write(ino)
             && self.cache.last_attr(ino).is_some_and(|attr| outcome(change, &self.overlaid(attr)).is_some());
         let mut resized = None;
         if is_candidate {
-            self.settle_lost(ino).await;
-            if !self.session.leases().may_write(ino) {
-                self.take_write_lease(ino).await?;
-            }
             resized = self.resize_async(cred, ino, change);
             if resized.is_none() && self.data.dirty(ino).is_some() {
                 self.flush_if_dirty(ino).await?;
                 resized = self.resize_async(cred, ino, change);
             }
         }
-        if resized.is_none() {
+        if resized.is_none() && self.async_meta.moved_bytes.load(Ordering::Relaxed) >= super::MOVED_BYTES_MAX
+        {
             self.async_meta.moved_bytes.store(0, Ordering::Relaxed);
         }
         Ok(resized.map(|attr| self.overlaid(attr)))
@@ -103,6 +108,7 @@ impl ClientState {
         // The block count includes the estimate for buffered writes until their commit replaces it.
         (attr.size, attr.blocks) = (size, if size == 0 { 0 } else { shown.blocks + blocks });
         attr.modified(now);
+        self.session.leases().resized(ino, attr.version);
         self.cache.did(&attr);
         self.data.forget_layout(ino);
         Some(attr)

@@ -178,7 +178,7 @@ impl Client {
     }
 
     /// Changes attributes; a size cuts or extends the file. Mode, owner and times of a file with bytes that are not
-    /// committed go to the master together with the bytes; before other changes the bytes are flushed. An open
+    /// committed go to the master together with the bytes; any other change but growth flushes them first. An open
     /// file that is given the size that it has only gets other times.
     ///
     /// Clearing set-user-id, set-group-id and capabilities, as an unprivileged truncate does, is decided here.
@@ -209,8 +209,7 @@ impl Client {
         if let Some(attr) = async_result {
             return Ok(self.inner.overlaid(attr));
         }
-        if change.size.is_some()
-            && let Some(attr) = self.inner.resize(cred, ino, &mutation::Op::SetAttr(change)).await?
+        if change.by_handle && let Some(attr) = self.inner.resize(cred, ino, &mutation::Op::SetAttr(change)).await?
         {
             return Ok(attr);
         }
@@ -378,6 +377,7 @@ impl ClientState {
                 self.cache.put_attr(&ticket, &attr);
                 if name != b".." && name != b"." {
                     self.cache.put_name(&ticket, parent, name, Some(InodeNo(attr.ino)));
+                    self.found_in(parent, InodeNo(attr.ino));
                 }
                 Ok(self.overlaid(attr))
             }

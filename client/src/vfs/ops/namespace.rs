@@ -223,6 +223,7 @@ impl Client {
     async fn rename_sync(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
         self.inner.settle_owner(cred, InodeNo(change.new_parent), &change.new_name).await;
         self.inner.async_meta.moved_bytes.store(0, Ordering::Relaxed);
+        self.inner.missed_entry();
         let renamed = self.rename_at_master(cred, change).await;
         self.inner.changed_synchronously(InodeNo(change.parent)).await;
         self.inner.know_dir(InodeNo(change.new_parent)).await;
@@ -328,6 +329,7 @@ impl ClientState {
         if removed.is_some() {
             return Ok(());
         }
+        self.missed_entry();
         let removed = self.remove_sync(cred, parent, name, directory).await;
         self.changed_synchronously(parent).await;
         removed

@@ -112,9 +112,8 @@ impl Locks {
     pub fn cancel_wait(&mut self, session: SessionId, seq: u64) {
         self.lock_requests.retain(|(asker, asked, _)| (*asker, *asked) != (session, seq));
         let found = self.waiting.iter().find(|(_, wait)| wait.session == session && wait.seq == seq);
-        if let Some(id) = found.map(|(id, _)| *id)
-            && self.table.cancel(id)
-        {
+        if let Some(id) = found.map(|(id, _)| *id) {
+            self.table.cancel(id);
             self.end_wait(id, Verdict::Interrupted);
         }
     }

@@ -148,6 +148,15 @@ pub async fn mutate(
                 return Ok(Done::Reply(reply(seq, failed(error))));
             }
         }
+        Some(mutation::Op::Fallocate(allocate))
+            if !repeated && !earlier.is_empty() && changed_since(&link, allocate.ino, behind) =>
+        {
+            let error = FsError::new(
+                ErrorCode::ErrorConflict,
+                "another client has changed the file since the session was lost",
+            );
+            return Ok(Done::Reply(reply(seq, failed(error))));
+        }
         Some(mutation::Op::Commit(commit)) => committing = Some(commit.ino),
         Some(
             mutation::Op::Create(_)
@@ -205,6 +214,14 @@ pub async fn mutate(
     let (seen, leases) = change.end(&answer, opening && created);
     link.namespace.chunks.complete(link.holder(), &mut answer, appends);
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
+}
+
+/// Whether an inode changed after an asynchronous operation was acknowledged. The state machine checks this for all but `Fallocate`.
+fn changed_since(link: &SessionLink, ino: u64, behind: Option<v1::Behind>) -> bool {
+    let changed = state::attr(&*link.namespace.kv(), InodeNo(ino)).ok().flatten().and_then(|attr| attr.ctime);
+    changed
+        .zip(behind.and_then(|behind| behind.made))
+        .is_some_and(|(changed, made)| changed.key() > made.key())
 }
 
 /// Refuses a mutation that must not reach the lease table.

@@ -20,17 +20,11 @@ use futures::future::BoxFuture;
 use openraft::raft::AppendEntriesResponse;
 use std::io;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// Appends with more bytes than this use the bulk connection: 100 ms at 5 Mbit/s.
 const BULK_BYTES: usize = 64 << 10;
-
-/// How long entries collect for a follower that the majority has overtaken. If a faster follower fails, a commit waits for up to twice this.
-const BATCH_DELAY: Duration = Duration::from_millis(4);
-/// An append with more entries is a batch already.
-const BATCH_ENTRIES: usize = 32;
 
 type Response = AppendEntriesResponse<u64>;
 
@@ -80,6 +74,10 @@ impl Replication {
             (leader, stored) == (vote, previous) && at.elapsed() < peer.heartbeat() / 10
         };
         if !has_entries && self.stored.is_some_and(is_recent) {
+            peer.marks().raise(
+                peer.id(),
+                Mark { leader: vote, committed: previous.min(raft_meta::log_id(row.commit.as_ref())) },
+            );
             return Ok(Response::Success);
         }
         let slot = if row.entries.is_empty() {
@@ -162,18 +160,10 @@ fn bytes_of(row: &AppendRow) -> usize {
     row.entries.iter().map(|entry| entry.data.len()).sum()
 }
 
-/// Whether a small append begins with a committed entry, so that the other masters evidently form a majority without this follower.
-fn can_wait(row: &AppendRow) -> bool {
-    let is_overtaken = raft_meta::log_id(row.previous.as_ref()) < raft_meta::log_id(row.commit.as_ref());
-    is_overtaken && (1..=BATCH_ENTRIES).contains(&row.entries.len()) && bytes_of(row) <= BULK_BYTES
-}
-
 /// openraft finds the end of a follower's log by a binary search with a full batch in each step. Most of these batches are rejected or
 /// already there, so before a large one the follower is asked where its log ends.
 async fn deliver(peer: Peer, mut row: AppendRow, at_end: bool) -> io::Result<(Outcome, bool)> {
-    if can_wait(&row) {
-        sleep(BATCH_DELAY).await;
-    }
+    
     if at_end || bytes_of(&row) <= BULK_BYTES {
         return Ok((send(&peer, row).await?, false));
     }
