@@ -16,7 +16,7 @@ from .paths import ROOT, TARGET
 from .report import Report
 
 # Settings of the simulator that would change what the gate tests.
-SIMULATOR_SETTINGS = ["DFS_SIM_SEED", "DFS_SIM_SEEDS", "DFS_SIM_FIRST_SEED"]
+SIMULATOR_SETTINGS = ["DFS_SIM_SEED", "DFS_SIM_SEEDS", "DFS_SIM_FIRST_SEED", "DFS_SIM_DAEMONS"]
 SIMULATOR = "tests/sim"
 # Random cases for each property test in the gate. Most have 256 or more of their own.
 GATE_PROPERTY_CASES = 16

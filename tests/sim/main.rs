@@ -25,6 +25,7 @@ mod mishaps;
 mod pages;
 mod power;
 mod random;
+mod scale;
 mod seals;
 mod seeds;
 mod shared;

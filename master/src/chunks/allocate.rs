@@ -84,6 +84,10 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
 /// The candidate daemons. Right after an election they are still reconnecting, so this waits for them: otherwise a new chunk
 /// would start with too few replicas.
 async fn await_candidates(manager: &ChunkManager, replicas: usize, capacity: ByteLen) -> Vec<Candidate> {
+    let sample = manager.nodes.sample(min_free_space(capacity), &mut || manager.leader.master.env.random());
+    if let Some(sample) = sample.filter(|sample| sample.suffices(replicas)) {
+        return sample.candidates;
+    }
     let mut links = manager.nodes.links();
     loop {
         links.borrow_and_update();

@@ -60,6 +60,8 @@ pub struct ChunkManager {
     pub lacks_space: AtomicBool,
     /// One permit: the leader re-encrypts one chunk at a time.
     pub reencryption: Semaphore,
+    /// One permit: the daemons take turns to have a slice of a long chunk report reconciled.
+    pub report_turn: Semaphore,
     /// Files whose layout looked fragmented when a client read it.
     fragmented: Mutex<Fragmented>,
     /// Ends the chunk scanner's pause between two scans.
@@ -92,6 +94,7 @@ impl ChunkManager {
             fragmented: Mutex::default(),
             walk: Notify::new(),
             reencryption: Semaphore::new(1),
+            report_turn: Semaphore::new(1),
             scan_summary: Mutex::default(),
             empty: Mutex::default(),
         }

@@ -18,6 +18,7 @@ pub(crate) mod reencrypt;
 pub mod repair;
 pub(crate) mod replicas;
 pub mod replication_factor;
+pub(crate) mod reports;
 mod rewrite;
 pub(crate) mod scanner;
 pub mod seal;

@@ -1,15 +1,13 @@
 //! The Control service: chunk daemons register, send heartbeats and chunk reports, and receive orders.
 //!
 //! As for sessions, one future per stream reads, works and writes. It *is* the response stream, and the connection polls it. The
-//! message size bounds the input, and the order queue bounds the output.
+//! report queue bounds the input, and the order queue bounds the output.
 
 use super::{HELLO_WAIT, Refusal, gate};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::admission::{self, Admission};
 use crate::chunks::nodes::{self, Attached};
-use crate::chunks::reconcile::{Report, evaluate};
-use crate::chunks::repair;
-use crate::chunks::seal_and_check_queue::Job;
+use crate::chunks::reports::ReportQueue;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
 use crate::leader::{refusals, store_failed};
@@ -18,19 +16,15 @@ use crate::subsystems::Subsystems;
 use dfs_env::Seldom;
 use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::limits::HEARTBEAT_MS;
-use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ErrorCode, NodeFrame, NodeHello, NodeRow, NodeWelcome, Order, OrderFrame, system};
-use dfs_proto::{ChunkId, FeatureLevel, FsError, NodeId, Versions};
+use dfs_proto::{FeatureLevel, FsError, NodeId, Versions};
 use futures::Stream;
-use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-/// How many of a daemon's listed chunks are read at once.
-const MISSING_PAGE: usize = 4096;
 /// How long a daemon on probation may take for its first report.
 const PROBATION_WAIT: Duration = Duration::from_secs(60);
 
@@ -159,6 +153,7 @@ async fn admit(
     manager.repairs.returned(id);
     frame.masters = master.node.voters();
     let link = NodeLink {
+        reports: ReportQueue::new(Arc::clone(&manager), id, generation),
         manager,
         node: id,
         authenticated,
@@ -167,7 +162,6 @@ async fn admit(
         inbound,
         orders,
         ended,
-        reported: Some(ChunkId(0)),
         tiers_version: 0,
     };
     Ok((Ok(frame), Stage::Attached(Box::new(link))))
@@ -259,8 +253,7 @@ struct NodeLink {
     inbound: Streaming<NodeFrame>,
     orders: mpsc::Receiver<Order>,
     ended: watch::Receiver<bool>,
-    /// How far the first, full chunk report has got.
-    reported: Option<ChunkId>,
+    reports: ReportQueue,
     /// The version of the tiers' row that it has been sent.
     tiers_version: u64,
 }
@@ -301,6 +294,7 @@ impl NodeLink {
                     // Without a sender left a newer stream of this daemon has taken over.
                     return order.map(|order| Ok(OrderFrame { order: Some(order), ..OrderFrame::default() }));
                 }
+                () = self.reports.failed() => return None,
                 frame = self.inbound.message() => frame,
             };
             match frame {
@@ -360,108 +354,13 @@ impl NodeLink {
             self.manager.nodes.done(self.node, self.generation, done);
         }
         if let Some(report) = frame.report {
-            self.report(report).await?;
+            self.reports.accept(report).await.ok_or(Over)?;
         }
         // A daemon sends a full chunk report only when it reconnects.
-        if self.reported.is_none() && self.manager.jobs.wants_report(self.node) {
+        if self.reports.is_complete() && self.manager.jobs.wants_report(self.node) {
             return Err(Over);
         }
         Ok(seq)
-    }
-
-    /// Reconciles a chunk report with the applied state. The daemon reports each replica only once, so if that is impossible now,
-    /// the stream ends and the daemon reports again after it reconnects.
-    async fn report(&mut self, report: v1::ChunkReport) -> Result<(), Over> {
-        // The state must not be older than the report: a chunk allocated by an earlier leader would look unknown.
-        if self.manager.leader.master.confirm().await.is_err() {
-            tracing::warn!(node = nodes::hex(self.node), "cannot reconcile a chunk daemon's report now");
-            return Err(Over);
-        }
-        let kv = self.manager.kv();
-        let cluster = match state::cluster_row(&*kv) {
-            Ok(row) => row.unwrap_or_default(),
-            Err(error) => {
-                store_failed("reading the cluster's counters", &error);
-                return Err(Over);
-            }
-        };
-        let mut unknown = 0;
-        for replica in &report.chunks {
-            let id = ChunkId(replica.chunk);
-            // A chunk that a rewrite is building is checked afterwards. Read the reservation first: it may become a chunk at any
-            // moment.
-            let read = state::is_reserved(&*kv, id)
-                .and_then(|reserved| Ok((reserved, state::chunk_state(&*kv, id)?)));
-            let chunk = match read {
-                Ok((true, _)) => continue,
-                Ok((false, chunk)) => chunk,
-                Err(error) => {
-                    store_failed("reading a chunk", &error);
-                    continue;
-                }
-            };
-            match evaluate(self.node, replica, chunk.as_ref(), &cluster) {
-                // A write may have been lost while the disk hung. An order checks that the whole replica is durable.
-                Report::Fine if self.manager.repairs.is_away(id, self.node) => {
-                    self.manager.jobs.add(Job::Reconcile { node: self.node, chunk: id }, false);
-                }
-                Report::Fine => self.manager.repairs.is_there(id, self.node),
-                Report::Job(job) => self.manager.jobs.add(job, false),
-                Report::Stray => {
-                    self.manager.strays.add(id, self.node);
-                    self.manager.jobs.seal(id, false);
-                }
-                Report::Unknown => unknown += 1,
-                Report::Damaged => {
-                    if replica.away {
-                        self.manager.repairs.mark_hung(id, self.node);
-                    } else if self.manager.repairs.mark_faulty(id, self.node, false) {
-                        tracing::error!(chunk = %id, node = nodes::hex(self.node), "a replica is damaged");
-                    }
-                    if chunk.is_some_and(|chunk| chunk.phase() != Phase::Sealed) {
-                        self.manager.jobs.seal(id, false);
-                    }
-                    repair::consider(&self.manager, id);
-                }
-            }
-        }
-        self.manager.nodes.unknown(self.node, unknown);
-        self.find_missing(&report);
-        if report.last {
-            self.manager.nodes.reported(self.node);
-            self.manager.jobs.unpark();
-        }
-        Ok(())
-    }
-
-    /// Compares the first report, which is complete and sorted, with the daemon's listed chunks. A replica that seems missing may
-    /// have been created after the report, so an order checks it.
-    fn find_missing(&mut self, report: &v1::ChunkReport) {
-        let Some(mut after) = self.reported else { return };
-        let upto = if report.last { u64::MAX } else { report.chunks.last().map_or(0, |last| last.chunk) };
-        let there: BTreeSet<u64> = report.chunks.iter().map(|found| found.chunk).collect();
-        let kv = self.manager.kv();
-        while after.get() < upto {
-            let listed = match state::chunks_on(&*kv, self.node, after, MISSING_PAGE) {
-                Ok(listed) => listed,
-                Err(error) => {
-                    store_failed("reading a daemon's chunks", &error);
-                    return;
-                }
-            };
-            for chunk in listed.iter().filter(|chunk| chunk.get() <= upto && !there.contains(&chunk.get())) {
-                // Replicas already known to be missing must not crowd the others out of the queue.
-                if self.manager.repairs.faults(*chunk).get(&self.node).is_some_and(|fault| fault.missing) {
-                    continue;
-                }
-                self.manager.jobs.add(Job::Reconcile { node: self.node, chunk: *chunk }, false);
-            }
-            after = match listed.last() {
-                Some(last) if listed.len() == MISSING_PAGE && last.get() < upto => *last,
-                _ => ChunkId(upto),
-            };
-        }
-        self.reported = (!report.last).then_some(after);
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod health_log;
 mod load;
+mod sample;
 
 use super::placement::{self, Candidate, Domain, Health, Holder};
 use crate::leader::clock_skew;
@@ -111,6 +112,8 @@ struct Table {
     nodes: BTreeMap<NodeId, Node>,
     next_order: u64,
     next_generation: u64,
+    /// What samples are drawn from. None: it must be computed again.
+    population: Option<sample::Population>,
 }
 
 impl Table {
@@ -123,7 +126,7 @@ impl Nodes {
     /// The registry at an election: all registered daemons, none attached yet. A daemon is dead after a silence of `dead_after`.
     pub fn new(clock: Arc<dyn Clock>, rows: Vec<NodeRow>, now: Duration, dead_after: Duration) -> Self {
         let nodes = rows.into_iter().map(|row| (NodeId(row.node), Node::new(row, now, dead_after))).collect();
-        let table = Table { nodes, next_order: 1, next_generation: 1 };
+        let table = Table { nodes, next_order: 1, next_generation: 1, population: None };
         Self { clock, dead_after, map: Mutex::new(table), links: watch::Sender::new(0) }
     }
 
@@ -200,8 +203,9 @@ impl Nodes {
             let first = node.heartbeat.is_none();
             node.clock_offset_ms = clock_skew::offset_ms(heartbeat.now_ms, &*self.clock);
             node.heartbeat = Some(heartbeat);
-            drop(table);
             if first {
+                table.population = None;
+                drop(table);
                 // Its space is known from now on: an allocation may be waiting for that.
                 self.links.send_modify(|links| *links += 1);
             }
@@ -222,17 +226,14 @@ impl Nodes {
         }
     }
 
-    /// Records that the daemon's full chunk report has been reconciled.
-    pub fn reported(&self, node: NodeId) {
-        if let Some(node) = self.table().nodes.get_mut(&node) {
-            node.reported = true;
-        }
-    }
-
-    /// The daemon's report has chunks that this cluster does not know.
-    pub fn unknown(&self, node: NodeId, more: u64) {
-        if let Some(node) = self.table().nodes.get_mut(&node) {
-            node.unknown += more;
+    /// Records that a part of a stream's chunk report has been reconciled. `unknown`: its chunks that this cluster does not know.
+    /// `last`: the full report is complete.
+    pub fn reported(&self, node: NodeId, generation: u64, unknown: u64, last: bool) {
+        if let Some(node) = self.table().nodes.get_mut(&node)
+            && node.link.as_ref().is_some_and(|link| link.generation == generation)
+        {
+            node.unknown += unknown;
+            node.reported |= last;
         }
     }
 
@@ -334,6 +335,17 @@ impl Nodes {
         self.table().nodes.get(&node).map_or(Health::Dead, |node| node.health(now))
     }
 
+    /// The registered daemons that are dead.
+    pub fn dead(&self) -> Vec<NodeId> {
+        let now = self.clock.boot();
+        self.table()
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.health(now) == Health::Dead)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
     /// Whether a daemon is unknown, or has been silent too long to wait for. Its replicas may still count.
     pub fn is_gone(&self, node: NodeId) -> bool {
         let now = self.clock.boot();
@@ -351,18 +363,7 @@ impl Nodes {
         let now = self.clock.boot();
         let table = self.table();
         let medians = table.medians();
-        let known = table.nodes.values().filter_map(|node| Some((node, node.heartbeat.as_ref()?)));
-        known
-            .map(|(node, heartbeat)| Candidate {
-                node: NodeId(node.row.node),
-                domain: node.domain(),
-                free: free_for(heartbeat, least),
-                total: ByteLen(heartbeat.total_bytes),
-                penalty: load::penalty(medians.slowness(node.load())),
-                health: node.health(now),
-                draining: node.row.draining,
-            })
-            .collect()
+        table.nodes.values().filter_map(|node| node.candidate(now, least, &medians)).collect()
     }
 
     /// Whether all daemons that take chunks have reported less free space than `least`. A recently seen daemon counts too,
@@ -536,6 +537,20 @@ impl Node {
             reported: false,
             unknown: 0,
         }
+    }
+
+    /// None: it has sent no heartbeat yet.
+    fn candidate(&self, now: Duration, least: ByteLen, medians: &load::Medians) -> Option<Candidate> {
+        let heartbeat = self.heartbeat.as_ref()?;
+        Some(Candidate {
+            node: NodeId(self.row.node),
+            domain: self.domain(),
+            free: free_for(heartbeat, least),
+            total: ByteLen(heartbeat.total_bytes),
+            penalty: load::penalty(medians.slowness(self.load())),
+            health: self.health(now),
+            draining: self.row.draining,
+        })
     }
 
     fn load(&self) -> Option<v1::DiskLoad> {

@@ -5,6 +5,7 @@ mod members;
 pub mod plan;
 pub(crate) mod queue;
 mod run;
+pub(crate) mod targets;
 
 pub(crate) use run::{
     Repairer, consider, consider_state, consider_stripe, copy, is_disk_fault, order_within, transfer_timeout,

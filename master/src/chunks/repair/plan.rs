@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The difference in fill, in thousandths, above which replicas are rebalanced. A smaller one would move replicas back and forth
 /// as files come and go.
-const UNEVEN: u64 = 100;
+pub(super) const UNEVEN: u64 = 100;
 
 /// Above this fill, in thousandths, a daemon gets no replica merely to spread a chunk over more hosts or racks.
 const NEARLY_FULL: u64 = 950;
@@ -212,7 +212,7 @@ impl<'a> Replicas<'a> {
     /// afterwards is on a much fuller one.
     #[must_use]
     pub fn rebalance_target(&self, candidates: &[Candidate]) -> Option<(NodeId, Urgency)> {
-        if self.reliable().len() != self.holders.len() || self.is_full() {
+        if candidates.is_empty() || self.reliable().len() != self.holders.len() || self.is_full() {
             return None;
         }
         let fullest = self.holders.iter().map(|holder| holder.fill).max()?;
@@ -247,7 +247,9 @@ impl<'a> Replicas<'a> {
             };
             Some((candidate.node, urgency))
         };
-        better.into_iter().filter_map(moves).min_by_key(|(_, urgency)| *urgency)
+        let parting = better.iter().copied().filter(|candidate| self.parts(candidate, now));
+        let spreading = parting.filter_map(moves).find(|(_, urgency)| *urgency == Urgency::Close);
+        spreading.or_else(|| better.into_iter().find_map(moves))
     }
 
     /// Whether a daemon has enough space and is on a host or in a rack without a replica, while some replicas share theirs.

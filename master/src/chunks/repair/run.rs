@@ -3,6 +3,7 @@
 use super::members::Subject;
 use super::plan::{Step, Urgency};
 use super::queue::Claim;
+use super::targets::MoveTargets;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::{OrderError, hex};
 use crate::chunks::placement::Candidate;
@@ -11,12 +12,14 @@ use crate::chunks::seal_and_check_queue::Job;
 use crate::chunks::stripe::{Member, Stripe};
 use crate::leader::NotLeading;
 use crate::leader::supervisor::BackgroundJob;
-use dfs_proto::limits::{COPIES_PER_NODE, COPY_WAIT_MS, SLOWEST_COPY};
+use dfs_proto::limits::{COPIES_PER_NODE, COPY_WAIT_MS, RECORD_MAX, SLOWEST_COPY};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, order, system};
 use dfs_proto::{ByteLen, ChunkId, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -70,9 +73,8 @@ impl BackgroundJob for Repairer {
 /// again. Chunks whose possible targets are all busy stay.
 fn next(manager: &ChunkManager) -> Option<(ChunkState, Claims<'_>, Step)> {
     let repairs = &manager.repairs;
-    let candidates = manager.nodes.candidates();
     for _ in 0..ROUNDS {
-        let (step, forgotten) = first_step(manager, &candidates);
+        let (step, forgotten) = first_step(manager);
         if step.is_some() || !forgotten {
             return step;
         }
@@ -83,50 +85,97 @@ fn next(manager: &ChunkManager) -> Option<(ChunkState, Claims<'_>, Step)> {
 }
 
 /// Examines the most urgent chunks. Returns a step, and whether any chunk left the queue without one.
-fn first_step<'a>(
-    manager: &'a ChunkManager,
-    candidates: &[Candidate],
-) -> (Option<(ChunkState, Claims<'a>, Step)>, bool) {
+fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>, bool) {
     let (repairs, mut forgotten) = (&manager.repairs, false);
+    let with_slots = |all: &[Candidate]| -> Vec<Candidate> {
+        all.iter().filter(|one| repairs.has_slot(one.node)).cloned().collect()
+    };
+    // Most steps need no list of all daemons.
+    let all = LazyCell::new(|| manager.nodes.candidates());
+    let free = LazyCell::new(|| with_slots(&all));
+    let targets = LazyCell::new(|| MoveTargets::new(&free));
+    // Whether a chunk without a stripe has no target until a copy ends.
+    let must_wait = |member: &Member| {
+        free.len() < all.len()
+            && match Subject::plain(member, &[]).replicas().urgency() {
+                None => targets.for_members(std::slice::from_ref(member), true).is_empty(),
+                Some(Urgency::OverReplicated) => false,
+                Some(_) => !free.iter().any(Candidate::is_open),
+            }
+    };
+    let mut is_waiting = false;
     for id in repairs.first() {
         let Some(chunk) = sealed(manager, id) else {
             repairs.forget(id);
             forgotten = true;
             continue;
         };
-        let member = Member::of(manager, chunk.clone());
-        let subject = subject(manager, Stripe::of(manager, &chunk).as_ref(), &member, candidates);
-        let free: Vec<_> =
-            subject.candidates.iter().filter(|one| repairs.has_slot(one.node)).cloned().collect();
-        let mut random = || manager.leader.master.env.random();
-        let capacity = ByteLen(chunk.committed);
-        let replicas = subject.replicas();
-        match replicas.next(&free, &*manager.placement, capacity, &mut random) {
-            Step::Nothing => {
-                let busy = free.len() < subject.candidates.len()
-                    && replicas.next(&subject.candidates, &*manager.placement, capacity, &mut random)
-                        != Step::Nothing;
-                if !busy {
-                    match replicas.urgency() {
-                        // Back off: the chunk scanner would requeue it before anything changes, and there may be many such
-                        // chunks.
+        let (member, stripe) = (Member::of(manager, chunk.clone()), Stripe::of(manager, &chunk));
+        let mut step =
+            if stripe.is_none() && !is_waiting { sampled_step(manager, &member) } else { Step::Nothing };
+        if step == Step::Nothing {
+            if stripe.is_none() && must_wait(&member) {
+                is_waiting = true;
+                continue;
+            }
+            let subject = subject(manager, stripe.as_ref(), &member, &all);
+            let free = if stripe.is_some() {
+                Cow::Owned(with_slots(&subject.candidates))
+            } else {
+                Cow::Borrowed(free.as_slice())
+            };
+            step = plan(manager, &chunk, &subject, &free);
+            if step == Step::Nothing {
+                if free.len() == subject.candidates.len()
+                    || plan(manager, &chunk, &subject, &subject.candidates) == Step::Nothing
+                {
+                    match subject.replicas().urgency() {
+                        // Back off: the chunk scanner would requeue it before anything changes, and there may be many such chunks.
                         Some(_) => repairs.back_off(id, manager.now()),
                         None => repairs.forget(id),
                     }
                     forgotten = true;
                 }
-            }
-            step => {
-                // Another job may have just claimed it. It is then examined again later.
-                let claimed =
-                    chunk.is_fragment().then_some(ChunkId(chunk.fragment_of)).into_iter().chain([id]);
-                let Some(claim) = claimed.map(|id| repairs.claim(id)).collect() else { continue };
-                repairs.forget(id);
-                return (Some((chunk, claim, step)), forgotten);
+                continue;
             }
         }
+        // Another job may have just claimed it. It is then examined again later.
+        let claimed = chunk.is_fragment().then_some(ChunkId(chunk.fragment_of)).into_iter().chain([id]);
+        let Some(claim) = claimed.map(|id| repairs.claim(id)).collect() else { continue };
+        repairs.forget(id);
+        return (Some((chunk, claim, step)), forgotten);
     }
     (None, forgotten)
+}
+
+fn plan(manager: &ChunkManager, chunk: &ChunkState, subject: &Subject<'_>, targets: &[Candidate]) -> Step {
+    let mut random = || manager.leader.master.env.random();
+    subject.replicas().next(targets, &*manager.placement, ByteLen(chunk.committed), &mut random)
+}
+
+/// The step for a chunk without a stripe, if it needs no target or a sample of the daemons has a good one.
+fn sampled_step(manager: &ChunkManager, member: &Member) -> Step {
+    let (chunk, subject) = (&member.state, Subject::plain(member, &[]));
+    match subject.replicas().urgency() {
+        Some(Urgency::OverReplicated) => plan(manager, chunk, &subject, &[]),
+        // A faulty replica is rebuilt on its own daemon, which the sample may lack.
+        Some(_) if member.faults.is_empty() => {
+            let least = ByteLen(chunk.committed + RECORD_MAX as u64);
+            let Some(mut sample) = manager.nodes.sample(least, &mut || manager.leader.master.env.random())
+            else {
+                return Step::Nothing;
+            };
+            sample
+                .candidates
+                .retain(|one| manager.repairs.has_slot(one.node) && !chunk.nodes.contains(&one.node.get()));
+            if sample.suffices(chunk.wanted_replicas as usize) {
+                plan(manager, chunk, &subject, &sample.candidates)
+            } else {
+                Step::Nothing
+            }
+        }
+        Some(_) | None => Step::Nothing,
+    }
 }
 
 /// The applied state of a chunk, if it is sealed and has replicas that are needed.
@@ -297,14 +346,15 @@ async fn drop_replica(
 /// Queues a chunk if it needs repair.
 pub fn consider(manager: &ChunkManager, id: ChunkId) {
     if let Some(chunk) = sealed(manager, id) {
-        consider_state(manager, &chunk, &[]);
+        consider_state(manager, &chunk, &MoveTargets::new(&[]));
     }
 }
 
-/// The same for a sealed chunk that was just read. Also queues it if a replica should move to one of `candidates`. Returns false,
+/// The same for a sealed chunk that was just read. Also queues it if a replica should move to one of `targets`. Returns false,
 /// and queues nothing, if repair has no source for it.
-pub fn consider_state(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
+pub fn consider_state(manager: &ChunkManager, chunk: &ChunkState, targets: &MoveTargets<'_>) -> bool {
     let member = Member::of(manager, chunk.clone());
+    let candidates = targets.for_members(std::slice::from_ref(&member), takes_moves(manager));
     enqueue(
         manager,
         ChunkId(chunk.chunk),
@@ -313,10 +363,15 @@ pub fn consider_state(manager: &ChunkManager, chunk: &ChunkState, candidates: &[
 }
 
 /// The same for all members of a stripe.
-pub fn consider_stripe(manager: &ChunkManager, stripe: &Stripe, candidates: &[Candidate]) {
+pub fn consider_stripe(manager: &ChunkManager, stripe: &Stripe, targets: &MoveTargets<'_>) {
+    let candidates = targets.for_members(&stripe.members, takes_moves(manager));
     for member in &stripe.members {
         enqueue(manager, ChunkId(member.state.chunk), &subject(manager, Some(stripe), member, candidates));
     }
+}
+
+fn takes_moves(manager: &ChunkManager) -> bool {
+    manager.repairs.inner().waiting.len() < MOVES_MAX
 }
 
 fn subject<'a>(
@@ -344,7 +399,7 @@ fn enqueue(manager: &ChunkManager, id: ChunkId, subject: &Subject<'_>) -> bool {
     let better = || replicas.rebalance_target(&subject.candidates).map(|(_, urgency)| urgency);
     match replicas.urgency().or_else(better) {
         // Few at a time: each move makes the next one less needed.
-        Some(Urgency::Unbalanced) if manager.repairs.inner().waiting.len() >= MOVES_MAX => {}
+        Some(Urgency::Unbalanced) if !takes_moves(manager) => {}
         Some(urgency) => manager.repairs.add(id, urgency, manager.now()),
         None => {}
     }

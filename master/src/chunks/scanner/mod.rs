@@ -2,6 +2,7 @@
 //!
 //! It counts what `dfs status` shows. It also finds chunks that need sealing or repair and were missed, for whatever reason.
 
+mod dead_daemons;
 pub(crate) mod plan;
 mod run;
 

@@ -1,8 +1,10 @@
 //! The scanner job: reads the chunk table page by page and feeds the seal, repair, compaction and conversion queues.
 
+use super::dead_daemons::DeadDaemons;
 use super::plan::{ScanSummary, count, count_stripe, needs_another};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Candidate;
+use crate::chunks::repair::targets::MoveTargets;
 use crate::chunks::stripe::Stripe;
 use crate::chunks::{repair, replicas, write_quorum};
 use crate::leader::store_failed;
@@ -26,6 +28,7 @@ pub struct ChunkScanner(pub Arc<ChunkManager>);
 impl BackgroundJob for ChunkScanner {
     async fn run(self) {
         let Self(manager) = self;
+        let mut dead_daemons = DeadDaemons::default();
         for walk in 0_u64.. {
             let (mut scan_summary, mut empty) = (ScanSummary::default(), BTreeSet::new());
             let mut after = ChunkId(0);
@@ -38,6 +41,7 @@ impl BackgroundJob for ChunkScanner {
                     }
                 };
                 let candidates = manager.nodes.candidates();
+                let targets = MoveTargets::new(&candidates);
                 let current_key = manager.current_key();
                 let uses_forms = manager.uses_forms();
                 for chunk in page.iter().filter(|chunk| !chunk.is_fragment()) {
@@ -62,8 +66,8 @@ impl BackgroundJob for ChunkScanner {
                     if chunk.phase() == Phase::Sealed && needed {
                         if let Some(stripe) = Stripe::of(&manager, chunk) {
                             count_stripe(&mut scan_summary, &manager.nodes, &stripe);
-                            repair::consider_stripe(&manager, &stripe, &candidates);
-                        } else if !repair::consider_state(&manager, chunk, &candidates) {
+                            repair::consider_stripe(&manager, &stripe, &targets);
+                        } else if !repair::consider_state(&manager, chunk, &targets) {
                             scan_summary.lost += u64::from(chunk.live > 0);
                         }
                         if chunk.live == 0 && replicas::is_held(&manager, ChunkId(chunk.chunk)) {
@@ -76,6 +80,7 @@ impl BackgroundJob for ChunkScanner {
                 }
                 let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
                 after = ChunkId(last.chunk);
+                dead_daemons.queue_page(&manager);
                 tokio::time::sleep(PAUSE).await;
             }
             *manager.scan_summary.lock().unwrap_or_else(PoisonError::into_inner) = scan_summary;

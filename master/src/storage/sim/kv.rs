@@ -11,9 +11,8 @@ use std::ops::ControlFlow;
 use std::sync::{Mutex, PoisonError};
 
 /// The store of one simulated master.
-#[derive(Default)]
 pub struct SimKv {
-    rows: MemKv,
+    rows: Box<dyn Kv>,
     seen: Mutex<Seen>,
 }
 
@@ -41,7 +40,17 @@ fn hash(key: &[u8], value: &[u8]) -> u64 {
     hasher.finish()
 }
 
+impl Default for SimKv {
+    fn default() -> Self {
+        Self::new(Box::new(MemKv::new()))
+    }
+}
+
 impl SimKv {
+    pub fn new(rows: Box<dyn Kv>) -> Self {
+        Self { rows, seen: Mutex::default() }
+    }
+
     fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }

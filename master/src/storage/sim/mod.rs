@@ -57,6 +57,12 @@ impl SimStorage {
         Arc::new(Self { sync: Mutex::new(sync), ..Self::default() })
     }
 
+    /// Empty storage that keeps the state's rows in `rows`.
+    #[must_use]
+    pub fn with_store(rows: Box<dyn state::Kv>) -> Arc<Self> {
+        Arc::new(Self { kv: SimKv::new(rows), ..Self::default() })
+    }
+
     /// From now on a sync takes this long.
     pub fn set_sync_time(&self, sync: Duration) {
         *self.sync.lock().unwrap_or_else(PoisonError::into_inner) = sync;
