@@ -4,12 +4,14 @@ import json
 import os
 import random
 import re
+import shlex
 import signal
 import subprocess
 import sys
 import threading
 import time
 from datetime import datetime
+from pathlib import Path
 
 ROOT, WORK, FILES = sys.argv[1], sys.argv[2], int(sys.argv[3])
 HOME, MOUNT = f"{WORK}/home", f"{WORK}/mnt"
@@ -17,6 +19,9 @@ IN_DIRECTORY = 10_000
 PROCESSES = 4
 LOOKUPS = 20_000
 SNAPSHOT_S = 1800
+REBUILD_S = 3600
+# Longer than a row stays in the memtable.
+SETTLE_S = 7
 
 
 def say(name, value, unit):
@@ -78,35 +83,42 @@ def make_all(first, last):
     return (last - first) * IN_DIRECTORY / seconds, processor_time() - before
 
 
-def masters():
-    return open(f"{HOME}/cluster.env").readline().strip().split("=", 1)[1]
+def environment():
+    """The environment in which a program finds the cluster and its credential."""
+    settings = shlex.split(open(f"{HOME}/cluster.env").read())
+    return {**os.environ, **dict(setting.split("=", 1) for setting in settings if "=" in setting)}
 
 
 def state():
     """Entries of the log so far; of what the master has read of its state, how much was watched, and how much of that its cache had."""
-    environment = {**os.environ, "DFS_MASTERS": masters()}
-    said = subprocess.run(["dfs", "status", "--json"], check=True, capture_output=True, env=environment).stdout
+    said = subprocess.run(["dfs", "status", "--json"], check=True, capture_output=True, env=environment()).stdout
     status = json.loads(said)
     return status["applied"], status["state_cache"]["watched"], status["state_cache"]["hits"]
 
 
-def look_up(files, last):
+def read_from_disk():
+    """Bytes that the master has read and the page cache did not have."""
+    return int(re.search(r"read_bytes: (\d+)", open(f"/proc/{master()}/io").read())[1])
+
+
+def look_up(when, last):
     """Looks files up at random, by a mount that knows nothing, and says how fast that was and what it took."""
     remount()
 
     def work(seed):
-        chance = random.Random(seed)
+        chance = random.Random(f"{when} {seed}")
         for _ in range(LOOKUPS // PROCESSES):
             os.stat(f"{path(chance.randrange(last))}/file{chance.randrange(IN_DIRECTORY)}")
 
-    spent, before = processor_time(), state()
+    spent, before, read = processor_time(), state(), read_from_disk()
     seconds = in_processes(work, range(PROCESSES))
     cost = processor_time() - spent
     entries, watched, hits = (now - then for now, then in zip(state(), before))
-    say(f"at {files} files: looked up, cold", LOOKUPS / seconds, "/s")
-    say(f"at {files} files: processor time for each look-up, mount and daemons", cost / LOOKUPS * 1e6, "us")
-    say(f"at {files} files: of what the master read for them its cache had", 100 * hits / max(watched, 1), "%")
-    say(f"at {files} files: the log grew meanwhile by", entries, "entries")
+    say(f"{when}: looked up, cold", LOOKUPS / seconds, "/s")
+    say(f"{when}: processor time for each look-up, mount and daemons", cost / LOOKUPS * 1e6, "us")
+    say(f"{when}: of what the master read for them its cache had", 100 * hits / max(watched, 1), "%")
+    say(f"{when}: the log grew meanwhile by", entries, "entries")
+    say(f"{when}: the master read from its disk for each look-up", (read_from_disk() - read) / LOOKUPS, "bytes")
 
 
 def remount():
@@ -163,7 +175,7 @@ class Prober(threading.Thread):
         super().__init__(daemon=True)
         self.place, self.found, self.ended = f"{WORK}/probe", [], False
         os.mkdir(self.place)
-        self.mount = subprocess.Popen(["dfs-mount", "--foreground", "--log=warn", "--masters", masters(), self.place])
+        self.mount = subprocess.Popen(["dfs-mount", "--foreground", "--log=warn", self.place], env=environment())
         while not os.path.ismount(self.place):
             if self.mount.poll() is not None:
                 sys.exit("bench-scale: the second mount ended")
@@ -196,17 +208,43 @@ class Prober(threading.Thread):
                     say(f"a question to the master {name}, {part}:", found[at] * 1000, "ms")
 
 
-def restart(how, number):
+def lose_power():
+    """Leaves the files of a killed master as a reboot does: its state store is of another boot, and nothing is in the page cache."""
+    data = Path(f"{HOME}/data/master-1")
+    note, count = re.subn(r'(?m)^boot = ".*"$', 'boot = "earlier"', (data / "STATE").read_text())
+    if count != 1 or "clean = false" not in note:
+        sys.exit(f"bench-scale: {data}/STATE is not that of a killed master")
+    (data / "STATE").write_text(note)
+    for name in filter(Path.is_file, data.rglob("*")):
+        with name.open("rb") as file:
+            os.fsync(file.fileno())
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def start_master():
+    """Starts the master and waits until it serves. A rebuild may take longer than quickstart waits."""
+    deadline = time.monotonic() + REBUILD_S
+    while True:
+        try:
+            return quickstart("--no-mount")
+        except subprocess.CalledProcessError:
+            if not runs(master()) or time.monotonic() > deadline:
+                raise
+
+
+def restart(how, number, meanwhile=None):
     """Seconds from the end of the master to the first answer."""
     pid, begun = master(), time.monotonic()
     os.kill(pid, number)
     while runs(pid):
         time.sleep(0.01)
+    say(f"restart after {how}: to stop", time.monotonic() - begun, "s")
+    if meanwhile:
+        meanwhile()
     stopped = time.monotonic()
-    quickstart(MOUNT)
+    start_master()
     os.stat(f"{path(0)}/file0")
     os.listdir(path(1))
-    say(f"restart after {how}: to stop", stopped - begun, "s")
     say(f"restart after {how}: to the first answers", time.monotonic() - stopped, "s")
 
 
@@ -220,7 +258,10 @@ for mark in (directories // 10, directories // 2, directories):
     files = mark * IN_DIRECTORY
     say(f"at {files} files: made", rate, "/s")
     say(f"at {files} files: processor time for each, mount and daemons", cost / (sample * IN_DIRECTORY) * 1e6, "us")
-    look_up(files, mark)
+    look_up(f"at {files} files", mark)
+    snapshots()
+    time.sleep(SETTLE_S)
+    look_up(f"at {files} files, idle", mark)
     memory[files] = resident()
     say(f"at {files} files: memory of the master", memory[files] / (1 << 20), "MiB")
     say(f"at {files} files: its disk", on_disk() / files, "bytes a file")
@@ -233,3 +274,8 @@ if spans:
     say("the last snapshot takes", spans[-1][1] - spans[-1][0], "s")
 restart("SIGTERM", signal.SIGTERM)
 restart("SIGKILL", signal.SIGKILL)
+restart("a power loss", signal.SIGKILL, lose_power)
+if "restarted without a clean stop" not in open(f"{HOME}/log/master-1.log").read():
+    sys.exit("bench-scale: the master did not rebuild its state store")
+say("memory of the master after the rebuild", resident() / (1 << 20), "MiB")
+look_up(f"at {most} files, rebuilt", directories)
