@@ -136,7 +136,7 @@ impl Daemon {
         let awaiting_admission = Arc::clone(&context.awaiting_admission);
         awaiting_admission.store(!claim.terms.has_followed(), Ordering::Relaxed);
         let incoming = server::framed::divert(Arc::clone(&context), listener);
-        let service = v1::chunk_server::ChunkServer::new(ChunkService(context))
+        let service = v1::chunk_server::ChunkServer::new(ChunkService(Arc::clone(&context)))
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
         let mut stopped = stopping.clone();
@@ -184,6 +184,7 @@ impl Daemon {
                 if let Err(error) = serving.await {
                     tracing::error!(%error, "the server ended");
                 }
+                context.drained().await;
             }),
             tokio::spawn(control.run(stopping)),
             tokio::spawn(scrub),

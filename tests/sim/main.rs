@@ -12,6 +12,7 @@ mod bandwidth;
 mod bucket;
 mod checkers;
 mod chunks;
+mod contention;
 mod disk;
 mod encryption;
 mod env;
@@ -25,6 +26,7 @@ mod mishaps;
 mod pages;
 mod power;
 mod random;
+mod resizes;
 mod scale;
 mod seals;
 mod seeds;
@@ -100,10 +102,14 @@ enum Scenario {
     Backup,
     /// Every fault, while data changes between replicas, erasure codes and a tier.
     Forms,
+    /// Two clients compete for a file, a lock or a directory.
+    Contention,
+    /// Asynchronous truncation and growth.
+    Resizes,
 }
 
 impl Scenario {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 16] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -118,6 +124,8 @@ impl Scenario {
         Self::StrictQuorum,
         Self::Backup,
         Self::Forms,
+        Self::Contention,
+        Self::Resizes,
     ];
 
     fn run(self, seed: u64) -> Result<Report, Violation> {
@@ -136,6 +144,8 @@ impl Scenario {
             Self::StrictQuorum => mishaps::strict_quorum(seed),
             Self::Backup => mishaps::backup(seed),
             Self::Forms => forms::run(seed),
+            Self::Contention => contention::run(seed),
+            Self::Resizes => resizes::run(seed),
         }
     }
 
@@ -150,6 +160,8 @@ impl Scenario {
             Self::Masters => "files_survive_wiped_and_throttled_masters",
             Self::Wipes => "a_wiped_master_forms_no_majority_with_a_former_leader",
             Self::Rollbacks => "a_master_that_went_back_in_time_loses_nothing",
+            Self::Contention => "competing_clients_take_turns",
+            Self::Resizes => "resizes_are_asynchronous_and_safe",
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
             Self::EmptyMaster | Self::LostQuorum | Self::StrictQuorum | Self::Backup => {
                 "the_mishaps_of_an_operator_lose_nothing"
@@ -271,6 +283,16 @@ fn a_follower_catches_up_over_a_slow_link() {
     let report = seeds::all(Scenario::SlowLink, seeds::chosen_from(SLOW_LINK_FIRST_SEED, SLOW_LINK_SEEDS));
     println!("{report:?}");
     seeds::assert_fired(&report, slow_link::MUST);
+}
+
+#[test]
+fn competing_clients_take_turns() {
+    seeds::all(Scenario::Contention, seeds::chosen_from(1, Count { full: 20, short: 1 }));
+}
+
+#[test]
+fn resizes_are_asynchronous_and_safe() {
+    seeds::all(Scenario::Resizes, seeds::chosen_from(1, Count { full: 50, short: 2 }));
 }
 
 #[test]

@@ -31,11 +31,11 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 /// Long enough for a chunk to be sealed, compacted and dropped.
 const COLLECTION: Duration = Duration::from_secs(30);
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+pub type Outcome<T> = Result<T, Box<dyn Error>>;
 
-struct Site<'a> {
-    sim: turmoil::Sim<'a>,
-    master: Master,
+pub struct Site<'a> {
+    pub sim: turmoil::Sim<'a>,
+    pub master: Master,
     disks: Vec<(String, SimDisk)>,
     random: SmallRng,
     seed: u64,
@@ -43,7 +43,7 @@ struct Site<'a> {
 }
 
 impl Site<'_> {
-    fn start(seed: u64) -> Result<Self, Violation> {
+    pub fn start(seed: u64) -> Result<Self, Violation> {
         let mut sim = world::network(seed);
         let addresses = world::addresses()[..1].to_vec();
         let master = world::start_master(&mut sim, 1, seed, SESSION_TTL, &addresses);
@@ -55,7 +55,7 @@ impl Site<'_> {
     }
 
     /// Runs one step on a machine of its own, to its end.
-    fn run<T: 'static>(
+    pub fn run<T: 'static>(
         &mut self,
         step: impl AsyncFnOnce(Env) -> Outcome<T> + 'static,
     ) -> Result<T, Violation> {

@@ -57,6 +57,13 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Waits until no append is in progress.
+    pub(crate) async fn drained(&self) {
+        for memory in [&self.append_memory, &self.forwarded_memory] {
+            drop(memory.acquire_many(u32::try_from(APPEND_MEMORY).expect("below 4 GiB")).await);
+        }
+    }
+
     pub(crate) fn new(
         env: Env,
         store: Store,

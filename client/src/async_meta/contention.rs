@@ -33,9 +33,12 @@ impl Streak {
         *self = Self { last: now, count: STREAK };
     }
 
-    pub fn is_recent(self, now: Duration) -> bool { self.count > 0 && now < self.last + GAP }
+    pub fn is_recent(self, now: Duration) -> bool {
+        self.count > 0 && now < self.last + GAP
+    }
 
-pub fn is_long(self, now: Duration) -> bool { self.count >= STREAK && self.is_recent(now)
+    pub fn is_long(self, now: Duration) -> bool {
+        self.count >= STREAK && self.is_recent(now)
     }
 }
 
@@ -70,7 +73,9 @@ impl ContendedDirs {
         dir.wasted = if uses < USES_MIN { dir.wasted.saturating_add(1) } else { 0 };
         match dir.wasted {
             0 => dir.changes.resume(now),
-            WASTED_MAX.. => dir.not_before = now + BACKOFF * (1 << (dir.wasted - WASTED_MAX).min(DOUBLINGS_MAX)),
+            WASTED_MAX.. => {
+                dir.not_before = now + BACKOFF * (1 << (dir.wasted - WASTED_MAX).min(DOUBLINGS_MAX));
+            }
             _ => {}
         }
     }

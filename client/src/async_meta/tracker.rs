@@ -57,6 +57,8 @@ pub(crate) struct OpTracker {
     opened: HashMap<u64, QueuePosition>,
     /// The last resize, which needs the file to be open.
     resized: HashMap<u64, QueuePosition>,
+    /// The last operation that adds a name.
+    pub last_naming: Option<QueuePosition>,
     last_frame_at: Option<Instant>,
     refused: Option<Instant>,
     pub deferred_errors: DeferredErrors,
@@ -182,6 +184,11 @@ impl OpTracker {
         }
     }
 
+    /// Whether a name was acknowledged that the master may still refuse.
+    pub fn has_uncertain_name(&self) -> bool {
+        self.last_naming.is_some_and(|place| !self.is_over(Barrier::All(place)))
+    }
+
     /// The barrier for the resizes of a file.
     pub fn last_resize(&self, ino: u64) -> Barrier {
         self.last(&self.resized, [ino])
@@ -297,6 +304,11 @@ impl Needs {
             | request::Op::Hold(v1::Hold { op: None }) => Self::Nothing,
         }
     }
+}
+
+/// Whether an operation truncates a file to zero.
+pub(crate) fn empties(op: &mutation::Op) -> bool {
+    matches!(op, mutation::Op::SetAttr(v1::SetAttr { size: Some(0), .. }))
 }
 
 /// The file whose size an asynchronous operation changes.

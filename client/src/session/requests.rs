@@ -461,6 +461,12 @@ impl SessionState {
                 }
             }
         }
+        if let (Err(_), Some(_), Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) }))) =
+            (result, pending.place, &pending.request.op)
+            && open.write
+        {
+            self.handles.refused_opens.open(open.ino, &Cred::default());
+        }
         let abandoned = pending.cancelled || pending.reply.as_ref().is_some_and(Answered::is_closed);
         let lock = lock_in(&pending.request).copied();
         let wanted = |lock: &v1::Lock| lock.r#type() != v1::lock::Type::Unlock;

@@ -9,7 +9,7 @@ use crate::async_meta::tracker::Barrier;
 use crate::leases::Leases;
 use crate::{ClientConfig, settings};
 use dfs_env::Env;
-use dfs_proto::v1::{Cred, ErrorCode, Hello, MasterFrame, Timestamp, Welcome, request};
+use dfs_proto::v1::{Cred, ErrorCode, Hello, Hold, MasterFrame, Timestamp, Welcome, hold, request};
 use dfs_proto::{FsError, FsResult, SessionId, history, limits};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -228,6 +228,11 @@ impl Shared {
         cred: &Cred,
         op: request::Op,
     ) -> FsResult<()> {
+        if let request::Op::Hold(Hold { op: Some(hold::Op::Close(close)) }) = &op
+            && self.state().handles.refused_opens.close(close.ino)
+        {
+            return Ok(());
+        }
         place.forget();
         self.take(cred, op, None, None, true)?;
         self.wake_soon();

@@ -71,6 +71,7 @@ impl SessionState {
             handles: OpensAndLocks {
                 reclaim: ReclaimSet::default(),
                 delegated_opens: DelegatedOpens::default(),
+                refused_opens: DelegatedOpens::default(),
                 delegated_locks: DelegatedLocks::default(),
             },
             leasing: LeaseTraffic {
@@ -174,8 +175,10 @@ impl AsyncOps {
         {
             let (touched, born) = tracker::touched(change, &made);
             self.tracker.refused(&touched, born, error, Instant::now());
-            let empties = matches!(change, mutation::Op::SetAttr(v1::SetAttr { size: Some(0), .. }));
-            if let Some(ino) = tracker::resized(change).filter(|_| empties || !request.earlier.is_empty()) {
+
+            if let Some(ino) =
+                tracker::resized(change).filter(|_| tracker::empties(change) || !request.earlier.is_empty())
+            {
                 self.tracker.refused_resizes.add(ino);
             }
             let touched = touched.into_iter().chain(born).map(InodeNo).collect();
@@ -190,6 +193,8 @@ pub(super) struct OpensAndLocks {
     pub reclaim: ReclaimSet,
     /// Opens that the master does not know of.
     pub delegated_opens: DelegatedOpens,
+    /// Asynchronous opens that the master refused. Their closes must not be sent: they would close other opens.
+    pub refused_opens: DelegatedOpens,
     /// Files whose locks this client decides locally.
     pub delegated_locks: DelegatedLocks,
 }

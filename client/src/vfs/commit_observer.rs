@@ -97,7 +97,7 @@ impl Master for CommitObserver {
         let (ino, made, prepare) = (InodeNo(commit.ino), commit.ctime, commit.prepare);
         // An asynchronous resize that has not seen this commit must be queued before it.
         drop(self.async_meta.order());
-        self.session.await_resizes(ino).await?;
+        self.session.await_resizes(ino, made).await?;
         if self.session.leases().lost_at(ino).is_some() {
             // Whatever the cause, the buffered data must no longer be committed. The data plane drops it and reports the error.
             let regained = self.regain(ino).await;

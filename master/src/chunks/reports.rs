@@ -190,6 +190,7 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
             Report::Fine if is_deferred && is_missing(manager, id, node) => {
                 manager.jobs.add(Job::Reconcile { node, chunk: id }, false);
             }
+            Report::Fine if is_deferred => {}
             Report::Fine => manager.repairs.is_there(id, node),
             Report::Job(job) => manager.jobs.add(job, false),
             Report::Stray => {

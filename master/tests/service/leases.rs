@@ -267,3 +267,32 @@ async fn an_answer_that_is_repeated_brings_no_lease() {
     assert_eq!((again.holds(ino), again.holds(ROOT)), (LeaseKind::LeaseNone, LeaseKind::LeaseNone));
     master.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_waiter_yields_once_to_a_delegation_and_survives_a_close() {
+    use dfs_proto::v1::{Lock, ReleaseLocks, lock};
+    let dir = tempfile::tempdir().unwrap();
+    let master = start_with(dfs_master::Config { session_ttl_ms: 20_000, ..config(dir.path()) }).await;
+    let (mut a, mut b) = (serve(master.address(), leasing()).await, client(master.address()).await);
+    let ino = b.create("f", true).await.ino;
+    let lock =
+        || hold::Op::Lock(Lock { ino, r#type: lock::Type::Write.into(), wait: true, ..Lock::default() });
+    let release = || hold::Op::ReleaseLocks(ReleaseLocks { ino, owner: 0 });
+    assert_eq!(code(&a.hold(lock()).await), ErrorCode::ErrorOk);
+    let waiting = b.send(hold_op(lock())).await;
+    b.hold(release()).await;
+    a.hold(open(ino, true)).await;
+    assert!(matches!(
+        a.hold(take(ino, LeaseKind::LeaseWrite)).await,
+        Body::Leased(Leased { delegates_locks: true, .. })
+    ));
+    let recall = a.recall().await;
+    a.give_back(&recall).await;
+    assert!(matches!(
+        a.hold(take(ino, LeaseKind::LeaseWrite)).await,
+        Body::Leased(Leased { delegates_locks: false, .. })
+    ));
+    a.hold(release()).await;
+    assert_eq!(code(&b.answer(waiting).await), ErrorCode::ErrorOk);
+    master.shutdown().await;
+}

@@ -179,10 +179,14 @@ impl Attr {
         self.kind() == Kind::File && self.sure_bits(cred) & 4 != 0
     }
 
-/// Whether the caller may certainly open this file for writing and truncate it, and a later chmod could not prevent the open.
-#[must_use]
-pub fn surely_lets_overwrite(&self, cred: &Cred) -> bool {
-self.surely_lets_read(cred) && self.sure_bits(cred) & 2 != 0 && self.flags == 0 && (cred.is_root() || cred.uid == self.uid) }
+    /// Whether the caller may certainly open this file for writing and truncate it, and a later chmod could not prevent the open.
+    #[must_use]
+    pub fn surely_lets_overwrite(&self, cred: &Cred) -> bool {
+        self.surely_lets_read(cred)
+            && self.sure_bits(cred) & 2 != 0
+            && self.flags == 0
+            && (cred.is_root() || cred.uid == self.uid)
+    }
 
     /// Whether the caller may certainly set and remove an extended attribute of this name, of which nothing else follows. False: only the
     /// master can say.

@@ -10,6 +10,7 @@ use crate::{BOUND, KEY, hello};
 use bytes::Bytes;
 use dfs_client::{Client, ClientConfig, Cred, FileSystem};
 use dfs_env::Env;
+use dfs_env::chunk_stream::{self, Incoming, Sender};
 use dfs_env::rpc::{Tuning, connect};
 use dfs_env::tls::authority::Authorities;
 use dfs_env::tls::credential::PrivateKey;
@@ -209,14 +210,15 @@ impl RawSession {
     }
 }
 
-/// A read stream to the chunk daemon.
-struct Reads(mpsc::UnboundedSender<v1::ReadRequest>, tonic::Streaming<v1::ReadReply>);
+/// A read stream to the chunk daemon, in the framing that clients use.
+struct Reads(Sender<v1::ReadRequest>, Incoming<v1::ReadReply>);
 
 impl Reads {
     async fn open(secure: &Secure, env: &Env) -> Self {
-        let (requests, outgoing) = mpsc::unbounded();
-        let mut daemon = ChunkClient::new(channel(env, secure.cluster.chunkd.address()).await);
-        Self(requests, daemon.read(outgoing).await.expect("a stream").into_inner())
+        let (requests, replies) =
+            chunk_stream::open(env, secure.cluster.chunkd.address()).await.expect("a stream");
+        assert!(matches!(requests, Sender::Framed(_)));
+        Self(requests, replies)
     }
 
     async fn read(&mut self, chunk: u64, offset: u64, length: u32, token: &Bytes) -> v1::ReadReply {
@@ -228,8 +230,12 @@ impl Reads {
             token: token.clone(),
             files: true
         });
-        self.0.unbounded_send(request).expect("open");
-        timeout(BOUND, self.1.message()).await.expect("in time").expect("no error").expect("a reply")
+        self.0.send(request).await.expect("open");
+        timeout(BOUND, futures::TryStreamExt::try_next(&mut self.1))
+            .await
+            .expect("in time")
+            .expect("no error")
+            .expect("a reply")
     }
 }
 

@@ -173,6 +173,8 @@ fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static s
         (op!(mutation ReserveInos { buckets: 1 }), "...r..."),
         (op!(mutation Touch { items: vec![message!(TouchItem { ino: file })] }), "......."),
         (op!(hold TakeLease { ino: file, kind: v1::LeaseKind::LeaseWrite.into() }), "...aaas"),
+        (op!(hold TakeLease { ino: dir, kind: v1::LeaseKind::LeaseWrite.into() }), "...aaas"),
+        (op!(query ReadDir { ino: dir, plus: true, take: true, recall: true }), "......s"),
         (op!(hold TakeCredit { ino: file }), "......s"),
         (op!(hold ReportOpen { ino: file }), "......s"),
         (change(dir, Change::SetAuditOpens(true)), "..prpps"),

@@ -1,38 +1,65 @@
 //! Asynchronous resizes in the session: the open that precedes an O_TRUNC, and the order of the file's later commits.
 
-use tokio::time::Instant;
-use dfs_proto::v1::{self, Cred, hold, request};
-use crate::session::requests::PendingRequest;
-use crate::async_meta::tracker::Barrier;
+use crate::async_meta::tracker::{self, Barrier};
 use crate::session::Session;
+use crate::session::requests::PendingRequest;
+use crate::session::state::SessionState;
 use dfs_proto::error::ErrorCode;
+use dfs_proto::v1::{self, Cred, hold, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo};
+use tokio::time::Instant;
 
-impl Session {/// Queues the open of a write-leased file without waiting for it. The file's commits and its close wait as for a resize.
-/// False: ask the master.
-pub(crate) fn open_async(&self, cred: &Cred, open: v1::Open) -> bool {
-let (mut state, now, ino) = (self.shared.state(), Instant::now(), open.ino);
-let ops = &state.async_meta;
-let is_settled = ops.queue.is_empty() && ops.replay.is_over() && ops.tracker.of(ino) == Barrier::Nothing;
-if !(is_settled && state.connection.welcomed && ops.tracker.is_allowed(now) && self.leases().may_write(InodeNo(ino))) { return false; }
-let place = state.async_meta.place([ino], None);
-state.async_meta.tracker.opens(place, ino);
-state.async_meta.tracker.resizes(place, ino);
-let op = Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) }));
-let request = v1::Request { cred: Some(cred.clone()), op, ..v1::Request::default() };
-state.requests.number(PendingRequest { place: Some(place), ..PendingRequest::new(request, now) });
-drop(state);
-self.shared.wake_soon();
-true }
+impl SessionState {
+    /// Whether a change of a file's size or owner depends on the outcome of an unanswered request.
+    pub(super) fn is_unsafe_to_pipeline(&self, change: &mutation::Op, ino: InodeNo) -> bool {
+        let ops = &self.async_meta;
+        // The master does not order an open with mutations. These need the open, or could cause its refusal.
+        let follows_open = match change {
+            mutation::Op::SetAttr(set) => set.by_handle || set.uid.is_some(),
+            other => matches!(other, mutation::Op::Fallocate(_)),
+        };
+        // The program may just have copied the data that it now destroys.
+        let follows_copy = tracker::empties(change) && ops.tracker.has_uncertain_name();
+        // The file's commits wait for a resize, which therefore must not wait for data.
+        let follows_data =
+            tracker::resized(change).is_some() && !(ops.queue.is_empty() && ops.replay.is_over());
+        follows_copy || follows_data || (follows_open && ops.tracker.is_being_opened(ino.get()))
+    }
+}
 
+impl Session {
+    /// Queues the open of a write-leased file without waiting for it. The file's commits and its close wait as for a resize.
+    /// False: ask the master.
+    pub(crate) fn open_async(&self, cred: &Cred, open: v1::Open) -> bool {
+        let (mut state, now, ino) = (self.shared.state(), Instant::now(), open.ino);
+        let ops = &state.async_meta;
+        let is_settled =
+            ops.queue.is_empty() && ops.replay.is_over() && ops.tracker.of(ino) == Barrier::Nothing;
+        if !(is_settled
+            && state.connection.welcomed
+            && ops.tracker.is_allowed(now)
+            && self.leases().may_write(InodeNo(ino)))
+        {
+            return false;
+        }
+        let place = state.async_meta.place([ino], None);
+        state.async_meta.tracker.opens(place, ino);
+        state.async_meta.tracker.resizes(place, ino);
+        let op = Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) }));
+        let request = v1::Request { cred: Some(cred.clone()), op, ..v1::Request::default() };
+        state.requests.number(PendingRequest { place: Some(place), ..PendingRequest::new(request, now) });
+        drop(state);
+        self.shared.wake_soon();
+        true
+    }
 
     /// Waits until a file's resizes are answered. `ErrorConflict`: its buffered writes relied on one that was refused.
-    pub(crate) async fn await_resizes(&self, ino: InodeNo) -> FsResult<()> {
+    pub(crate) async fn await_resizes(&self, ino: InodeNo, written: Option<v1::Timestamp>) -> FsResult<()> {
         let count = self.shared.state().async_meta.tracker.refused_resizes.count();
         self.shared
             .catch_up(|state| state.async_meta.tracker.last_resize(ino.get()), self.shared.deadline())
             .await?;
-        if self.shared.state().async_meta.tracker.refused_resizes.bars(ino.get(), count) {
+        if self.shared.state().async_meta.tracker.refused_resizes.bars(ino.get(), count, written) {
             return Err(FsError::new(
                 ErrorCode::ErrorConflict,
                 "the masters refused a resize of the file: later writes are lost",
@@ -43,9 +70,10 @@ true }
 
     /// Calls `drop_writes` if a file's buffered writes relied on a refused resize. Later writes can be committed again.
     pub(crate) fn settle_refused_resize(&self, ino: InodeNo, drop_writes: impl FnOnce()) {
-        if self.shared.state().async_meta.tracker.refused_resizes.bars(ino.get(), u64::MAX) {
+        if self.shared.state().async_meta.tracker.refused_resizes.bars(ino.get(), u64::MAX, None) {
             drop_writes();
-            self.shared.state().async_meta.tracker.refused_resizes.writes_dropped(ino.get());
+            let now = self.shared.now();
+            self.shared.state().async_meta.tracker.refused_resizes.writes_dropped(ino.get(), now);
         }
     }
 }

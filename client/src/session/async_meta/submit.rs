@@ -8,6 +8,7 @@ use crate::session::classify::change_in;
 use crate::session::delegation::opens::Opens;
 use crate::session::requests::{LeaseRecall, Outcome, PendingRequest, Response};
 use crate::session::state::SessionState;
+use dfs_proto::operation::Effect;
 use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, hold, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use tokio::sync::oneshot;
@@ -119,18 +120,11 @@ impl SessionState {
         let deferred_errors =
             |ino| self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino);
         let opens_registered = !loses_name(&change, &made).is_some_and(deferred_errors);
-        // The master does not order an open with mutations. These need the open, or could cause its refusal.
-let follows_open = match &change { mutation::Op::SetAttr(set) => set.by_handle || set.uid.is_some(), other => matches!(other, mutation::Op::Fallocate(_)) };
-if follows_open && self.async_meta.tracker.is_being_opened(pending_op.ino.get()) { return Err(MustWait); }
-// A truncation may destroy the only other copy of data that an earlier operation still waits for.
-        let resized = tracker::resized(&change);
-        if resized.is_some() && !(self.async_meta.queue.is_empty() && self.async_meta.replay.is_over()) {
-            return Err(MustWait);
-        }
         if !self.connection.welcomed
             || self.identity.session != pending_op.session.get()
             || !leased
             || !opens_registered
+            || self.is_unsafe_to_pipeline(&change, pending_op.ino)
             || !self.async_meta.tracker.is_allowed(since)
             || (pending_op.after_bytes
                 && self.async_meta.queue.awaiting() + self.async_meta.replay.awaiting() >= AWAITING_MAX)
@@ -140,7 +134,10 @@ if follows_open && self.async_meta.tracker.is_being_opened(pending_op.ino.get())
         let surplus = born.and_then(|ino| self.leasing.leases.born(InodeNo(ino), self.connection.stream));
         touched.iter().for_each(|ino| self.leasing.leases.used(InodeNo(*ino)));
         let place = self.async_meta.place(touched.iter().copied(), born);
-        if let Some(ino) = resized {
+        if change.describe().names().any(|name| name.effect != Effect::Remove) {
+            self.async_meta.tracker.last_naming = Some(place);
+        }
+        if let Some(ino) = tracker::resized(&change) {
             self.async_meta.tracker.resizes(place, ino);
         }
         let request = in_order(cred, change, made);

@@ -17,7 +17,9 @@ const EMPTIED_MAX: u64 = 16 << 20;
 /// The new size and the allocated blocks that it adds, if they are predictable. `file` includes the buffered writes.
 fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
     match *change {
-        mutation::Op::SetAttr(set @ v1::SetAttr { ino, size: Some(size), by_handle, kill_priv, mtime_now, .. }) => {
+        mutation::Op::SetAttr(
+            set @ v1::SetAttr { ino, size: Some(size), by_handle, kill_priv, mtime_now, .. },
+        ) => {
             let plain = v1::SetAttr {
                 ino,
                 size: Some(size),
@@ -48,12 +50,18 @@ fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
 
 impl ClientState {
     /// Opens a write-leased file for O_TRUNC without a round trip, and returns its attributes. None: ask the master.
-pub(in crate::vfs) fn open_to_overwrite(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
-let _order = self.async_meta.order();
-let attr = self.at_rest(InodeNo(open.ino)).filter(|attr| attr.surely_lets_overwrite(cred))?;
-(!open.exec && self.allows_async(cred) && self.session.open_async(cred, open)).then_some(attr) }
+    pub(in crate::vfs) fn open_to_overwrite(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
+        let _order = self.async_meta.order();
+        let attr = self.at_rest(InodeNo(open.ino)).filter(|attr| attr.surely_lets_overwrite(cred))?;
+        // For a user identity the master also checks the file's path, which pending operations may change.
+        (!open.exec
+            && self.session.user().is_none()
+            && self.allows_async(cred)
+            && self.session.open_async(cred, open))
+        .then_some(attr)
+    }
 
-/// Resizes a file that the caller may write, if possible without waiting for the Raft log. None: only the master can decide the outcome.
+    /// Resizes a file that the caller may write, if possible without waiting for the Raft log. None: only the master can decide the outcome.
     pub(in crate::vfs) async fn resize(
         &self,
         cred: &Cred,

@@ -209,7 +209,8 @@ impl Client {
         if let Some(attr) = async_result {
             return Ok(self.inner.overlaid(attr));
         }
-        if change.by_handle && let Some(attr) = self.inner.resize(cred, ino, &mutation::Op::SetAttr(change)).await?
+        if change.by_handle
+            && let Some(attr) = self.inner.resize(cred, ino, &mutation::Op::SetAttr(change)).await?
         {
             return Ok(attr);
         }

@@ -80,10 +80,16 @@ impl Client {
             append: flags.append,
             beside: flags == to_read && inner.data.reads_on(ino),
         };
-let cached = flags.truncate.then(|| inner.open_to_overwrite(cred, query)).flatten();
-let (opened, ticket) = if cached.is_some() { (v1::Opened { attr: cached, ..v1::Opened::default() }, ticket) } else {
-let response = inner.session.get(cred, hold::Op::Open(query)).await;
-match response.result? { answer::Body::Opened(opened) => (opened, ticket.at(response.seen)), other => return Err(unexpected(&other)) } };
+        let cached = flags.truncate.then(|| inner.open_to_overwrite(cred, query)).flatten();
+        let (opened, ticket) = if cached.is_some() {
+            (v1::Opened { attr: cached, ..v1::Opened::default() }, ticket)
+        } else {
+            let response = inner.session.get(cred, hold::Op::Open(query)).await;
+            match response.result? {
+                answer::Body::Opened(opened) => (opened, ticket.at(response.seen)),
+                other => return Err(unexpected(&other)),
+            }
+        };
         let file = OpenFile::new(opening.done(), flags, cred.uid);
         let attr = match attr_of(opened.attr) {
             Ok(attr) => attr,
@@ -92,7 +98,9 @@ match response.result? { answer::Body::Opened(opened) => (opened, ticket.at(resp
                 return Err(error);
             }
         };
-        if cached.is_none() { inner.cache.put_attr(&ticket, &attr); }
+        if cached.is_none() {
+            inner.cache.put_attr(&ticket, &attr);
+        }
         for layout in &opened.beside {
             if let Some(attr) = &layout.attr {
                 inner.cache.put_attr(&ticket, attr);
@@ -104,7 +112,8 @@ match response.result? { answer::Body::Opened(opened) => (opened, ticket.at(resp
             file.state.keeps_versions.store(attr.versions > 0, Ordering::Relaxed);
         }
         if flags.truncate {
-if let Err(error) = self.truncate_opened(cred, ino, cached.is_some()).await {                self.release(file).await?;
+            if let Err(error) = self.truncate_opened(cred, ino, cached.is_some()).await {
+                self.release(file).await?;
                 return Err(error);
             }
         } else if let Some(layout) = &opened.layout {
@@ -113,12 +122,15 @@ if let Err(error) = self.truncate_opened(cred, ino, cached.is_some()).await {   
         Ok(file)
     }
 
-/// Implements O_TRUNC. `may_write`: the file's mode allows it, so it need not wait until the master has the open.
-async fn truncate_opened(&self, cred: &Cred, ino: InodeNo, may_write: bool) -> FsResult<()> {
-let cut = v1::SetAttr { ino: ino.get(), size: Some(0), ..v1::SetAttr::default() };
-if may_write && self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(cut)).await?.is_some() { return Ok(()); }
-self.inner.lease_for_overwrite(cred, ino).await?;
-self.setattr(cred, v1::SetAttr { by_handle: true, ..cut }).await.map(drop) }
+    /// Implements O_TRUNC. `may_write`: the file's mode allows it, so it need not wait until the master has the open.
+    async fn truncate_opened(&self, cred: &Cred, ino: InodeNo, may_write: bool) -> FsResult<()> {
+        let cut = v1::SetAttr { ino: ino.get(), size: Some(0), ..v1::SetAttr::default() };
+        if may_write && self.inner.resize(cred, ino, &v1::mutation::Op::SetAttr(cut)).await?.is_some() {
+            return Ok(());
+        }
+        self.inner.lease_for_overwrite(cred, ino).await?;
+        self.setattr(cred, v1::SetAttr { by_handle: true, ..cut }).await.map(drop)
+    }
 
     /// Reads; fewer bytes than asked only at the end of the file.
     ///

@@ -216,6 +216,11 @@ impl Repairs {
         free.take(TRIES).map(|(_, chunk)| *chunk).collect()
     }
 
+    /// Whether a chunk was queued only for a better placement.
+    pub(super) fn awaits_move(&self, chunk: ChunkId) -> bool {
+        matches!(self.inner().urgency.get(&chunk), Some(Urgency::Close | Urgency::Unbalanced))
+    }
+
     /// Backs off from a chunk for which nothing can be done now.
     pub(super) fn back_off(&self, chunk: ChunkId, now: Duration) {
         self.forget(chunk);

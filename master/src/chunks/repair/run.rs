@@ -98,7 +98,10 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
     let must_wait = |member: &Member| {
         free.len() < all.len()
             && match Subject::plain(member, &[]).replicas().urgency() {
-                None => targets.for_members(std::slice::from_ref(member), true).is_empty(),
+                None => {
+                    repairs.awaits_move(ChunkId(member.state.chunk))
+                        && targets.for_members(std::slice::from_ref(member), true).is_empty()
+                }
                 Some(Urgency::OverReplicated) => false,
                 Some(_) => !free.iter().any(Candidate::is_open),
             }

@@ -163,7 +163,6 @@ fn bytes_of(row: &AppendRow) -> usize {
 /// openraft finds the end of a follower's log by a binary search with a full batch in each step. Most of these batches are rejected or
 /// already there, so before a large one the follower is asked where its log ends.
 async fn deliver(peer: Peer, mut row: AppendRow, at_end: bool) -> io::Result<(Outcome, bool)> {
-    
     if at_end || bytes_of(&row) <= BULK_BYTES {
         return Ok((send(&peer, row).await?, false));
     }
