@@ -8,6 +8,8 @@ use std::time::Duration;
 /// This many synchronous changes, at most `GAP` apart, suggest that many more will follow.
 const STREAK: u32 = 8;
 const GAP: Duration = Duration::from_millis(100);
+/// A change that takes this long has probably waited for another client's time slice. At that pace there would never be a streak.
+const SLOW: Duration = Duration::from_millis(50);
 /// A time slice with fewer operations costs more than it saves. After `WASTED_MAX` of those in a row, the client backs off, twice as long each time.
 const USES_MIN: u32 = 8;
 const WASTED_MAX: u32 = 2;
@@ -59,8 +61,13 @@ impl Default for ContendedDirs {
 }
 
 impl ContendedDirs {
-    pub fn changed_synchronously(&mut self, dir: InodeNo, now: Duration) {
-        self.0.get_or_insert_mut(dir, Directory::default).changes.add(now);
+    pub fn changed_synchronously(&mut self, dir: InodeNo, began: Duration, now: Duration) {
+        let changes = &mut self.0.get_or_insert_mut(dir, Directory::default).changes;
+        if now >= began + SLOW {
+            changes.resume(now);
+        } else {
+            changes.add(now);
+        }
     }
 
     pub fn wants_lease(&self, dir: InodeNo, now: Duration) -> bool {
@@ -90,10 +97,10 @@ mod tests {
         let (mut dirs, dir, mut now) = (ContendedDirs::default(), InodeNo(5), Duration::ZERO);
         for _ in 0..2 * STREAK {
             now += GAP;
-            dirs.changed_synchronously(dir, now);
+            dirs.changed_synchronously(dir, now, now);
         }
         assert!(!dirs.wants_lease(dir, now), "occasional changes");
-        (0..STREAK).for_each(|_| dirs.changed_synchronously(dir, now));
+        (0..STREAK).for_each(|_| dirs.changed_synchronously(dir, now, now));
         assert!(dirs.wants_lease(dir, now) && !dirs.wants_lease(dir, now + GAP));
         now += GAP;
         dirs.slice_ended(dir, USES_MIN, now);

@@ -8,6 +8,7 @@ use crate::session::{LeaseRecall, Session, SessionEvent};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{self, ErrorCode, LeaseKind, answer, hold};
 use dfs_proto::{FsError, FsResult, InodeNo};
+use futures::FutureExt;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use std::sync::{Arc, Weak};
@@ -114,9 +115,19 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
                     let version_cached = inner.cache.knows(ino, callback.version);
                     // Other clients see namespace operations that wait for data once the data is stored, if that does
                     // not take long.
-                    let made = async { tokio::join!(version_cached, inner.session.caught_up_with(ino)) };
+                    let applied = async {
+                        let applied = inner.session.caught_up_with(ino);
+                        // A directory that is being filled always has pending operations, and every path walk through it asks.
+                        let result = if inner.is_known_dir(ino) {
+                            applied.now_or_never()
+                        } else {
+                            Some(applied.await)
+                        };
+                        matches!(result, Some(Ok(())))
+                    };
+                    let made = async { tokio::join!(version_cached, applied) };
                     let settled =
-                        matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, made).await, Ok((_, Ok(()))));
+                        matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, made).await, Ok(((), true)));
                     let attr = inner.attr_with_buffered_changes(ino).await;
                     inner.session.tell(v1::Told { ask: callback.ask, attr, settled });
                     // The other client will probably open the file next, and would then wait for the whole write-back.

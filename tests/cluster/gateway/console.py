@@ -119,6 +119,22 @@ def storage_and_history():
     assert (TOP / "notes").read_text() == "first"
 
 
+def storage_forms():
+    go("Storage")
+    click("Change policy")
+    picture("policy")
+    submit("Save", erasure="2+1")
+    expect(page.get_by_text("2+1")).to_be_visible()
+    click("Change policy")
+    submit("Save", erasure="off")
+    dfs("put", ROOT / "Cargo.lock", "/coded")
+    dfs("set", "--erasure", "2+1", "--after", "0s", "--wait", "/coded")
+    go("Cluster")
+    expect(page.locator("section", has_text="Data by form")).to_contain_text("2+1")
+    page.locator("section", has_text="Conversions").scroll_into_view_if_needed()
+    picture("forms")
+
+
 def cluster():
     go("Cluster")
     expect(page.get_by_text("Healthy")).to_be_visible()
@@ -182,7 +198,7 @@ with site() as started, sync_playwright() as playwright:
     page.on("request", lambda sent: sent.url.startswith(os.environ["DFS_CONSOLE_URL"]) or surprises.append(sent.url))
     page.goto(started["sign_in"])
     try:
-        for part in (files, storage_and_history, cluster, identities):
+        for part in (files, storage_and_history, storage_forms, cluster, identities):
             step(part.__name__.replace("_", " "))
             part()
     finally:

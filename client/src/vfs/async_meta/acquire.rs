@@ -4,11 +4,12 @@ use crate::vfs::{ClientState, own_cred};
 use dfs_proto::limits::DIR_PAGE_MAX;
 use dfs_proto::v1::{self, Cred, LeaseKind, answer, query};
 use dfs_proto::{FsResult, InodeNo};
+use std::time::Duration;
 
 impl ClientState {
     /// Records a synchronous change of a directory's entries.
-    pub(in crate::vfs) async fn changed_synchronously(&self, dir: InodeNo) {
-        self.async_meta.order().0.contended.changed_synchronously(dir, self.session.leases().now());
+    pub(in crate::vfs) async fn changed_synchronously(&self, dir: InodeNo, began: Duration) {
+        self.async_meta.order().0.contended.changed_synchronously(dir, began, self.session.leases().now());
         self.know_dir(dir).await;
     }
 
@@ -30,7 +31,7 @@ impl ClientState {
         let last_lookup = self.async_meta.order().0.last_lookup;
         if let Some((dir, _)) = last_lookup.filter(|(_, found)| *found == ino) {
             self.missed_entry();
-            self.changed_synchronously(dir).await;
+            self.changed_synchronously(dir, self.session.leases().now()).await;
             if self.session.leases().may_write(dir) {
                 self.take_entries(dir).await;
             }

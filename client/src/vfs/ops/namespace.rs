@@ -37,8 +37,9 @@ impl Client {
         if let Some(attr) = made {
             return Ok(Entry { attr: self.inner.overlaid(attr), created: true });
         }
+        let began = self.inner.session.leases().now();
         let made = self.create_sync(cred, what).await;
-        self.inner.changed_synchronously(parent).await;
+        self.inner.changed_synchronously(parent, began).await;
         made
     }
 
@@ -223,9 +224,10 @@ impl Client {
     async fn rename_sync(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
         self.inner.settle_owner(cred, InodeNo(change.new_parent), &change.new_name).await;
         self.inner.async_meta.moved_bytes.store(0, Ordering::Relaxed);
-        self.inner.missed_entry();
+        let began = self.inner.session.leases().now();
         let renamed = self.rename_at_master(cred, change).await;
-        self.inner.changed_synchronously(InodeNo(change.parent)).await;
+        self.inner.missed_entry();
+        self.inner.changed_synchronously(InodeNo(change.parent), began).await;
         self.inner.know_dir(InodeNo(change.new_parent)).await;
         renamed
     }
@@ -329,9 +331,10 @@ impl ClientState {
         if removed.is_some() {
             return Ok(());
         }
-        self.missed_entry();
+        let began = self.session.leases().now();
         let removed = self.remove_sync(cred, parent, name, directory).await;
-        self.changed_synchronously(parent).await;
+        self.missed_entry();
+        self.changed_synchronously(parent, began).await;
         removed
     }
 
