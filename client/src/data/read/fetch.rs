@@ -34,6 +34,8 @@ pub(crate) struct Fetcher {
     accesses: Arc<ChunkLocations>,
     operation_timeout: Option<Duration>,
     next_id: AtomicU64,
+    /// Sequential readers fetch whole blocks, so a short read is a random one.
+    short_is_random: bool,
 }
 
 impl Fetcher {
@@ -41,8 +43,9 @@ impl Fetcher {
         peers: Peers,
         accesses: Arc<ChunkLocations>,
         operation_timeout: Option<Duration>,
+        short_is_random: bool,
     ) -> Self {
-        Self { peers, accesses, operation_timeout, next_id: AtomicU64::new(1) }
+        Self { peers, accesses, operation_timeout, next_id: AtomicU64::new(1), short_is_random }
     }
 
     pub(crate) fn peers(&self) -> &Peers {
@@ -223,7 +226,7 @@ impl Fetcher {
             token: access.token.clone(),
             files: false,
             // The rest of a random page's checksum unit is rarely read.
-            exact: len < CHECKSUM_UNIT && len.is_multiple_of(4096),
+            exact: self.short_is_random && len < CHECKSUM_UNIT && len.is_multiple_of(4096),
             trace: dfs_telemetry::trace::context(),
         };
         let patience = ATTEMPT + self.peers.pace.patience(len);

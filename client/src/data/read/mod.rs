@@ -140,7 +140,12 @@ impl Reader {
         let blocks = BlockCache::new(config.read_cache);
         // Readahead data must still be in the cache when it is read.
         let ahead = if blocks.keeps(BLOCK) { config.readahead_bytes.min(config.read_cache / 4) } else { 0 };
-        let fetcher = Arc::new(Fetcher::new(peers, Arc::clone(&accesses), config.operation_timeout));
+        let fetcher = Arc::new(Fetcher::new(
+            peers,
+            Arc::clone(&accesses),
+            config.operation_timeout,
+            blocks.keeps(BLOCK),
+        ));
         let decryptor = Decryptor {
             env: env.clone(),
             fetcher: Arc::clone(&fetcher),
