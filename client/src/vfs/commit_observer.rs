@@ -107,9 +107,14 @@ impl Master for CommitObserver {
         let seen_by_others = self.session.leases().kind(ino) != Some(Kind::Write);
         let mut guard = seen_by_others.then(|| MutationGuard::begin(&self.cache, Touched::inode(ino)));
         let (ticket, session) = (self.cache.ticket(), self.session.session());
+        let is_leased = self.session.leases().tenure(ino).is_some();
         let response = self.session.commit(cred, commit, last_for).await;
         match &response.result {
             Ok(answer::Body::Entry(v1::Entry { attr: Some(attr), .. })) => {
+                if is_leased {
+                    // The cache records no version from a response that arrives after the leases have timed out.
+                    self.session.leases().was_brought_to(ino, attr.version);
+                }
                 if prepare {
                     self.unsure().insert(ino, vec![made]);
                 } else {
