@@ -5,8 +5,9 @@
 //! bytes of HMAC-SHA-256 under the cluster key (RFC 2104). Network access to a daemon's port is not enough to make one.
 
 use crate::ids::{ChunkId, SessionId};
-use hmac::{Hmac, KeyInit, Mac};
+use aws_lc_rs::{constant_time, hmac};
 use sha2::{Digest, Sha256};
+use std::sync::Arc;
 
 const VERSION: u8 = 1;
 const BODY: usize = 26;
@@ -14,7 +15,11 @@ const MAC: usize = 16;
 
 /// The secret that masters and chunk daemons of one cluster share. Clients never have it.
 #[derive(Clone)]
-pub struct ClusterKey(Vec<u8>);
+pub struct ClusterKey {
+    secret: Vec<u8>,
+    /// The secret with its padding hashed, which halves the cost of a short message.
+    prepared: Arc<hmac::Key>,
+}
 
 /// What the holder of a token may do; rights add up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,32 +67,32 @@ impl ClusterKey {
         if secret.len() < 16 {
             return Err("the cluster key must have at least 16 bytes");
         }
-        Ok(Self(secret.to_vec()))
+        Ok(Self { secret: secret.to_vec(), prepared: Arc::new(hmac::Key::new(hmac::HMAC_SHA256, secret)) })
     }
 
     /// The secret itself, for a server that is to share it.
     #[must_use]
     pub fn expose(&self) -> &[u8] {
-        &self.0
+        &self.secret
     }
 
     /// The cluster's name to itself: 16 hex digits that tell one key's cluster from another's and give nothing away.
     #[must_use]
     pub fn cluster_id(&self) -> String {
-        let digest = Sha256::digest([b"dfs cluster id\0".as_slice(), &self.0].concat());
+        let digest = Sha256::digest([b"dfs cluster id\0".as_slice(), &self.secret].concat());
         digest[..8].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// The MAC of a message under this key, 16 bytes. `purpose` keeps uses apart.
     #[must_use]
     pub fn mac(&self, purpose: &str, message: &[u8]) -> [u8; MAC] {
-        self.keyed(purpose, message).finalize().into_bytes()[..MAC].try_into().expect("SHA-256 has 32 bytes")
+        self.keyed(purpose, message)[..MAC].try_into().expect("SHA-256 has 32 bytes")
     }
 
     /// Whether `mac` is this key's MAC of the message; takes the same time whatever differs.
     #[must_use]
     pub fn verify(&self, purpose: &str, message: &[u8], mac: &[u8]) -> bool {
-        mac.len() == MAC && self.keyed(purpose, message).verify_truncated_left(mac).is_ok()
+        constant_time::verify_slices_are_equal(&self.mac(purpose, message), mac).is_ok()
     }
 
     /// A request signature: proves that the sender had the key at this time (milliseconds since 1970). `what` names the
@@ -106,15 +111,15 @@ impl ClusterKey {
     /// Derives a secret for one purpose. The secret reveals nothing about this key.
     #[must_use]
     pub fn secret(&self, purpose: &str) -> [u8; 32] {
-        self.keyed(purpose, &[]).finalize().into_bytes().into()
+        self.keyed(purpose, &[])
     }
 
-    fn keyed(&self, purpose: &str, message: &[u8]) -> Hmac<Sha256> {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
+    fn keyed(&self, purpose: &str, message: &[u8]) -> [u8; 32] {
+        let mut mac = hmac::Context::with_key(&self.prepared);
         mac.update(purpose.as_bytes());
         mac.update(&[0]);
         mac.update(message);
-        mac
+        mac.sign().as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
     /// A token for one session and one chunk, good until `expiry_ms` (milliseconds since 1970).
@@ -177,6 +182,14 @@ impl std::fmt::Debug for ClusterKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_mac_is_hmac_sha256_of_purpose_and_message() {
+        let key = ClusterKey::new(b"0123456789abcdef").unwrap();
+        let mac = hex::decode("a21b49854a6e0511d0725eb6c14365aa").unwrap();
+        assert!(key.verify("token", b"message", &mac));
+        assert!(!key.verify("token", b"message", &mac[..15]) && !key.verify("token", b"message", &[]));
+    }
     use proptest::prelude::*;
 
     fn key() -> ClusterKey {

@@ -211,11 +211,6 @@ impl LockTable {
         held.iter().filter(|held| held.conflicts(lock)).min_by_key(|held| held.range.start).copied()
     }
 
-    /// Releases an owner's locks and waits on an inode.
-    pub fn release_owner(&mut self, ino: InodeNo, owner: Owner) -> Vec<WaiterId> {
-        self.release_where(ino, |lock| lock.owner == owner)
-    }
-
     /// Releases a session's locks and waits on an inode, when its last open file is closed.
     pub fn release_file(&mut self, ino: InodeNo, session: SessionId) -> Vec<WaiterId> {
         self.release_where(ino, |lock| lock.owner.session == session)
@@ -442,7 +437,10 @@ mod tests {
         let third = waiting(table.request(INO, lock(6, 5, 9, Kind::Read), true));
         let owner = lock(0, 0, 0, Kind::Read).owner;
         assert_eq!(table.unlock(INO, owner, Range { start: 0, end: u64::MAX }), vec![first, third]);
-        assert_eq!(table.release_owner(INO, lock(2, 0, 0, Kind::Read).owner), vec![second]);
+        assert_eq!(
+            table.unlock(INO, lock(2, 0, 0, Kind::Read).owner, Range { start: 0, end: u64::MAX }),
+            vec![second]
+        );
         assert!(!table.cancel(second));
     }
 

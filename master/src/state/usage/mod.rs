@@ -15,6 +15,7 @@ use super::kv::{Kv, Tx, at_one_moment};
 use super::rows::number;
 use dfs_proto::v1::{ClusterRow, DirectoryRow, ErrorCode, Quota, Usage};
 use dfs_proto::{FsError, InodeNo};
+use smallvec::SmallVec;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -187,7 +188,7 @@ impl Directories {
         tx: &Tx<'_>,
         starts: impl IntoIterator<Item = InodeNo>,
     ) -> io::Result<Vec<(InodeNo, &DirectoryRow)>> {
-        let (mut top_down, mut seen) = (Vec::new(), BTreeSet::from([NO_PARENT]));
+        let (mut top_down, mut seen) = (SmallVec::<[InodeNo; 16]>::new(), BTreeSet::from([NO_PARENT]));
         for mut dir in starts {
             let known = top_down.len();
             while seen.insert(dir) {

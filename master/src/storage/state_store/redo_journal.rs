@@ -66,8 +66,8 @@ fn encode(writes: &WriteSet) -> io::Result<Vec<u8>> {
     for (key, value) in writes {
         bytes.extend(length(key)?.to_le_bytes());
         bytes.extend(value.as_ref().map_or(Ok(REMOVED), |value| length(value))?.to_le_bytes());
-        bytes.extend(key);
-        bytes.extend(value.iter().flatten());
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value.as_deref().unwrap_or_default());
     }
     bytes.extend(END.to_le_bytes());
     bytes.extend(crc32c(&bytes).to_le_bytes());

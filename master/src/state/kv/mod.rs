@@ -1,6 +1,8 @@
 //! The key-value interface under the state machine: a narrow trait, an in-memory implementation, and a transaction over either.
 
-use smallvec::SmallVec;
+mod key;
+
+pub use key::Key;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -8,9 +10,6 @@ use std::sync::{PoisonError, RwLock};
 
 /// What a batch changes: the new value of each key, or None where it is deleted.
 pub type WriteSet = BTreeMap<Key, Write>;
-
-/// A key in a map. Nearly all keys are short enough to be stored inline, so a lookup follows no extra pointer.
-pub type Key = SmallVec<[u8; 40]>;
 
 /// A key's new value, or None where it is deleted.
 pub type Write = Option<Vec<u8>>;
@@ -172,7 +171,7 @@ impl<'k> Tx<'k> {
 
     /// The same, but reads in place: a value that this transaction wrote is not copied.
     pub fn read<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> io::Result<Option<T>> {
-        match self.writes.get(key) {
+        match self.writes.get(&Key::from_slice(key)) {
             Some(value) => Ok(value.as_deref().map(read)),
             None => Ok(self.base.get(key)?.as_deref().map(read)),
         }
@@ -187,10 +186,9 @@ impl<'k> Tx<'k> {
     }
 
     fn write(&mut self, key: Vec<u8>, value: Write) {
-        // `clone` would copy it byte by byte.
-        let undo_key = Key::from_slice(&key);
-        let before = self.writes.insert(Key::from(key), value);
-        self.undo.push((undo_key, before));
+        let key = Key::from(key);
+        let before = self.writes.insert(key.clone(), value);
+        self.undo.push((key, before));
     }
 
     /// Keeps the writes made so far: a later [`Tx::rollback`] stops here.
@@ -213,7 +211,7 @@ impl<'k> Tx<'k> {
         let mut changes = Changes::new();
         for (key, before) in self.undo[point.0..].iter().filter(|(key, _)| wanted(key)) {
             if !changes.contains_key(key) {
-                changes.insert(Key::from_slice(key), before.clone().map_or_else(|| self.base.get(key), Ok)?);
+                changes.insert(key.clone(), before.clone().map_or_else(|| self.base.get(key), Ok)?);
             }
         }
         changes.retain(|key, before| self.writes.get(key) != Some(before));
@@ -263,7 +261,8 @@ impl<'a> Over<'a> {
 
     /// As [`Kv::get`].
     pub fn get(self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        match self.layers.iter().find_map(|writes| writes.get(key)) {
+        let wanted = Key::from_slice(key);
+        match self.layers.iter().find_map(|writes| writes.get(&wanted)) {
             Some(value) => Ok(value.clone()),
             None => self.base.get(key),
         }
@@ -272,8 +271,10 @@ impl<'a> Over<'a> {
     /// As [`Kv::scan`].
     pub fn scan(self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
         let Some((writes, below)) = self.split() else { return self.base.scan(from, to, each) };
-        let Some(range) = range(from, to) else { return Ok(()) };
-        let mut ours = writes.range::<[u8], _>(range).peekable();
+        if from >= to {
+            return Ok(());
+        }
+        let mut ours = writes.range(Key::from(from)..Key::from(to)).peekable();
         let mut stopped = false;
         below.scan(from, to, &mut |key, value| {
             while let Some((our_key, our_value)) = ours.next_if(|(our_key, _)| our_key.as_slice() <= key) {
