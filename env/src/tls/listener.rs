@@ -85,7 +85,7 @@ async fn handshake(
     from: String,
     identity: PeerIdentity,
 ) -> io::Result<Open> {
-    let mut stream = BufReader::new(stream);
+    let mut stream = BufReader::with_capacity(1, super::buffered(stream));
     let is_tls = stream.fill_buf().await?.first() == Some(&TLS_HANDSHAKE);
     let mut keys = tls.keys.subscribe();
     let current = Arc::clone(&keys.borrow_and_update());

@@ -39,6 +39,7 @@ pub mod credential;
 mod listener;
 mod mutual;
 pub mod private_file;
+mod read_buffer;
 pub mod renewal;
 mod subject;
 mod verify;
@@ -53,11 +54,14 @@ use async_trait::async_trait;
 use authority::{authority, params};
 use dfs_proto::token::ClusterKey;
 use rcgen::KeyPair;
+use read_buffer::buffered;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::rustls::CipherSuite;
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
@@ -87,7 +91,7 @@ impl Tls {
         certificate.use_authority_key_identifier_extension = true;
         let certificate = certificate.signed_by(&own, &signer).map_err(io::Error::other)?;
         let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()));
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
             .with_no_client_auth()
@@ -137,10 +141,17 @@ pub fn authority_pem(key: &ClusterKey) -> io::Result<String> {
     authority(key, &[]).map(|(certificate, _)| certificate.pem())
 }
 
+/// Prefers AES-128-GCM, the mandatory cipher of TLS 1.3. It is as strong as the certificates, and faster than AES-256.
+fn provider() -> Arc<CryptoProvider> {
+    let mut provider = default_provider();
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
+}
+
 fn connector(authority: CertificateDer<'static>) -> io::Result<TlsConnector> {
     let mut roots = RootCertStore::empty();
     roots.add(authority).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
         .with_root_certificates(roots)
@@ -157,7 +168,7 @@ impl Net for Tls {
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>> {
         let stream = self.net.dial(address).await?;
         let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
-        match self.connector.connect(name, stream).await {
+        match self.connector.connect(name, buffered(stream)).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(io::Error::new(error.kind(), format!("no TLS with this cluster: {error}"))),
         }
@@ -179,7 +190,7 @@ struct Accepting {
 impl Listener for Accepting {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, peer) = self.listener.accept().await?;
-        let (accept, from) = (self.acceptor.accept(stream), peer.clone());
+        let (accept, from) = (self.acceptor.accept(buffered(stream)), peer.clone());
         // The handshake runs when the stream is read, so a slow peer delays no other connection.
         let handshake = async move {
             accept.await.inspect_err(|error| {

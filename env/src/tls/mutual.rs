@@ -48,8 +48,7 @@ fn verifier() -> Arc<KeyPossession> {
 }
 
 fn client_builder() -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(default_provider())).with_protocol_versions(&[&TLS13]);
+    let builder = ClientConfig::builder_with_provider(super::provider()).with_protocol_versions(&[&TLS13]);
     Ok(builder.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(verifier()))
 }
 
@@ -59,7 +58,7 @@ impl Keys {
         let mut client = client_builder()?
             .with_client_auth_cert(credential.chain.clone(), key())
             .map_err(io::Error::other)?;
-        let mut server = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let mut server = ServerConfig::builder_with_provider(super::provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(io::Error::other)?
             .with_client_cert_verifier(verifier())
@@ -81,8 +80,7 @@ async fn handshake(
     stream: Box<dyn Stream>,
 ) -> io::Result<(Box<dyn Stream>, Vec<CertificateDer<'static>>)> {
     let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
-    // rustls begins each record with a read of 4 KiB, which is just too little for a page of data.
-    let stream = connector.connect(name, tokio::io::BufReader::new(stream)).await.map_err(|error| {
+    let stream = connector.connect(name, super::buffered(stream)).await.map_err(|error| {
         let hint =
             if error.kind() == io::ErrorKind::InvalidData { "; is authentication off there?" } else { "" };
         io::Error::new(error.kind(), format!("the TLS handshake failed: {error}{hint}"))
