@@ -33,14 +33,19 @@ impl Cache {
     pub fn learn(&self, ticket: &Ticket, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
-        self.insert_attr(attr, self.term_of(ticket, ino));
+        let term = self.term_of(ticket, ino);
+        // A late response is not cached, but its version must not pass for another client's change if the session is lost.
+        self.seen(attr, term.or_else(|| self.leases.write_tenure_at(ino, ticket.seen?)));
+        self.replace_attr(self.attr_shard(ino), CachedAttr { attr: *attr, term });
     }
 
     /// Caches the result of a local change to an inode for which this client holds the write lease.
     pub fn did(&self, attr: &Attr) {
         let ino = InodeNo(attr.ino);
         self.changed(ino);
-        self.insert_attr(attr, self.leases.term(ino));
+        let term = self.leases.term(ino);
+        self.seen(attr, term.or_else(|| self.leases.tenure(ino)));
+        self.replace_attr(self.attr_shard(ino), CachedAttr { attr: *attr, term });
     }
 
     /// Applies a local change to the names or xattrs of an inode under this client's write lease. `before`: its earlier
@@ -59,7 +64,7 @@ impl Cache {
         change(&mut attr);
         shard.put(before.ino, CachedAttr { attr, term });
         drop(shard);
-        self.seen(&attr, term);
+        self.seen(&attr, term.or_else(|| self.leases.tenure(ino)));
         attr
     }
 

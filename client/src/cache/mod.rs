@@ -234,11 +234,6 @@ impl Cache {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn insert_attr(&self, attr: &Attr, term: Option<LeaseTerm>) {
-        self.seen(attr, term);
-        self.replace_attr(self.attr_shard(InodeNo(attr.ino)), CachedAttr { attr: *attr, term });
-    }
-
     /// Caches attributes, unless a later version is cached.
     fn replace_attr(&self, mut shard: MutexGuard<'_, LruCache<u64, CachedAttr>>, known: CachedAttr) {
         match shard.get_mut(&known.attr.ino) {

@@ -239,3 +239,19 @@ fn invalidated_attributes_miss_and_the_number_of_entries_is_bounded() {
     let cached_count: usize = cache.attrs.iter().map(|shard| shard.lock().expect("shard").len()).sum();
     assert!(cached_count <= 64, "{cached_count}");
 }
+
+#[test]
+fn an_own_change_that_ends_after_the_leases_have_timed_out_is_not_taken_for_a_conflict() {
+    let (cache, leases, clock) = cache(&[]);
+    for ino in 7..=9 {
+        leases.granted(InodeNo(ino), Kind::Write, 1, SEEN);
+        cache.put_attr(&fresh(&cache), &attr(ino, 5));
+    }
+    clock.pass(Duration::from_secs(60));
+    cache.learn(&fresh(&cache), &attr(7, 6));
+    cache.did(&attr(8, 6));
+    cache.learn(&cache.ticket().at(Some(Seen { stream: 2, ..SEEN })), &attr(9, 6));
+    assert_eq!(cache.attr(InodeNo(7)), None);
+    leases.end();
+    assert_eq!([7, 8, 9].map(|ino| leases.lost_at(InodeNo(ino))), [Some(6), Some(6), Some(5)]);
+}

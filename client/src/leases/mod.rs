@@ -245,6 +245,14 @@ impl Leases {
         self.valid_lease(ino).filter(|held| seen.is_under(held.since)).map(|held| held.term)
     }
 
+    /// The term of the write lease under which the master read state at `seen`, even if that lease has timed out or is being returned.
+    pub(crate) fn write_tenure_at(&self, ino: InodeNo, seen: Seen) -> Option<LeaseTerm> {
+        self.shard(ino)
+            .peek(&ino)
+            .filter(|held| held.kind == Kind::Write && seen.is_under(held.since))
+            .map(|held| held.term)
+    }
+
     /// Time since boot.
     #[must_use]
     pub fn now(&self) -> Duration {

@@ -10,21 +10,24 @@ pub(super) struct Limits {
     pub first_use: Duration,
     /// The length from the first use, if the other client wants to write.
     pub length: Duration,
+    /// The same if it wants to read.
+    length_for_reader: Duration,
     /// The slice ends early when the lease is not used for this long.
     idle: Duration,
 }
 
-const fn limits(first_use: u64, length: u64, idle: u64) -> Limits {
+const fn limits(first_use: u64, length: u64, length_for_reader: u64, idle: u64) -> Limits {
     Limits {
         first_use: Duration::from_millis(first_use),
         length: Duration::from_millis(length),
+        length_for_reader: Duration::from_millis(length_for_reader),
         idle: Duration::from_millis(idle),
     }
 }
 
-pub(super) const FILE: Limits = limits(20, 20, 2);
+pub(super) const FILE: Limits = limits(20, 20, 20, 2);
 /// A directory costs more to hand over: its next holder lists it and acquires its entries.
-pub(super) const DIRECTORY: Limits = limits(100, 60, 15);
+pub(super) const DIRECTORY: Limits = limits(100, 60, 10, 15);
 /// A client that waited longer for the lease gets no slice. This bounds the delay that slices add among many writers.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// After fewer uses, the program is more likely waiting for the other client than competing with it.
@@ -58,7 +61,7 @@ impl TimeSlice {
 
     /// How long the slice lasts without a further use. None: it is over.
     pub fn left(&self, now: Duration, for_reader: bool) -> Option<Duration> {
-        let length = if for_reader { FILE.length } else { self.limits.length };
+        let length = if for_reader { self.limits.length_for_reader } else { self.limits.length };
         let end = (self.first_use + length).min(self.last_use + self.limits.idle);
         (self.uses > 0 && now < end).then(|| end - now)
     }

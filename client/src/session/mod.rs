@@ -284,8 +284,10 @@ impl Session {
     /// # Errors
     /// When the session is broken.
     pub async fn hold_later(&self, cred: &Cred, hold: hold::Op) -> FsResult<()> {
+        let is_close = matches!(hold, hold::Op::Close(_));
         let op = request::Op::Hold(v1::Hold { op: Some(hold) });
-        if self.shared.state().before(&op) == Barrier::Nothing {
+        let barrier = self.shared.state().before(&op);
+        if barrier == Barrier::Nothing {
             match self.shared.window.try_acquire() {
                 Ok(place) => return self.shared.send_in(place, cred, op),
                 Err(TryAcquireError::Closed) => return Err(self.shared.gone()),
@@ -296,7 +298,12 @@ impl Session {
         // not wait for that.
         let (shared, cred) = (Arc::clone(&self.shared), cred.clone());
         tokio::spawn(async move {
-            let caught_up = shared.catch_up(|state| state.before(&op), None).await;
+            let caught_up = if is_close {
+                // Sending the file's create at once would cost a log entry for each file.
+                shared.watch(|state| state.async_meta.tracker.is_over(barrier), None).await
+            } else {
+                shared.catch_up(|state| state.before(&op), None).await
+            };
             let sent = match caught_up {
                 Ok(()) => shared.send_later(&cred, op).await,
                 Err(error) => Err(error),

@@ -160,6 +160,15 @@ impl Shared {
         let _waits = Waits::begin(&self.waiting);
         let _phase = dfs_telemetry::trace::phase("earlier_changes");
         self.wake();
+        self.watch(holds, deadline).await
+    }
+
+    /// The same, but lets the current batch fill.
+    pub async fn watch(
+        &self,
+        holds: impl Fn(&SessionState) -> bool,
+        deadline: Option<Instant>,
+    ) -> FsResult<()> {
         loop {
             let mut caught_up = pin!(self.caught_up.notified());
             caught_up.as_mut().enable();

@@ -37,6 +37,23 @@ struct Shard {
     used: u64,
 }
 
+impl Shard {
+    /// The last run that begins in a megabyte or after it, and not beyond `from`.
+    fn key_before(&self, chunk: ChunkId, megabyte: u64, from: u64) -> Option<(ChunkId, u64)> {
+        self.keys.range((chunk, megabyte << 20)..=(chunk, from)).next_back().copied()
+    }
+
+    /// Removes a run if its end offset meets a condition.
+    fn remove_if(&mut self, key: (ChunkId, u64), by_end: impl FnOnce(u64) -> bool) {
+        if let Some(len) = self.runs.peek(&key).map(|run| run.len() as u64).filter(|len| by_end(key.1 + len))
+        {
+            self.used -= len + ENTRY;
+            self.runs.pop(&key);
+            self.keys.remove(&key);
+        }
+    }
+}
+
 /// Runs of chunk data, with LRU eviction.
 pub struct BlockCache {
     shards: Vec<Mutex<Shard>>,
@@ -74,7 +91,7 @@ impl BlockCache {
 
     fn get_in(&self, chunk: ChunkId, megabyte: u64, from: u64, len: usize) -> Option<Bytes> {
         let mut shard = self.shard(chunk, megabyte).lock().unwrap_or_else(PoisonError::into_inner);
-        let key = *shard.keys.range((chunk, megabyte << 20)..=(chunk, from)).next_back()?;
+        let key = shard.key_before(chunk, megabyte, from)?;
         let bytes = shard.runs.get(&key)?.clone();
         Run { start: key.1, bytes }.part(from, len)
     }
@@ -83,12 +100,8 @@ impl BlockCache {
     pub(super) fn evict(&self, chunk: ChunkId, from: u64) {
         for megabyte in (from >> 20).saturating_sub(1)..=from >> 20 {
             let mut shard = self.shard(chunk, megabyte).lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(key) = shard.keys.range((chunk, megabyte << 20)..=(chunk, from)).next_back().copied()
-                && shard.runs.peek(&key).is_some_and(|run| key.1 + run.len() as u64 > from)
-                && let Some(run) = shard.runs.pop(&key)
-            {
-                shard.used -= run.len() as u64 + ENTRY;
-                shard.keys.remove(&key);
+            if let Some(key) = shard.key_before(chunk, megabyte, from) {
+                shard.remove_if(key, |end| end > from);
             }
         }
     }
@@ -114,12 +127,7 @@ impl BlockCache {
         // So would a run that lies entirely within the new one.
         let within: Vec<(ChunkId, u64)> = shard.keys.range(key..(chunk, end)).copied().collect();
         for inner in within {
-            if shard.runs.peek(&inner).is_some_and(|old| inner.1 + old.len() as u64 <= end)
-                && let Some(old) = shard.runs.pop(&inner)
-            {
-                shard.used -= old.len() as u64 + ENTRY;
-                shard.keys.remove(&inner);
-            }
+            shard.remove_if(inner, |inner_end| inner_end <= end);
         }
         shard.used += bytes.len() as u64 + ENTRY;
         if let Some((_, old)) = shard.runs.push(key, bytes) {

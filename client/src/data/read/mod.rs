@@ -87,6 +87,15 @@ pub(crate) struct Reader {
     pub(crate) lookups: Lookups,
 }
 
+/// How a file is being read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pattern {
+    Sequential,
+    Random,
+    /// At random, in a file that exceeds the block cache. Neither the data nor its neighbours are likely to be read again in time.
+    Scattered,
+}
+
 /// A piece of a read: a range of one chunk that one fetch covers.
 #[derive(Clone, Copy, Debug)]
 struct Part {
@@ -319,18 +328,23 @@ impl Reader {
         let end = offset + len as u64;
         let most = self.ahead.min(self.peers().pace.ahead());
         let plan = state.plan(offset, end, attr.size.max(end), most);
-        if attr.size > self.blocks.capacity() {
+        let exceeds_cache = attr.size > self.blocks.capacity();
+        if exceeds_cache {
             self.drop_behind(ino, &plan.ahead);
         }
+        let pattern = match (plan.sequential, exceeds_cache) {
+            (true, _) => Pattern::Sequential,
+            (false, false) => Pattern::Random,
+            (false, true) => Pattern::Scattered,
+        };
         let (range, version) = (offset..end, attr.version);
-        let mut result =
-            self.read_once(ino, range.clone(), version, plan.sequential, plan.ahead.clone()).await;
+        let mut result = self.read_once(ino, range.clone(), version, pattern, plan.ahead.clone()).await;
         // Compaction may have moved the data since the layout was cached, so query the master. It may move again meanwhile.
         for _ in 0..LAYOUTS_MAX {
             match &result {
                 Err(error) if error.code == ErrorCode::ErrorNoChunk => {
                     self.forget_layout(ino);
-                    result = self.read_once(ino, range.clone(), version, plan.sequential, 0..0).await;
+                    result = self.read_once(ino, range.clone(), version, pattern, 0..0).await;
                 }
                 _ => return result,
             }
@@ -346,10 +360,10 @@ impl Reader {
         ino: InodeNo,
         range: Range<u64>,
         version: u64,
-        whole: bool,
+        pattern: Pattern,
         ahead: Range<u64>,
     ) -> FsResult<Bytes> {
-        let Range { start: offset, end } = range;
+        let (Range { start: offset, end }, whole) = (range, pattern == Pattern::Sequential);
         let (segments, end) = self.segments(ino, offset, end, version, whole).await?;
         // If the cache cannot hold a block, every read would fetch the whole block again.
         let whole = whole && self.blocks.keeps(BLOCK);
@@ -365,11 +379,22 @@ impl Reader {
             let cached = self.cached(&part);
             self.lookups.count(cached.is_some());
             let local = cached.or_else(|| if whole { None } else { self.at_once(&part) });
+            if local.is_none() && pattern == Pattern::Scattered && part.envelope.is_none() {
+                return self.read_uncached(&part).await;
+            }
             let ticket = local.map_or_else(|| self.send_for(&part), Ticket::Local);
             self.read_ahead(ino, ahead);
             return self.finish(&part, ticket).await;
         }
         self.assemble(ino, &segments, offset..end, whole, ahead).await
+    }
+
+    async fn read_uncached(&self, part: &Part) -> FsResult<Bytes> {
+        let _phase = trace::phase("chunk_read");
+        match Box::pin(self.fetcher.fetch(part.place, part.from, part.len)).await {
+            Err(error) if error.code == ErrorCode::ErrorCorrupt => Box::pin(self.read_by_units(part)).await,
+            fetched => fetched?.part(part.from, part.len).ok_or_else(other_bytes),
+        }
     }
 
     /// Assembles a read from several parts.

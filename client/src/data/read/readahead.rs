@@ -22,6 +22,8 @@ struct Window {
     window: u64,
     /// Readahead has been issued up to this offset.
     ahead_to: u64,
+    /// The last read was far from the one before it.
+    has_jumped: bool,
 }
 
 /// What to fetch for one read.
@@ -37,10 +39,12 @@ impl ReadState {
     /// Records a read of `[offset, end)` in a file of `size` bytes. `most` limits the window.
     pub fn plan(&self, offset: u64, end: u64, size: u64, most: u64) -> Plan {
         let mut ahead = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let sequential =
-            offset <= ahead.next.saturating_add(SLACK) && end.saturating_add(SLACK) >= ahead.next;
+        let is_near = offset <= ahead.next.saturating_add(SLACK) && end.saturating_add(SLACK) >= ahead.next;
+        // A random reader lands near its last read by chance, but hardly twice in a row.
+        let sequential = is_near && (!ahead.has_jumped || offset == ahead.next);
+        ahead.has_jumped = false;
         if !sequential {
-            *ahead = Window { next: end, window: 0, ahead_to: 0 };
+            *ahead = Window { next: end, window: 0, ahead_to: 0, has_jumped: !is_near };
             return Plan { sequential, ahead: 0..0 };
         }
         if end > ahead.next {
@@ -93,6 +97,14 @@ mod tests {
         }
         // A sequential read from there is detected.
         assert!(state.plan(30 * MIB + 4096, 30 * MIB + 8192, 100 * MIB, 16 * MIB).sequential);
+    }
+
+    #[test]
+    fn one_nearby_read_is_chance_and_two_are_a_stride() {
+        let state = ReadState::default();
+        let plans = [5000, 5010, 900, 910, 920]
+            .map(|page| state.plan(page << 12, (page + 1) << 12, 100 * MIB, 16 * MIB).sequential);
+        assert_eq!(plans, [false, false, false, false, true]);
     }
 
     #[test]

@@ -48,8 +48,8 @@ impl SmallFileReadahead {
         let range = |region: u64| region * REGION..((region + 1) * REGION).min(length);
         let before = region.checked_sub(1).and_then(|before| seen.peek(&(chunk, before)).copied());
         let after = seen.peek(&(chunk, region + 1)).copied();
-        let known = seen.get(&(chunk, region)).is_some();
-        if !known && before != Some(Fetched::Whole) && after != Some(Fetched::Whole) {
+        let known = seen.get(&(chunk, region)).copied();
+        if known.is_none() && before != Some(Fetched::Whole) && after != Some(Fetched::Whole) {
             seen.put((chunk, region), Fetched::Piece);
             return None;
         }
@@ -60,6 +60,10 @@ impl SmallFileReadahead {
         }
         let mut now = range(region);
         now.end = now.end.max(end);
+        if known == Some(Fetched::Whole) && end == length {
+            // The reader follows a writer, and has fetched the rest of the region before.
+            now.start = from;
+        }
         Some(Wide { now, next: goes_on.then(|| range(region + 1)) })
     }
 }
@@ -83,6 +87,14 @@ mod tests {
         );
         let last = small_files.wide(CHUNK, 3 * REGION + 100, 400, length).unwrap();
         assert_eq!(last, Wide { now: 3 * REGION..length, next: None });
+    }
+
+    #[test]
+    fn a_reader_that_follows_a_writer_fetches_only_the_new_files() {
+        let small_files = SmallFileReadahead::default();
+        let fetched =
+            [0, 100, 200].map(|from| small_files.wide(CHUNK, from, 100, from + 100).map(|wide| wide.now));
+        assert_eq!(fetched, [None, Some(0..200), Some(200..300)]);
     }
 
     #[test]

@@ -130,3 +130,23 @@ async fn thousands_of_scattered_slices_take_few_layout_queries() {
     let asked = cluster.books(|books| books.layout_queries) - before;
     assert!(asked <= 5, "{asked} questions");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_reads_are_cached_only_if_the_file_fits_in_the_cache() {
+    let (cluster, bytes) = (Cluster::start(1, 1, 16 << 20).await, pattern(1, 10 << 20));
+    let writer = cluster.client();
+    write(&writer, 7, 0, &bytes, 1 << 20).await;
+    writer.flush(InodeNo(7)).await.unwrap();
+    for (read_cache, fetches) in [(16 << 20, 2), (9 << 20, 4)] {
+        let (reader, state) = (
+            cluster.client_with(DataConfig { read_cache, local_reads: false, ..DataConfig::default() }),
+            ReadState::default(),
+        );
+        for at in [3 << 20, 8 << 20, 3 << 20, 8 << 20] {
+            let page =
+                reader.read(InodeNo(7), &state, &sized(bytes.len() as u64), at as u64, 4096).await.unwrap();
+            assert!(page == bytes[at..at + 4096]);
+        }
+        assert_eq!(reader.reads_asked(), fetches);
+    }
+}

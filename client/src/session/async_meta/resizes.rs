@@ -55,10 +55,13 @@ impl Session {
 
     /// Waits until a file's resizes are answered. `ErrorConflict`: its buffered writes relied on one that was refused.
     pub(crate) async fn await_resizes(&self, ino: InodeNo, written: Option<v1::Timestamp>) -> FsResult<()> {
-        let count = self.shared.state().async_meta.tracker.refused_resizes.count();
-        self.shared
-            .catch_up(|state| state.async_meta.tracker.last_resize(ino.get()), self.shared.deadline())
-            .await?;
+        let (count, barrier) = {
+            let tracker = &self.shared.state().async_meta.tracker;
+            (tracker.refused_resizes.count(), tracker.last_resize(ino.get()))
+        };
+        if barrier != Barrier::Nothing {
+            self.shared.catch_up(|_| barrier, self.shared.deadline()).await?;
+        }
         if self.shared.state().async_meta.tracker.refused_resizes.bars(ino.get(), count, written) {
             return Err(FsError::new(
                 ErrorCode::ErrorConflict,
