@@ -48,6 +48,8 @@ pub use hints::LeaseHints;
 
 /// The number of change stamps. Inodes that share one only lose a chance to be cached.
 const STAMPS: usize = 4096;
+/// A claim on more inodes than this is a batch.
+const FEW_INODES: usize = 8;
 /// Above nine tenths of the limit, a tenth of all leases is recalled.
 const CROWDED: (usize, usize) = (9, 10);
 /// Memory that one lease takes, in bytes, where every inode has one holder: the most that `tests::size` computes.
@@ -649,15 +651,7 @@ impl LeaseTable {
         let (session, what, inos) = (claim.session, claim.what, claim.inos.clone());
         let mut passes = true;
         for ino in &inos {
-            if !self.is_its_turn(id, session, what, *ino) {
-                passes = false;
-                continue;
-            }
-            passes &= !self.recall_others(session, what, *ino, now);
-            passes &= !self.unreclaimed_may_conflict(session, what, *ino);
-            if let What::Take(kind) = what {
-                passes &= self.is_noted(session, *ino, kind);
-            }
+            passes &= self.try_clear(id, session, what, *ino, now);
         }
         if !passes {
             return false;
@@ -676,6 +670,37 @@ impl LeaseTable {
             }
         }
         true
+    }
+
+    /// Whether nothing conflicts with a claim on one of its inodes. Recalls the conflicting leases.
+    fn try_clear(
+        &mut self,
+        id: ClaimId,
+        session: SessionId,
+        what: What,
+        ino: InodeNo,
+        now: Duration,
+    ) -> bool {
+        if !self.is_its_turn(id, session, what, ino) {
+            return false;
+        }
+        let mut is_clear = !self.recall_others(session, what, ino, now);
+        is_clear &= !self.unreclaimed_may_conflict(session, what, ino);
+        if let What::Take(kind) = what {
+            is_clear &= self.is_noted(session, ino, kind);
+        }
+        is_clear
+    }
+
+    /// Whether a claim still waits after an event on `ino`. Leases come back in about the order of their recalls, so the search for a
+    /// conflict begins at the next inode. A claim on many inodes would otherwise take quadratic time.
+    fn still_waits(&mut self, id: ClaimId, ino: InodeNo, now: Duration) -> bool {
+        let Some(claim) = self.claims.get(&id).filter(|claim| claim.inos.len() > FEW_INODES) else {
+            return false;
+        };
+        let (session, what) = (claim.session, claim.what);
+        let rest = claim.inos[claim.inos.partition_point(|other| *other < ino)..].to_vec();
+        rest.into_iter().any(|ino| !self.try_clear(id, session, what, ino, now))
     }
 
     /// Whether the claim need not wait for an earlier one.
@@ -783,7 +808,7 @@ impl LeaseTable {
         let waiting: Vec<ClaimId> =
             node.claims.iter().copied().filter(|id| self.waiting.contains(id)).collect();
         for id in waiting {
-            if self.try_pass(id, now) {
+            if !self.still_waits(id, ino, now) && self.try_pass(id, now) {
                 self.actions.passed.push(id);
             }
         }

@@ -63,6 +63,23 @@ fn readers_share_and_a_change_waits_until_they_have_given_back() {
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
 }
 
+proptest! {
+    #[test]
+    fn a_batch_passes_with_its_last_lease_in_any_order(order in Just(Vec::from_iter(0..2 * FEW_INODES)).prop_shuffle()) {
+        let (mut leases, [holder, reaper, _]) = (table(), SESSIONS);
+        let inos: Vec<_> = (INOS[0].get()..).take(order.len()).map(InodeNo).collect();
+        assert!(inos.iter().all(|ino| leases.grant(holder, *ino, Kind::Read, leases.clock())));
+        let (grant, _) = leases.sent(holder, &inos);
+        let (batch, _) = leases.claim(reaper, What::Change, inos.clone(), NOW);
+        assert_eq!(leases.take_actions().recalls.len(), inos.len());
+        for at in order {
+            assert_eq!(leases.take_actions(), Actions::default());
+            leases.returned(holder, inos[at], grant, None, NOW);
+        }
+        assert_eq!(leases.take_actions().passed, [batch]);
+    }
+}
+
 #[test]
 fn a_look_leaves_the_writer_a_read_lease_and_a_flush_passes_those_who_wait_for_it() {
     let (mut leases, [a, b, c], [ino, _]) = (table(), SESSIONS, INOS);
