@@ -182,6 +182,7 @@ impl std::fmt::Debug for ClusterKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
 
     #[test]
     fn the_mac_is_hmac_sha256_of_purpose_and_message() {
@@ -190,7 +191,6 @@ mod tests {
         assert!(key.verify("token", b"message", &mac));
         assert!(!key.verify("token", b"message", &mac[..15]) && !key.verify("token", b"message", &[]));
     }
-    use proptest::prelude::*;
 
     fn key() -> ClusterKey {
         ClusterKey::new(b"0123456789abcdef\n").expect("long enough")

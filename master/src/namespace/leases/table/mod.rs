@@ -31,13 +31,13 @@
 //! After an election only the holders know their leases. A session that has not reclaimed yet blocks every claim on the inodes
 //! that its lease hints cover ([`crate::state::lease_hints`]), and no other.
 
+mod claims;
 mod hint_expiry;
 mod hints;
 #[cfg(test)]
 mod tests;
 mod writers;
 
-use crate::state::lease_hints::bucket_of;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::{InodeNo, SessionId};
 use hint_expiry::HintScan;
@@ -48,8 +48,6 @@ pub use hints::LeaseHints;
 
 /// The number of change stamps. Inodes that share one only lose a chance to be cached.
 const STAMPS: usize = 4096;
-/// A claim on more inodes than this is a batch.
-const FEW_INODES: usize = 8;
 /// Above nine tenths of the limit, a tenth of all leases is recalled.
 const CROWDED: (usize, usize) = (9, 10);
 /// Memory that one lease takes, in bytes, where every inode has one holder: the most that `tests::size` computes.
@@ -588,187 +586,6 @@ impl LeaseTable {
         }
     }
 
-    // ---- claims ----
-
-    /// Makes a claim. True: it has passed, and has ended if it is no change. Else it turns up in [`Actions::passed`].
-    pub fn claim(
-        &mut self,
-        session: SessionId,
-        what: What,
-        mut inos: Vec<InodeNo>,
-        now: Duration,
-    ) -> (ClaimId, bool) {
-        inos.sort_unstable();
-        inos.dedup();
-        let id = ClaimId(self.next_claim);
-        self.next_claim += 1;
-        for ino in &inos {
-            self.nodes.entry(*ino).or_default().claims.push(id);
-        }
-        self.claims.insert(id, Claim { session, what, inos });
-        self.waiting.insert(id);
-        let passed = self.try_pass(id, now);
-        if passed && what == What::See {
-            // A query that need not wait reads at once.
-            self.remove(id);
-        }
-        (id, passed)
-    }
-
-    /// Ends a claim: its change was applied or never will be, its query was answered, or its wait was cancelled. Does nothing if
-    /// the claim has already ended.
-    pub fn end(&mut self, id: ClaimId, now: Duration) {
-        let passed = !self.waiting.contains(&id);
-        let Some(claim) = self.remove(id) else { return };
-        if claim.what.is_change() && passed {
-            self.changes += 1;
-            for ino in &claim.inos {
-                self.progress(claim.session, *ino, now);
-                let stamp = &mut self.stamps[stamp_of(*ino)];
-                if stamp.by != Some(claim.session) {
-                    (stamp.by, stamp.before) = (Some(claim.session), stamp.last);
-                }
-                stamp.last = self.changes;
-            }
-        }
-        for ino in claim.inos {
-            self.settle(ino, now);
-        }
-    }
-
-    fn remove(&mut self, id: ClaimId) -> Option<Claim> {
-        let claim = self.claims.remove(&id)?;
-        self.waiting.remove(&id);
-        for ino in &claim.inos {
-            self.unclaim(*ino, id);
-        }
-        Some(claim)
-    }
-
-    /// Passes a claim if nothing conflicts with it; otherwise recalls the conflicting leases.
-    fn try_pass(&mut self, id: ClaimId, now: Duration) -> bool {
-        let Some(claim) = self.claims.get(&id) else { return false };
-        let (session, what, inos) = (claim.session, claim.what, claim.inos.clone());
-        let mut passes = true;
-        for ino in &inos {
-            passes &= self.try_clear(id, session, what, *ino, now);
-        }
-        if !passes {
-            return false;
-        }
-        let What::Take(kind) = what else {
-            self.waiting.remove(&id);
-            return true;
-        };
-        self.remove(id);
-        for ino in inos {
-            if self.holders.contains_key(&session) && self.held(session, ino) < Some(kind) {
-                self.give(session, ino, kind);
-            } else if let Some(lease) = lease_mut(&mut self.nodes, session, ino) {
-                // The session would not ask if it knew of its lease, so send the grant again.
-                lease.sent = None;
-            }
-        }
-        true
-    }
-
-    /// Whether nothing conflicts with a claim on one of its inodes. Recalls the conflicting leases.
-    fn try_clear(
-        &mut self,
-        id: ClaimId,
-        session: SessionId,
-        what: What,
-        ino: InodeNo,
-        now: Duration,
-    ) -> bool {
-        if !self.is_its_turn(id, session, what, ino) {
-            return false;
-        }
-        let mut is_clear = !self.recall_others(session, what, ino, now);
-        is_clear &= !self.unreclaimed_may_conflict(session, what, ino);
-        if let What::Take(kind) = what {
-            is_clear &= self.is_noted(session, ino, kind);
-        }
-        is_clear
-    }
-
-    /// Whether a claim still waits after an event on `ino`. Leases come back in about the order of their recalls, so the search for a
-    /// conflict begins at the next inode. A claim on many inodes would otherwise take quadratic time.
-    fn still_waits(&mut self, id: ClaimId, ino: InodeNo, now: Duration) -> bool {
-        let Some(claim) = self.claims.get(&id).filter(|claim| claim.inos.len() > FEW_INODES) else {
-            return false;
-        };
-        let (session, what) = (claim.session, claim.what);
-        let rest = claim.inos[claim.inos.partition_point(|other| *other < ino)..].to_vec();
-        rest.into_iter().any(|ino| !self.try_clear(id, session, what, ino, now))
-    }
-
-    /// Whether the claim need not wait for an earlier one.
-    fn is_its_turn(&self, id: ClaimId, session: SessionId, what: What, ino: InodeNo) -> bool {
-        let Some(node) = self.nodes.get(&ino) else { return true };
-        // Claims that recall a lease wait for its holder, not the other way round.
-        if what.is_change() && node.leases.iter().any(|lease| lease.session == session) {
-            return true;
-        }
-        node.claims.iter().all(|other| {
-            let Some(claim) = self.claims.get(other) else { return true };
-            // A lease holder's change may have passed although it came later.
-            let before = *other < id || !self.waiting.contains(other);
-            !before || claim.session == session || !what.yields_to(claim.what)
-        })
-    }
-
-    /// Recalls the conflicting leases of other sessions. True: there are some.
-    fn recall_others(&mut self, session: SessionId, what: What, ino: InodeNo, now: Duration) -> bool {
-        let Some(node) = self.nodes.get(&ino) else { return false };
-        let mut barred = false;
-        let keep = what.leaves();
-        let own = node.leases.iter().find(|lease| lease.session == session);
-        let both_flush = what.is_change() && own.is_some_and(|lease| lease.flushing);
-        let bars = |lease: &&Lease| {
-            lease.session != session
-                && what.conflicts_with(lease.kind)
-                && !(both_flush && lease.flushing)
-                && !(what == What::Names && lease.session == SEALING)
-        };
-        for lease in node.leases.iter().filter(bars) {
-            barred = true;
-            let recalled = self.recalled.entry((lease.session, ino));
-            let news = match recalled {
-                std::collections::btree_map::Entry::Vacant(vacant) => {
-                    vacant.insert(Recalled { keep, since: now });
-                    true
-                }
-                std::collections::btree_map::Entry::Occupied(mut old) => {
-                    let more = keep < old.get().keep;
-                    if more {
-                        old.get_mut().keep = keep;
-                    }
-                    more
-                }
-            };
-            // If the grant has not been sent yet, the recall follows right after it.
-            if news && lease.sent == Some(lease.kind) {
-                self.actions.recalls.push(Recall { session: lease.session, ino, grant: lease.grant, keep });
-            }
-        }
-        barred
-    }
-
-    /// Whether a session that has not reclaimed yet may hold a conflicting lease.
-    fn unreclaimed_may_conflict(&self, session: SessionId, what: What, ino: InodeNo) -> bool {
-        let bucket = bucket_of(ino);
-        let bars = |notes: &LeaseHints| {
-            [Kind::Read, Kind::Write]
-                .into_iter()
-                .any(|kind| what.conflicts_with(kind) && notes.of(kind).has(bucket))
-        };
-        // If this session holds the write lease, no other session holds any.
-        !self.unclaimed.is_empty()
-            && self.held(session, ino) != Some(Kind::Write)
-            && self.unclaimed.iter().any(|(other, notes)| *other != session && bars(notes))
-    }
-
     /// Whether a session could be given a lease at once.
     fn is_free(&self, session: SessionId, ino: InodeNo, kind: Kind) -> bool {
         !self.unreclaimed_may_conflict(session, What::Take(kind), ino)
@@ -793,25 +610,6 @@ impl LeaseTable {
         let refuses = |claim: &Claim| claim.session != session && !claim.what.allows_grant(kind);
         let mut claims = node.claims.iter().filter(|id| counts(id)).filter_map(|id| self.claims.get(id));
         !node.leases.iter().any(bars) && !claims.any(refuses)
-    }
-
-    /// Retries the waiting claims of an inode, in order.
-    fn settle(&mut self, ino: InodeNo, now: Duration) {
-        let Some(node) = self.nodes.get(&ino) else { return };
-        if node.leases.is_empty() && node.claims.is_empty() {
-            self.nodes.remove(&ino);
-            return;
-        }
-        if self.waiting.is_empty() {
-            return;
-        }
-        let waiting: Vec<ClaimId> =
-            node.claims.iter().copied().filter(|id| self.waiting.contains(id)).collect();
-        for id in waiting {
-            if !self.still_waits(id, ino, now) && self.try_pass(id, now) {
-                self.actions.passed.push(id);
-            }
-        }
     }
 
     fn lease(&self, session: SessionId, ino: InodeNo) -> Option<&Lease> {
@@ -852,18 +650,6 @@ impl LeaseTable {
         self.total -= before - node.leases.len();
         if node.leases.is_empty() && node.claims.is_empty() {
             self.nodes.remove(&ino);
-        }
-    }
-
-    fn unclaim(&mut self, ino: InodeNo, id: ClaimId) {
-        if let Some(node) = self.nodes.get_mut(&ino) {
-            // Mostly the oldest one.
-            if let Some(at) = node.claims.iter().position(|claim| *claim == id) {
-                node.claims.remove(at);
-            }
-            if node.leases.is_empty() && node.claims.is_empty() {
-                self.nodes.remove(&ino);
-            }
         }
     }
 }

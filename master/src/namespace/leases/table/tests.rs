@@ -1,7 +1,8 @@
 //! Model tests of the lease table against three caching clients, one message at a time.
 
+use super::claims::FEW_INODES;
 use super::*;
-use crate::state::lease_hints::{BUCKETS, INODES_PER_BUCKET, MANY_BUCKETS};
+use crate::state::lease_hints::{BUCKETS, INODES_PER_BUCKET, MANY_BUCKETS, bucket_of};
 use proptest::prelude::*;
 use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
