@@ -50,7 +50,7 @@ impl Watch {
 }
 
 /// The read calls that this thread has made, excluding this one. None if the kernel does not count them.
-fn read_calls() -> Option<u64> {
+pub(super) fn read_calls() -> Option<u64> {
     let mut text = [0; 512];
     let length = File::open("/proc/thread-self/io").ok()?.read(&mut text).ok()?;
     let text = std::str::from_utf8(&text[..length]).ok()?;

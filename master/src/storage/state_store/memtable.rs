@@ -304,8 +304,7 @@ impl MemtableCore {
             while taken < flushing.len() && !self.stop.load(Ordering::Acquire) && self.hold().is_err() {
                 thread::sleep(POLL_INTERVAL);
             }
-            // sled blocks readers while it takes a part. Without a pause they would get one row between two parts, and an entry
-            // needs hundreds. No pause is needed under backpressure: a blocked caller reads nothing.
+            // Leave the processor to requests between two parts, unless they are waiting for this flush.
             if !self.needs_backpressure(flush_progress) {
                 thread::sleep(begun.elapsed().min(LONGEST_PAUSE));
             }

@@ -21,12 +21,13 @@ use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// Rows per sled batch. sled blocks readers during a batch, about 5 µs for each row.
+/// The longest batch that sled applies atomically, which blocks readers for about 5 µs a row. A longer one goes through the redo
+/// journal, in parts of this size.
 const PART_ROWS: usize = 500;
 /// How much sled's file grows for each byte of a row, and for each row besides. After some changes sled rewrites a whole page,
 /// including its unchanged rows.
 const OF_A_BYTE: u64 = 3;
-const OF_A_ROW: u64 = 256;
+const OF_A_ROW: u64 = 384;
 /// What sled writes besides on its own: the buffer that it is filling.
 const OWN_BYTES: u64 = 512 << 10;
 /// sled releases its files on its own threads, shortly after the last handle is dropped. The timeout for that, and the polling
@@ -61,6 +62,23 @@ struct Opened {
 struct Ends(RwLock<BTreeMap<u8, Vec<u8>>>);
 
 impl Ends {
+    /// Raises the bounds for rows that are about to be written, so that lookups find them. Returns the rows that sled needs.
+    fn admit<'r>(&self, rows: impl IntoIterator<Item = (&'r Key, &'r Write)>) -> Vec<(&'r Key, &'r Write)> {
+        let mut ends = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut needed = Vec::new();
+        for (key, value) in rows {
+            if let Some(table) = key.first().copied().filter(|_| is_past_end(&ends, key)) {
+                if value.is_none() {
+                    // The row was created and removed before it reached sled.
+                    continue;
+                }
+                ends.insert(table, key.to_vec());
+            }
+            needed.push((key, value));
+        }
+        needed
+    }
+
     /// Reads the current bounds from the store.
     fn of(db: &sled::Db) -> io::Result<Self> {
         let mut ends = BTreeMap::new();
@@ -268,17 +286,11 @@ impl SledKv {
             fs::remove_dir_all(self.path(next))?;
         }
         let fresh = self.open_generation(next)?;
-        let (mut batch, mut count) = (sled::Batch::default(), 0);
+        // Row by row, for the reason given at `take_in_parts`.
         for row in rows {
             let (key, value) = row?;
-            batch.insert(key, value);
-            count += 1;
-            if count == PART_ROWS {
-                fresh.db.apply_batch(std::mem::take(&mut batch)).map_err(sled_error)?;
-                count = 0;
-            }
+            fresh.db.insert(key, value).map_err(sled_error)?;
         }
-        fresh.db.apply_batch(batch).map_err(sled_error)?;
         // Flush to the page cache, so that a kill loses no part of a store that `STATE` calls complete.
         fresh.db.flush().map_err(sled_error)?;
         let fresh = Opened { ends: guarded(|| Ends::of(&fresh.db))?, ..fresh };
@@ -382,31 +394,29 @@ fn sync_tree(dir: &Path) -> io::Result<()> {
 /// Writes rows atomically: a kill leaves all or none of them.
 fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)>) -> io::Result<()> {
     let mut batch = sled::Batch::default();
-    let mut ends = opened.ends.0.write().unwrap_or_else(PoisonError::into_inner);
-    for (key, value) in rows {
+    for (key, value) in opened.ends.admit(rows) {
         match value {
-            Some(value) => {
-                // Raise the bound before the row is written, so that lookups find it.
-                if let Some(table) = key.first().copied().filter(|_| is_past_end(&ends, key)) {
-                    ends.insert(table, key.to_vec());
-                }
-                batch.insert(key.as_slice(), value.as_slice());
-            }
-            // The row was created and removed before it reached sled.
-            None if is_past_end(&ends, key) => {}
+            Some(value) => batch.insert(key.as_slice(), value.as_slice()),
             None => batch.remove(key.as_slice()),
         }
     }
-    drop(ends);
     opened.db.apply_batch(batch).map_err(sled_error)
 }
 
-/// Writes rows in parts, so that readers wait for one part at most, and reports the count after each part. Once it returns, all
-/// rows survive a kill.
+/// Writes the rows of the redo journal, and reports the count after each part. Once it returns, all rows survive a kill.
+///
+/// The rows go in one by one, in key order: a split then writes each filled page in one piece. A `sled::Batch` is applied in hash
+/// order, which leaves each page as scattered fragments that a cache miss reads separately.
 fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize)) -> io::Result<()> {
     let (mut rows, mut count) = (writes.iter(), 0);
     while count < writes.len() {
-        take(opened, rows.by_ref().take(PART_ROWS))?;
+        for (key, value) in opened.ends.admit(rows.by_ref().take(PART_ROWS)) {
+            match value {
+                Some(value) => opened.db.insert(key.as_slice(), value.as_slice()),
+                None => opened.db.remove(key.as_slice()),
+            }
+            .map_err(sled_error)?;
+        }
         count = (count + PART_ROWS).min(writes.len());
         taken(count);
     }
@@ -477,6 +487,7 @@ impl Kv for SledKv {
 mod tests {
     use super::*;
     use crate::state::{MemKv, write_set};
+    use crate::storage::state_store::cache_stats::read_calls;
     use proptest::prelude::*;
     use std::ops::ControlFlow;
 
@@ -511,6 +522,62 @@ mod tests {
         }
         let near = store.cache_hits();
         assert!(near.hits - far.hits + 1 >= near.watched - far.watched, "{far:?}, {near:?}");
+    }
+
+    #[test]
+    fn a_rebuild_and_a_long_batch_write_each_page_in_one_piece() {
+        const ROWS: u32 = 3_000;
+        let rows = |table: u32| {
+            (0..ROWS).map(move |row| (((table << 24) | row).to_be_bytes().to_vec(), vec![7; 200]))
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        store.replace(&mut rows(1).map(Ok)).unwrap();
+        store.apply(&write_set(rows(2).map(|(key, value)| (key, Some(value))))).unwrap();
+        store.close().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        for table in [1, 2] {
+            let before = read_calls().unwrap();
+            for (key, value) in rows(table) {
+                assert_eq!(store.get(&key).unwrap(), Some(value));
+            }
+            // A page has at least eight rows, and each of its fragments takes two calls.
+            let calls = read_calls().unwrap() - before;
+            assert!(calls < u64::from(ROWS) / 3, "{calls} read calls for table {table}");
+        }
+    }
+
+    #[test]
+    fn readers_see_every_unchanged_row_while_pages_split_and_merge() {
+        let key = |row: u32| row.to_be_bytes().to_vec();
+        let (kept, changed): (Vec<_>, Vec<_>) = (0..2_000_u32).partition(|row| row.is_multiple_of(20));
+        let kept: Vec<_> = kept.into_iter().map(key).collect();
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        store.replace(&mut kept.iter().map(|key| Ok((key.clone(), vec![1])))).unwrap();
+        let is_changed = |key: &[u8]| kept.binary_search(&key.to_vec()).is_err();
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for value in [Some(vec![2]), None].iter().cycle().take(10) {
+                    store.apply(&write_set(changed.iter().map(|row| (key(*row), value.clone())))).unwrap();
+                }
+            });
+            loop {
+                let mut seen = Vec::new();
+                let mut collect = |key: &[u8], _: &[u8]| {
+                    seen.extend((!is_changed(key)).then(|| key.to_vec()));
+                    ControlFlow::Continue(())
+                };
+                store.scan(&[0], &[1], &mut collect).unwrap();
+                assert_eq!(seen, kept);
+                for pair in kept.windows(2) {
+                    assert_eq!(store.last(&[0], &pair[1], &is_changed).unwrap().unwrap().0, pair[0]);
+                }
+                if writer.is_finished() {
+                    break;
+                }
+            }
+        });
     }
 
     #[test]
