@@ -49,7 +49,7 @@ FULL_ONLY = {
 # The processors that a scenario keeps busy on average, the longest scenarios first, so that none runs alone at the end.
 LOADS = {
     "cluster/from_source": 2,
-    "cluster/old_kernel": 1,
+    "cluster/old_kernel": 1.5,
     "cluster/access": 0.5,
     "cluster/power_cuts": 0.5,
     "cluster/dead_cluster": 0.25,

@@ -376,14 +376,14 @@ class Races(Base):
             with open(self.at(0, f"new/{job}"), "wb"):
                 pass
 
-        begin = time.monotonic() + 1
+        listed = multiprocessing.Barrier(2)
 
         def work(mount):
             won = []
             # As everybody does who looks for jobs: the kernel knows the old names then.
             for job in os.listdir(self.at(mount, "new")):
                 os.stat(self.at(mount, f"new/{job}"))
-            time.sleep(max(0, begin - time.monotonic()))
+            listed.wait(120)
             for job in range(jobs):
                 try:
                     os.rename(self.at(mount, f"new/{job}"), self.at(mount, f"taken/{job}"))
@@ -450,21 +450,27 @@ class Races(Base):
     def followed(self, adders, followers, pause, seconds):
         """Programs on these mounts append to a file, and others read it to its end again and again."""
         open(self.at(0, "log"), "wb").close()
+        adding = multiprocessing.Value("i", len(adders))
 
         def add(mount, end):
             fd, done = os.open(self.at(mount, "log"), os.O_WRONLY | os.O_APPEND), 0
             while time.monotonic() < end:
                 os.write(fd, b"%d %s\n" % (done, b"x" * (done * 37 % 200)))
                 done += 1
+            with adding.get_lock():
+                adding.value -= 1
             return done
 
         def follow(mount, end):
             fd, seen = os.open(self.at(mount, "log"), os.O_RDONLY), 0
-            while time.monotonic() < end + 1:
+            while time.monotonic() < end + 120:
+                complete = adding.value == 0
                 data = os.read(fd, 65536)
                 if b"\0" in data:
                     raise AssertionError(f"mount {mount} has {data.count(0)} zeroes at {seen + data.index(0)}")
                 if not data:
+                    if complete:
+                        break
                     time.sleep(pause)
                 seen += len(data)
             return seen
@@ -736,7 +742,7 @@ class Races(Base):
 
         def look():
             slowest, size, looks, end = 0, 0, 0, time.monotonic() + 5
-            while time.monotonic() < end:
+            while time.monotonic() < end + (0 if size else 120):
                 began = time.monotonic()
                 out = subprocess.run(["ls", "-l", self.dirs[1]], stdout=subprocess.PIPE, check=True).stdout
                 slowest = max(slowest, time.monotonic() - began)

@@ -56,7 +56,8 @@ run_unittest() { # STEP FILE TEST…
 
 step "guest: Linux $(uname -r), mount options: ${DFS_MOUNT_OPTIONS:-none}"
 options=(${DFS_MOUNT_OPTIONS:+-o "$DFS_MOUNT_OPTIONS"})
-up --chunkds 1 "${options[@]}"
+# Without TLS, which an emulated processor is too slow for: a streaming mount misses its heartbeats.
+up --open --chunkds 1 "${options[@]}"
 . "$HOME_DIR/cluster.env"
 mkdir "$SECOND"
 timeout 120 dfs-mount --log-file "$HOME_DIR/log/second.log" "${options[@]}" "$SECOND" || fail "no second mount"
