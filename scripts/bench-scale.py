@@ -1,6 +1,8 @@
 """The work and the figures of scripts/bench-scale."""
 
+import ctypes
 import json
+import mmap
 import os
 import random
 import re
@@ -10,6 +12,8 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 
@@ -18,6 +22,7 @@ HOME, MOUNT = f"{WORK}/home", f"{WORK}/mnt"
 IN_DIRECTORY = 10_000
 PROCESSES = 4
 LOOKUPS = 20_000
+ROUNDS = 3
 SNAPSHOT_S = 1800
 REBUILD_S = 3600
 # Longer than a row stays in the memtable.
@@ -119,6 +124,29 @@ def look_up(when, last):
     say(f"{when}: of what the master read for them its cache had", 100 * hits / max(watched, 1), "%")
     say(f"{when}: the log grew meanwhile by", entries, "entries")
     say(f"{when}: the master read from its disk for each look-up", (read_from_disk() - read) / LOOKUPS, "bytes")
+
+
+@contextmanager
+def store_in_page_cache() -> Iterator[bool]:
+    """Locks sled's file in the page cache, which some virtual machines reclaim although memory is free. Yields whether it could."""
+    (store,) = Path(f"{HOME}/data/master-1").glob("state-*/db")
+    size = store.stat().st_size
+    if size > os.sysconf("SC_PHYS_PAGES") * mmap.PAGESIZE // 2:
+        yield False
+        return
+    with store.open("r+b") as file, mmap.mmap(file.fileno(), size) as mapping:
+        yield ctypes.CDLL(None).mlock(ctypes.byref(ctypes.c_char.from_buffer(mapping)), ctypes.c_size_t(size)) == 0
+
+
+def look_up_in_rounds(when: str, last: int) -> None:
+    for number in range(1, ROUNDS + 1):
+        look_up(f"{when}, round {number}", last)
+    with store_in_page_cache() as locked:
+        if not locked:
+            print(f"bench-scale: {when}: cannot lock the state store in memory; skipping those rounds", file=sys.stderr)
+            return
+        for number in range(1, ROUNDS + 1):
+            look_up(f"{when}, store in the page cache, round {number}", last)
 
 
 def remount():
@@ -261,7 +289,7 @@ for mark in (directories // 10, directories // 2, directories):
     look_up(f"at {files} files", mark)
     snapshots()
     time.sleep(SETTLE_S)
-    look_up(f"at {files} files, idle", mark)
+    look_up_in_rounds(f"at {files} files, idle", mark)
     memory[files] = resident()
     say(f"at {files} files: memory of the master", memory[files] / (1 << 20), "MiB")
     say(f"at {files} files: its disk", on_disk() / files, "bytes a file")
@@ -278,4 +306,5 @@ restart("a power loss", signal.SIGKILL, lose_power)
 if "restarted without a clean stop" not in open(f"{HOME}/log/master-1.log").read():
     sys.exit("bench-scale: the master did not rebuild its state store")
 say("memory of the master after the rebuild", resident() / (1 << 20), "MiB")
-look_up(f"at {most} files, rebuilt", directories)
+say("its state store", sum(file.stat().st_size for file in Path(HOME).glob("data/master-1/state-*/db")) / (1 << 20), "MiB")
+look_up_in_rounds(f"at {most} files, rebuilt", directories)
