@@ -165,7 +165,8 @@ def master():
 
 def runs(pid):
     try:
-        return stat_of(pid)[0] != "Z"
+        # A zombie keeps its port until its other threads have ended.
+        return stat_of(pid)[0] != "Z" or len(os.listdir(f"/proc/{pid}/task")) > 1
     except OSError:
         return False
 
