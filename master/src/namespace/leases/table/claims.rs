@@ -11,7 +11,8 @@ use std::time::Duration;
 pub(super) const FEW_INODES: usize = 8;
 
 impl LeaseTable {
-    /// Makes a claim. True: it has passed, and has ended if it is no change. Else it turns up in [`Actions::passed`].
+    /// Registers a claim, and returns true if it passes at once. A query that passes at once has already ended.
+    /// A claim that has to wait appears later in [`super::Actions::passed`].
     pub fn claim(
         &mut self,
         session: SessionId,
