@@ -208,8 +208,8 @@ impl RaftService {
                 .map_err(refuse)?;
             part = next_part(&mut parts).await?;
         }
-        // The new state store is built from it before the old one is deleted.
-        if !self.shared.disk_reserve.has(2 * at) {
+        // The master builds the new state store before it deletes the old one. A store takes about three times the size of its checkpoint.
+        if !self.shared.disk_reserve.has(4 * at) {
             return Err(short());
         }
         let shared = Arc::clone(&self.shared);
