@@ -4,7 +4,7 @@
 //! the second wake-up. It costs none if it never waits, or if it waits for a blocking call: the blocking thread then
 //! continues it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -27,6 +27,38 @@ enum TaskState {
 thread_local! {
     /// What this thread wakes and goes on with itself; None: others do.
     static WOKEN: RefCell<Option<Vec<(Handle, Work)>>> = const { RefCell::new(None) };
+    /// Whether this thread is inside [`WokenWork::spawn`].
+    static SPAWNING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Work that a waker passes to the runtime.
+///
+/// A runtime that is shutting down drops a new task inside `spawn`. The waker's caller may hold a lock that the work's destructor
+/// needs, as `futures::future::Shared` does, so rejected work is leaked instead.
+struct WokenWork(Option<Work>);
+
+impl WokenWork {
+    fn spawn(runtime: &Handle, work: Work) {
+        SPAWNING.set(true);
+        runtime.spawn(Self(Some(work)));
+        SPAWNING.set(false);
+    }
+}
+
+impl Future for WokenWork {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        self.0.as_mut().map_or(Poll::Ready(()), |work| work.as_mut().poll(context))
+    }
+}
+
+impl Drop for WokenWork {
+    fn drop(&mut self) {
+        if SPAWNING.get() {
+            std::mem::forget(self.0.take());
+        }
+    }
 }
 
 /// While this guard lives, the current thread polls the eager tasks that it wakes.
@@ -84,7 +116,7 @@ impl Wake for EagerTask {
                     None => Some(work),
                 });
                 if let Some(work) = elsewhere {
-                    self.runtime.spawn(work);
+                    WokenWork::spawn(&self.runtime, work);
                 }
             }
             TaskState::Gone => {}
@@ -223,6 +255,18 @@ mod tests {
         for _ in 0..1000 {
             ended.recv_timeout(SOON).expect("all end");
         }
+    }
+
+    #[test]
+    fn a_wake_after_shutdown_does_not_deadlock() {
+        let runtime = runtime();
+        let (open, gate) = oneshot::channel::<()>();
+        let shared = futures::FutureExt::shared(gate);
+        begin(runtime.handle(), async move { shared.await.expect("opened") }, || ());
+        drop(runtime);
+        let (sender, returned) = mpsc::channel();
+        std::thread::spawn(move || sender.send(open.send(())));
+        assert_eq!(returned.recv_timeout(SOON), Ok(Ok(())));
     }
 
     #[test]
