@@ -20,10 +20,31 @@ async fn the_first_replica_dies_in_the_middle_and_every_byte_arrives() {
     drop(cluster.daemons[at].take());
     write(&data, 6, front.len() as u64, back, 128 << 10).await;
     data.flush(InodeNo(6)).await.unwrap();
-    assert!(cluster.books(|books| books.suspects.contains(&first)), "the master was told who failed");
+    // The flush may have used a spare chunk, which does not wait for the failure report.
+    let reported = async {
+        while !cluster.books(|books| books.suspects.contains(&first)) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), reported).await.expect("the client reports the daemon");
     // Data that was committed to the dead replica is read from the other one.
     assert!(read(&cluster.client(), 6, bytes.len(), 128 << 10).await == bytes);
     assert!(read(&data, 6, bytes.len(), 128 << 10).await == bytes);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_chunk_is_replaced_on_other_daemons() {
+    let mut cluster = Cluster::start(4, 3, 64 << 20).await;
+    // The first allocation has two chunks, and both use this daemon.
+    let daemon = cluster.daemons[2].take().unwrap();
+    let failed = daemon.node();
+    daemon.shutdown().await;
+    let data = cluster.client();
+    write(&data, 6, 0, b"data", 4).await;
+    data.flush(InodeNo(6)).await.unwrap();
+    let mut chunks = cluster.books(|books| books.chunks.clone());
+    chunks.retain(|_, chunk| chunk.replicas.iter().any(|replica| replica.node == failed));
+    assert_eq!(chunks.into_keys().collect::<Vec<_>>(), [1, 2]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -143,6 +143,10 @@ impl Master for FakeMaster {
 
     async fn hold(&self, _: &Cred, hold: v1::hold::Op) -> FsResult<Body> {
         let v1::hold::Op::SealChunk(seal) = hold else { panic!("not asked by the data plane: {hold:?}") };
+        if !seal.suspects.is_empty() {
+            // A real master confirms its leadership first, and places chunks meanwhile.
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         let mut books = self.books.lock().unwrap();
         books.suspects.extend(seal.suspects);
         books.fenced.insert(seal.chunk);

@@ -23,7 +23,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 /// The timer interval while there is work.
 const TICK: Duration = Duration::from_millis(50);
@@ -31,6 +31,8 @@ const TICK: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_millis(500);
 /// Limit on concurrent seal requests to the master.
 const SEALS_AT_ONCE: usize = 64;
+/// How long an allocation waits for the answers to failure reports.
+const FAILURE_REPORT_WAIT: Duration = Duration::from_secs(10);
 /// Flushes of `flush_all` that run at the same time.
 const FLUSHES_AT_ONCE: usize = 256;
 
@@ -91,6 +93,8 @@ pub(crate) struct Writer {
     /// Wakes the timer task.
     work: Arc<Notify>,
     seals: Arc<Semaphore>,
+    /// Has a receiver for each unanswered seal request that names a failed daemon.
+    failure_reports: watch::Sender<()>,
     tasks: Mutex<Vec<Task>>,
     this: Weak<Self>,
 }
@@ -130,6 +134,7 @@ impl Writer {
             freed: Notify::new(),
             work: Arc::new(Notify::new()),
             seals: Arc::new(Semaphore::new(SEALS_AT_ONCE)),
+            failure_reports: watch::Sender::new(()),
             tasks: Mutex::new(Vec::new()),
             this: this.clone(),
         });
@@ -328,6 +333,8 @@ impl Writer {
 
     fn alloc(&self, policy: PoolPolicy, count: u32) {
         self.spawn(|this| async move {
+            // Requests can overtake each other, and the master avoids a daemon only once it has the failure report.
+            let _in_time = tokio::time::timeout(FAILURE_REPORT_WAIT, this.failure_reports.closed()).await;
             let request = v1::AllocChunks {
                 count,
                 replicas: policy.replicas,
@@ -345,6 +352,7 @@ impl Writer {
     }
 
     fn seal(&self, chunk: ChunkId, failed: bool, suspects: &[NodeId]) {
+        let report = (!suspects.is_empty()).then(|| self.failure_reports.subscribe());
         let suspects = suspects.iter().map(|node| node.get()).collect();
         let request = v1::SealChunk { chunk: chunk.get(), failed, suspects };
         self.spawn(|this| async move {
@@ -354,6 +362,7 @@ impl Writer {
                 // Nothing is lost: the chunk is fenced and sealed when the session ends.
                 tracing::warn!(%chunk, %error, "cannot ask the master to seal a chunk");
             }
+            drop(report);
             this.with(Core::sealed);
         });
     }
@@ -654,7 +663,7 @@ async fn ticks(writer: Weak<Writer>, work: Arc<Notify>) {
 }
 
 /// Abandons the chunks of expired sessions.
-async fn sessions(writer: Weak<Writer>, mut session: tokio::sync::watch::Receiver<dfs_proto::SessionId>) {
+async fn sessions(writer: Weak<Writer>, mut session: watch::Receiver<dfs_proto::SessionId>) {
     while session.changed().await.is_ok() {
         let Some(writer) = writer.upgrade() else { return };
         let (policy, current) = (policy_of(writer.master.defaults()), *session.borrow_and_update());
