@@ -33,6 +33,7 @@ mod seeds;
 mod shared;
 mod slow_link;
 mod strikes;
+mod unsynced;
 mod workload;
 mod world;
 

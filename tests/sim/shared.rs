@@ -7,6 +7,7 @@ use crate::env::Clocks;
 use crate::linear::{self, Event, Object};
 use crate::seeds::Report;
 use crate::strikes;
+use crate::unsynced::Unsynced;
 use crate::workload::Violation;
 use crate::world;
 use bytes::Bytes;
@@ -113,6 +114,8 @@ pub enum FileOp {
     SetXattr(Option<u64>),
     Read,
     Stat,
+    /// A `Stat` with this result, which may include one of these changes (`unsynced.rs`).
+    StatOfUnsynced(Vec<Self>, FileResult),
     Xattr,
 }
 
@@ -127,8 +130,8 @@ pub enum FileResult {
 }
 
 impl FileOp {
-    const fn reads(&self) -> bool {
-        matches!(self, Self::Read | Self::Stat | Self::Xattr)
+    pub const fn reads(&self) -> bool {
+        matches!(self, Self::Read | Self::Stat | Self::StatOfUnsynced(..) | Self::Xattr)
     }
 }
 
@@ -164,6 +167,11 @@ impl Object for File {
             }
             FileOp::Read => FileResult::Bytes(slots.clone()),
             FileOp::Stat => FileResult::Shown(slots.len(), mode),
+            FileOp::StatOfUnsynced(ref changes, ref shown) => changes
+                .iter()
+                .map(|change| Self::apply(&Self::apply(state, change).0, &FileOp::Stat).1)
+                .find(|result| result == shown)
+                .unwrap_or(FileResult::Shown(slots.len(), mode)),
             FileOp::Xattr => FileResult::Xattr(xattr),
         };
         ((slots, mode, xattr), result)
@@ -237,6 +245,7 @@ impl Object for Locks {
 struct Histories {
     dir: Vec<Event<Dir>>,
     files: [Vec<Event<File>>; FILES],
+    unsynced: [Unsynced; FILES],
     locks: [Vec<Event<Locks>>; FILES],
     /// Operations that ended well.
     done: u64,
@@ -408,7 +417,7 @@ impl Worker {
             10 => FileOp::Stat,
             _ => FileOp::Xattr,
         };
-        let called = now();
+        let (called, session) = (now(), self.client.session().get());
         let reads = op.reads();
         let patience = if reads { READ_PATIENCE } else { PATIENCE };
         let ended = tokio::time::timeout(patience, self.file_op(which, &op)).await;
@@ -417,8 +426,12 @@ impl Worker {
         let mut histories = self.histories.lock().expect("one thread");
         histories.done += u64::from(result.is_some());
         let returned = result.map(|result| (now(), result));
-        if returned.is_some() || !reads {
-            histories.files[which].push(Event { client: self.number, called, returned, op });
+        let event = Event { client: self.number, called, returned, op };
+        if self.flush.is_some() {
+            histories.unsynced[which].record(&event, (session, self.client.session().get()), now());
+        }
+        if event.returned.is_some() || !reads {
+            histories.files[which].push(event);
         }
     }
 
@@ -546,7 +559,7 @@ impl Worker {
                 });
                 Ok(FileResult::Bytes(slots.collect()))
             }
-            FileOp::Stat => {
+            FileOp::Stat | FileOp::StatOfUnsynced(..) => {
                 let attr = client.getattr(file.ino).await?;
                 Ok(FileResult::Shown(usize::try_from(attr.size).expect("small") / SLOT, attr.mode))
             }
@@ -573,7 +586,8 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
     let histories = histories.lock().expect("one thread");
     linear::check(histories.dir.clone()).map_err(|why| format!("the directory's history: {why}"))?;
     for (which, history) in histories.files.iter().enumerate() {
-        linear::check(history.clone()).map_err(|why| format!("the history of file {which}: {why}"))?;
+        linear::check(histories.unsynced[which].annotate(history.clone()))
+            .map_err(|why| format!("the history of file {which}: {why}"))?;
     }
     for (which, history) in histories.locks.iter().enumerate() {
         linear::check(history.clone())
