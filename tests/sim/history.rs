@@ -23,6 +23,8 @@ pub const FIRST_ENCRYPTED_SEED: u64 = 1_500_000;
 pub const VERIFIED: &str = "a snapshot was verified";
 const OPERATIONS_PER_SNAPSHOT: u64 = 12;
 const KEPT: usize = 3;
+/// The trash expires by the leader's wall clock, which a fault can set back by 120 s.
+const RELEASE_WAIT_S: u64 = 90 + 120;
 const RELAY_PAUSE: Duration = Duration::from_millis(20);
 
 const fn is_on(seed: u64) -> bool {
@@ -167,7 +169,7 @@ impl Historian {
         }
         during("shutdown", client.shutdown().await)?;
         let row = || cluster_row(master.kv()).ok().flatten().unwrap_or_default();
-        for _ in 0..90 {
+        for _ in 0..RELEASE_WAIT_S {
             if (row().files, row().live_bytes, row().chunks) == (3, 0, 0)
                 && !release::is_pending(master.kv()).unwrap_or(true)
             {
