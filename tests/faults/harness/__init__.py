@@ -1,0 +1,1 @@
+"""What all fault tests share: a cluster, its faults, and processes that use its mounts."""

@@ -1,0 +1,250 @@
+"""A cluster with TLS, authentication and default settings. Each node has its own network namespace."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+import namespaces
+from namespaces import PORT, mounted, run
+
+from .actor import PATIENCE, Actor
+
+# The `dfs` command runs on the last of these machines, which no fault reaches.
+CLIENTS = ["ka", "kb", "kc", "admin"]
+
+
+def need(*programs):
+    for program in programs:
+        if not shutil.which(program):
+            pytest.skip(f"{program} is not installed")
+
+
+def wait_until(what, condition, seconds=PATIENCE, interval=0.5):
+    """Returns the condition's first true value. It polls slowly, because many tests wait at once."""
+    deadline = time.monotonic() + seconds
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
+        time.sleep(interval)
+    return value
+
+
+def is_stopped(pid):
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+
+
+def toml(value):
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{key} = {toml(item)}" for key, item in value.items()) + "}"
+    if isinstance(value, list):
+        return "[" + ", ".join(map(toml, value)) + "]"
+    return json.dumps(value, default=str)
+
+
+class Node:
+    """A master, a chunk daemon or a mount. `process` is None while it is meant to be down."""
+
+    def __init__(self, cluster, name, command):
+        self.cluster = cluster
+        self.name = name
+        self.command = cluster.network.inside(name, *command)
+        self.log = cluster.logs / f"{name}.log"
+        self.process = None
+
+    def start(self):
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(
+                self.command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=self.cluster.environment,
+                start_new_session=True,
+            )
+
+    def assert_running(self):
+        status = self.process.poll()
+        assert status is None, f"{self.name} exited with {status}: {self.log.read_text()[-1000:]}"
+
+    def stop(self, seconds=PATIENCE):
+        """Returns the exit status after SIGTERM."""
+        self.assert_running()
+        self.process.terminate()
+        status = self.process.wait(seconds)
+        self.process = None
+        return status
+
+    def kill(self):
+        if self.process:
+            self.process.kill()
+            self.process.wait(PATIENCE)
+            self.process = None
+
+
+class Mount(Node):
+    """A client machine. Its `workers` die with the mount, and start again with it."""
+
+    def __init__(self, cluster, name, programs, options):
+        self.path = cluster.work / "mnt" / name
+        self.path.mkdir(parents=True)
+        self.is_hard = "hard" in options
+        self.workers = []
+        command = [programs / "dfs-mount", "--foreground", "-o", ",".join(options), self.path]
+        super().__init__(cluster, name, command)
+
+    def start(self):
+        def is_mounted():
+            self.assert_running()
+            return mounted(str(self.path))
+
+        super().start()
+        wait_until(f"{self.name} is mounted", is_mounted, seconds=300, interval=0.1)
+        for worker in self.workers:
+            worker.start()
+
+    def kill(self):
+        killed_at = time.monotonic()
+        super().kill()
+        # Before the unmount, or they would write to the directory below the mount.
+        for worker in self.workers:
+            worker.kill(killed_at)
+        if mounted(str(self.path)):
+            run("umount", "--internal-only", "--no-canonicalize", "--lazy", self.path)
+
+    def actor(self, **environment):
+        """A new process whose working directory is the root of this mount."""
+        actor = Actor(environment)
+        self.cluster.cleanup.callback(actor.kill)
+        actor(os.chdir, str(self.path))
+        return actor
+
+    def sessions(self, *, dormant=False):
+        own = [row for row in self.cluster.status()["sessions"] if row["client"] == self.name]
+        return [row["session"] for row in own if row.get("dormant", False) == dormant]
+
+    def wait_expired(self):
+        wait_until(f"{self.name} has no live session", lambda: not self.sessions(), interval=2)
+
+    def wait_reconnected(self):
+        wait_until(f"{self.name} has a live session", self.sessions, interval=1)
+        self.actor()(os.mkdir, f"reconnected-{time.monotonic_ns()}")
+
+
+class Cluster:
+    def __init__(self, work):
+        self.work = work
+        self.logs = work / "log"
+        self.programs = Path(os.environ["DFS_BIN_DIR"]).resolve()
+        self.network = None
+        self.masters = []
+        self.chunkds = []
+        self.mounts = []
+        self.cleanup = contextlib.ExitStack()
+        # Nothing of the caller's own dfs settings may apply.
+        self.environment = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(work),
+            "XDG_STATE_HOME": str(work / "state"),
+            "NO_COLOR": "1",
+            "RUST_LOG": os.environ.get("DFS_LOG", "info"),
+        }
+
+    def start(self, masters=1, **master_settings):
+        names = [f"m{number}" for number in range(1, masters + 1)]
+        self.network = namespaces.Cluster(self.work, names, ["c1", "c2", "c3"], CLIENTS)
+        self.cleanup.callback(self.network.remove_network)
+        self.network.make_network()
+
+        peers = [{"id": number, "address": self.address(name)} for number, name in enumerate(names, 1)]
+        common = {"peers": peers, "cluster_key_file": self.network.key, "authentication": "required"}
+        for number, name in enumerate(names, 1):
+            own = {"id": number, "data": self.work / "data" / name}
+            self.masters.append(self._server("dfs-master", name, common | own | master_settings))
+        for name in self.network.chunkds:
+            own = {"host": name, "data": [self.work / "data" / name]}
+            self.chunkds.append(self._server("dfs-chunkd", name, self._identity(name, "chunkd") | own))
+        self._configure("cli", self._identity("cli", "admin"))
+
+        for node in self.masters + self.chunkds:
+            node.start()
+        self.wait_ready()
+
+    def mount(self, *options, programs=None):
+        """Mounts on the next client machine."""
+        name = CLIENTS[len(self.mounts)]
+        credential = self.work / f"{name}.credential"
+        self.dfs("access", "create", f"machine-{name}", "--out", credential)
+        # Another machine cannot open the daemons' files, and may start while the masters are away.
+        settings = {"name": name, "credential": credential, "local_reads": False, "connect_timeout_s": 300}
+        config = self._configure(name, settings)
+
+        mount = Mount(self, name, programs or self.programs, [f"config={config}", *options])
+        self.mounts.append(mount)
+        mount.start()
+        return mount
+
+    def address(self, name):
+        return f"{self.network.address[name]}:{PORT}"
+
+    def _configure(self, name, settings):
+        path = self.work / f"{name}.toml"
+        path.write_text("".join(f"{key} = {toml(value)}\n" for key, value in settings.items()))
+        return path
+
+    def _server(self, program, name, settings):
+        config = self._configure(name, {"listen": self.address(name)} | settings)
+        return Node(self, name, [self.programs / program, "--config", config])
+
+    def _identity(self, name, role):
+        path = self.work / f"{name}.credential"
+        config = self.work / "m1.toml"
+        self.run("dfs-master", "--config", config, "credential", name, "--role", role, "--out", path)
+        return {"credential": path, "masters": self.network.addresses().split(",")}
+
+    def run(self, program, *arguments, check=True):
+        command = self.network.inside(CLIENTS[-1], self.programs / program, *arguments)
+        done = run(*command, check=False, timeout=300, env=self.environment)
+        assert not check or done.returncode == 0, f"{program} {arguments}: {done.stdout}{done.stderr}"
+        return done
+
+    def dfs(self, *arguments, check=True):
+        return self.run("dfs", "--config", self.work / "cli.toml", *arguments, check=check)
+
+    def status(self):
+        def ask():
+            done = self.dfs("--json", "status", "--clients", check=False)
+            return done.returncode == 0 and json.loads(done.stdout)
+
+        return wait_until("a leader answers", ask)
+
+    def leader(self):
+        return next(self.masters[row["id"] - 1] for row in self.status()["masters"] if row["leader"])
+
+    def wait_ready(self):
+        def is_ready():
+            for node in self.masters + self.chunkds:
+                node.assert_running()
+            return self.dfs("status", "--ready", str(len(self.chunkds)), check=False).returncode == 0
+
+        wait_until("every chunk daemon is up", is_ready)
+
+    def crashes(self):
+        """The nodes that exited or panicked by themselves."""
+        found = []
+        for node in self.mounts + self.masters + self.chunkds:
+            if node.process and node.process.poll() is not None:
+                found.append(f"{node.name} exited with {node.process.returncode}")
+            if node.log.exists() and b"panicked" in node.log.read_bytes():
+                found.append(f"{node.name} panicked")
+        return found
+
+    def close(self):
+        # The mounts end first, which releases every process that waits in one.
+        for node in self.masters + self.chunkds + self.mounts:
+            self.cleanup.callback(node.kill)
+        self.cleanup.close()

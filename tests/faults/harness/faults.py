@@ -1,0 +1,60 @@
+"""Faults. Each lasts for a `with` block, and fails unless it took effect."""
+
+import signal
+from contextlib import contextmanager
+
+from namespaces import IN, OUT
+
+from .cluster import is_stopped, wait_until
+
+
+@contextmanager
+def cut(node, peers=()):
+    """Drops the node's packets: all of them, or those to and from some peers."""
+    network = node.cluster.network
+    rules = [IN, OUT]
+    if peers:
+        addresses = ", ".join(network.address[peer.name] for peer in peers)
+        rules = [("input", f"ip saddr {{ {addresses} }}"), ("output", f"ip daddr {{ {addresses} }}")]
+
+    network.cut(node.name, rules)
+    yield
+    wait_until(f"the cut of {node.name} drops a packet", lambda: any(network.dropped(node.name)))
+    network.mend(node.name)
+
+
+@contextmanager
+def pause(node):
+    node.assert_running()
+    node.process.send_signal(signal.SIGSTOP)
+    wait_until(f"{node.name} is stopped", lambda: is_stopped(node.process.pid), interval=0.01)
+    yield
+    node.process.send_signal(signal.SIGCONT)
+
+
+@contextmanager
+def kill(node):
+    node.assert_running()
+    node.kill()
+    yield
+    node.start()
+
+
+def replace_leader(cluster):
+    leader = cluster.leader()
+    with kill(leader):
+        assert cluster.leader() is not leader
+
+
+@contextmanager
+def dormant(mount, election=None):
+    """Cuts a mount off until its session has expired, with an election "before" or "after" the expiry."""
+    assert mount.sessions()
+    with cut(mount):
+        if election == "before":
+            replace_leader(mount.cluster)
+        mount.wait_expired()
+        if election == "after":
+            replace_leader(mount.cluster)
+        yield
+    mount.wait_reconnected()
