@@ -1,0 +1,48 @@
+"""All mounts draw consecutive numbers from one SQLite database with default settings."""
+
+import sqlite3
+import time
+from contextlib import closing
+
+from .program import Program, double_winners, losses
+
+
+class Sqlite(Program):
+    name = "sqlite"
+    errors = (sqlite3.OperationalError,)
+    takes_locks = True
+    rest_seconds = 2
+
+    def connect(self):
+        return closing(sqlite3.connect(self.directory / "tickets.db", isolation_level=None, timeout=30))
+
+    def prepare(self):
+        with self.connect() as database:
+            database.execute("create table tickets (number integer primary key, id unique, body)")
+
+    def step(self):
+        with self.connect() as database:
+            for _ in range(self.random.randint(1, 3)):
+                self.draw(database)
+
+    def draw(self, database):
+        ticket = next(self.ids)
+        database.execute("begin immediate")
+        [[number]] = database.execute("select coalesce(max(number), 0) + 1 from tickets")
+        self.record.busy()
+        time.sleep(self.random.uniform(0.05, 0.2))
+        database.execute("insert into tickets values (?, ?, randomblob(700))", (number, ticket))
+        database.execute("commit")
+
+        # SQLite commits by removing its journal, and does not sync that. Only the next commit does.
+        self.record.synced()
+        self.record.acknowledged(ticket)
+        self.record.add("won", number)
+
+    def check(self, events):
+        yield from double_winners(events)
+        with self.connect() as database:
+            yield from losses(events, {row[0] for row in database.execute("select id, body from tickets")})
+            for [line] in database.execute("pragma integrity_check"):
+                if line != "ok":
+                    yield f"damaged: {line}"
