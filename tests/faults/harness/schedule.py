@@ -1,0 +1,110 @@
+"""A seeded schedule of faults. Mounts, chunk daemons and masters each have a lane, and the lanes overlap."""
+
+import random
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+from . import faults
+
+# The faults for each of the cluster's lists of nodes.
+LANES = {
+    "mounts": [faults.cut, faults.pause, faults.kill],
+    "chunkds": [faults.cut, faults.pause, faults.kill],
+    "masters": [faults.cut, faults.pause, faults.kill],
+}
+LONGEST_SECONDS = 120
+# By then a silent mount has lost its session.
+EXPIRY_SECONDS = 30
+
+
+@dataclass
+class Fault:
+    lane: str
+    inject: Callable
+    # Seconds without a fault in this lane before it.
+    calm: float
+    seconds: float
+    # Indexes into the lane's nodes. Master 0 is whichever leads.
+    victims: list[int]
+    # Selects the worker of a mount in the middle of whose work the fault begins.
+    aim: int
+
+
+def plan(seed, lane, duration):
+    """Shuffled rounds of all the lane's faults. Each kind occurs, even if that takes longer.
+
+    Every run begins alike: one mount is cut off with a lock held. The other lanes wait until its session has
+    expired, which an election would postpone.
+    """
+    rng = random.Random(f"{seed} {lane}")
+    longest = max(1, min(LONGEST_SECONDS, duration / 3))
+    opening = [Fault(lane, faults.cut, 0, longest, [rng.randrange(3)], aim=0)] if lane == "mounts" else []
+    extra_calm = 0 if opening else min(longest, EXPIRY_SECONDS)
+
+    planned = []
+    while True:
+        for inject in rng.sample(LANES[lane], len(LANES[lane])):
+            is_first_round = len(planned) < len(LANES[lane])
+            calm = rng.uniform(3, 10) + extra_calm
+            seconds = rng.uniform(1, longest) if rng.random() < 0.2 else longest ** rng.random()
+            victims = rng.sample(range(3), rng.choices([1, 2, 3], [85, 10, 5])[0])
+            if is_first_round and lane == "masters":
+                victims = [0]
+
+            elapsed = sum(fault.calm + fault.seconds for fault in opening + planned)
+            if elapsed + calm + seconds > duration and not is_first_round:
+                return opening + planned
+            planned.append(Fault(lane, inject, calm, seconds, victims, aim=rng.randrange(1000)))
+            extra_calm = seconds / 3
+
+
+class Schedule:
+    def __init__(self, cluster, seed, duration):
+        self.cluster = cluster
+        self.duration = duration
+        self.lanes = [plan(seed, lane, duration) for lane in LANES]
+        self.fired = []
+        self.aborted = threading.Event()
+
+    def run(self):
+        end = time.monotonic() + self.duration
+        with ThreadPoolExecutor(len(self.lanes)) as pool:
+            try:
+                for lane in as_completed([pool.submit(self._run_lane, lane) for lane in self.lanes]):
+                    lane.result()
+            finally:
+                self.aborted.set()
+        time.sleep(max(0, end - time.monotonic()))
+
+    def _run_lane(self, lane):
+        for fault in lane:
+            if self.aborted.wait(fault.calm):
+                return
+
+            victims = self._victims(fault)
+            if fault.lane == "mounts":
+                workers = victims[0].workers
+                workers[fault.aim % len(workers)].wait_busy()
+
+            name = " ".join([fault.inject.__name__, *(node.name for node in victims)])
+            with ExitStack() as injected:
+                for node in victims:
+                    injected.enter_context(fault.inject(node))
+                self._log(f"{name} for {fault.seconds:.1f} s")
+                self.aborted.wait(fault.seconds)
+            self._log(f"end of {name}")
+            self.fired.append(fault)
+
+    def _victims(self, fault):
+        nodes = getattr(self.cluster, fault.lane)
+        first = nodes.index(self.cluster.leader()) if fault.lane == "masters" else 0
+        return [nodes[(first + index) % len(nodes)] for index in fault.victims]
+
+    def _log(self, text):
+        """Gives the time both as the nodes' logs and as the records do."""
+        with (self.cluster.logs / "faults.log").open("a") as log:
+            print(time.strftime("%T", time.gmtime()), f"{time.monotonic():.3f}", text, file=log)
