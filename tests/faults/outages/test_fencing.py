@@ -1,0 +1,88 @@
+"""Once a lock has gone to another client, its former holder cannot use the file until it closes it."""
+
+import os
+import time
+
+import pytest
+
+from ..harness import calls
+from ..harness.calls import LOCK_KINDS, SHARED, UNLOCK, can_lock, create, lock, read_file
+from ..harness.cluster import wait_until
+from ..harness.faults import cut, replace_leader
+
+OLD = b"o" * 16384
+NEW = b"new" + OLD[3:]
+# The session's 22 s, and some for a busy machine.
+HANDOVER_SECONDS = 30
+
+
+def assert_fenced(holder, fd, kind, name):
+    # All of these are outside the range that was locked.
+    errors = {
+        "read": holder.error_of(os.pread, fd, 10, 12288),
+        "write": holder.error_of(os.pwrite, fd, b"late", 8192),
+        "ftruncate": holder.error_of(os.ftruncate, fd, 8192),
+        "fallocate": holder.error_of(os.posix_fallocate, fd, 8192, 65536),
+        "fsync": holder.error_of(os.fsync, fd),
+        "fdatasync": holder.error_of(os.fdatasync, fd),
+        "msync": holder.error_of(calls.msync, fd),
+        "lock": holder.error_of(lock, fd, kind, SHARED, 8192, 1),
+    }
+    assert errors == dict.fromkeys(errors, "EIO"), name
+
+
+@pytest.mark.parametrize(("kind", "election"), [*((kind, False) for kind in LOCK_KINDS), ("fcntl", True)])
+def test_a_lost_lock_is_fenced(cluster, kind, election):
+    cluster.start(masters=3 if election else 1)
+    mount = cluster.mount()
+    holder = mount.actor()
+    neighbour = mount.actor()
+    other = cluster.mount().actor()
+
+    # Only one file changes meanwhile: the loss of the lock alone must fence the others.
+    expected = {"dir/clean": OLD, "dir/buffered": OLD, "dir/mapped": OLD, "dir/changed": NEW}
+    holder(os.mkdir, "dir")
+    kept = holder(create, "dir/kept")
+    holder(lock, kept, kind)
+    files = {name: holder(create, name, OLD) for name in expected}
+    for fd in files.values():
+        holder(lock, fd, kind, calls.EXCLUSIVE, 0, 8192)
+        assert holder(calls.map_shared, fd) == OLD
+
+    with cut(mount):
+        began = time.monotonic()
+        holder(os.pwrite, files["dir/buffered"], b"stale", 4096)
+        holder(os.pwrite, files["dir/changed"], b"stale", 4096)
+        holder(calls.write_mapped, files["dir/mapped"], b"stale")
+
+        wait_until("the lock is free", lambda: other(can_lock, "dir/clean", kind))
+        assert time.monotonic() - began < HANDOVER_SECONDS
+        assert all(other(can_lock, name, kind) for name in files)
+        other(os.close, other(create, "dir/changed", b"new"))
+        if election:
+            replace_leader(cluster)
+    mount.wait_reconnected()
+
+    for name, fd in files.items():
+        assert_fenced(holder, fd, kind, name)
+        # This fills the page cache again.
+        assert neighbour(read_file, name) == expected[name], name
+        assert_fenced(holder, fd, kind, f"{name}, after another process has read it")
+
+        holder(lock, fd, kind, UNLOCK)
+        assert_fenced(holder, fd, kind, f"{name}, after the unlock")
+        wait_until(f"the log names {name}", lambda name=name: name in mount.log.read_text(), seconds=20)
+
+    for name, fd in files.items():
+        holder(calls.unmap, fd)
+        assert holder.error_of(os.close, fd) in (None, "EIO")
+        reopened = holder(os.open, name, os.O_RDWR)
+        holder(lock, reopened, kind)
+        assert holder(os.read, reopened, 65536) == expected[name], name
+        holder(os.write, reopened, b"again")
+        holder(os.fsync, reopened)
+        assert other(read_file, name) == expected[name] + b"again", name
+
+    holder(os.write, kept, b"still locked")
+    holder(os.fsync, kept)
+    assert not other(can_lock, "dir/kept", kind)
