@@ -10,13 +10,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from . import cargo, checks, scenarios, scheduler, tools
+from . import cargo, checks, faults, scenarios, scheduler, tools
 from .part import Counting, Outcome, Part, SetupError
 from .paths import ROOT, TARGET
 from .report import Report
 
-# Settings of the simulator that would change what the gate tests.
-SIMULATOR_SETTINGS = ["DFS_SIM_SEED", "DFS_SIM_SEEDS", "DFS_SIM_FIRST_SEED", "DFS_SIM_DAEMONS"]
+# Settings that would change what the gate tests, by the family that reads them.
+FULL_SETTINGS = {
+    "sim": ["DFS_SIM_SEED", "DFS_SIM_SEEDS", "DFS_SIM_FIRST_SEED", "DFS_SIM_DAEMONS"],
+    "faults": ["DFS_FAULT_SEED", "DFS_FAULT_SECONDS"],
+}
 SIMULATOR = "tests/sim"
 # Random cases for each property test in the gate. Most have 256 or more of their own.
 GATE_PROPERTY_CASES = 16
@@ -59,18 +62,22 @@ def rust_tests(binaries: list[cargo.TestBinary], selected: list[str], processors
 def prepare(selected: list[str], report: Report, processors: int, *, full: bool) -> list[Part]:
     """Installs and builds what the selected parts need."""
     chosen = [name for name in selected if name.split("/")[0] in scenarios.FAMILIES]
-    need_programs = bool(chosen or checks.NEED_PROGRAMS.intersection(selected))
+    suites = [name for name in selected if name in faults.SUITES]
+    need_programs = bool(chosen or suites or checks.NEED_PROGRAMS.intersection(selected))
     with timed(report, "install"):
         tools.debian({"git": "git", "cc": "gcc", "make": "make"})
         static = [checks.part(name.split("/")[1], processors) for name in selected if name.startswith("check/")]
         if chosen:
             scenarios.install(chosen)
+        if suites:
+            faults.install()
     env: dict[str, str] = {}
     programs = Path(os.environ["DFS_BIN_DIR"]) if os.environ.get("DFS_BIN_DIR") else None
     tests: list[Part] = []
     with timed(report, "build"):
         if scenarios.NEED_PREVIOUS_RELEASE.intersection(chosen):
             env["DFS_OLD_BIN_DIR"] = os.environ.get("DFS_OLD_BIN_DIR") or str(cargo.released_programs(scenarios.PREVIOUS_RELEASE))
+        env |= faults.build(suites)
         cargo.adopt()
         if "unit" in selected or "sim" in selected or (need_programs and not programs and not full):
             tests = list(rust_tests(cargo.build_tests(), selected, processors))
@@ -81,7 +88,8 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     for part in static:
         if part.name in checks.NEED_PROGRAMS:
             part.env.update(env)
-    return [*(scenarios.part(name, env) for name in chosen), *tests, *static]
+    fault_tests = [faults.part(name, env, full=full) for name in suites]
+    return [*fault_tests, *(scenarios.part(name, env) for name in chosen), *tests, *static]
 
 
 def main() -> int:
@@ -91,12 +99,13 @@ def main() -> int:
         description="Runs the test gate, or with `full` every test at full size. Exit status: 0 passed, 1 failed, 2 bad input.",
         epilog="docs/TESTING.md has the settings.",
     )
-    parser.add_argument("parts", nargs="*", metavar="PART", help="check, unit, sim, cluster, posix, or one part such as posix/fsx")
+    parser.add_argument("parts", nargs="*", metavar="PART", help="check, unit, sim, cluster, posix, faults, or one part such as posix/fsx")
     parser.add_argument("--list", action="store_true", help="print the names of the parts and run nothing")
     parser.add_argument("-v", "--verbose", action="store_true", help="print the output of parts that pass, too")
     arguments = parser.parse_intermixed_args()
     full = "full" in arguments.parts
     known = [*(f"check/{name}" for name in (checks.FULL if full else checks.GATE)), "unit", "sim", *scenarios.names(full=full)]
+    known += faults.names(full=full)
     try:
         selected = select(known, [name for name in arguments.parts if name != "full"])
     except LookupError as error:
@@ -111,9 +120,10 @@ def main() -> int:
     os.environ["PATH"] += f":{os.environ.get('CARGO_HOME') or Path.home() / '.cargo'}/bin:/usr/sbin:/sbin"
     if not full:
         os.environ["PROPTEST_CASES"] = str(GATE_PROPERTY_CASES)
-        for name in SIMULATOR_SETTINGS:
-            if os.environ.pop(name, None) is not None:
-                print(f"the gate ignores {name}: use scripts/test full sim")
+        for family, settings in FULL_SETTINGS.items():
+            for name in settings:
+                if os.environ.pop(name, None) is not None:
+                    print(f"the gate ignores {name}: use scripts/test full {family}")
     report = Report(verbose=arguments.verbose, skips_fail=os.environ.get("CI", "").lower() not in ("", "0", "false"))
     processors = len(os.sched_getaffinity(0))
     try:

@@ -20,6 +20,7 @@ class Counting(enum.Enum):
 
     WHOLE = enum.auto()
     LIBTEST = enum.auto()  # as many as the "test result" line of a Rust test binary says
+    PYTEST = enum.auto()  # as many as pytest's last line says
 
 
 @dataclass
@@ -51,6 +52,19 @@ class Outcome:
     output: str = ""
 
 
+def count_pytest(outcome: Outcome) -> None:
+    summaries = re.findall(r"^=+ (\d+ .+) in \d.* =+$", outcome.output, re.MULTILINE)
+    if not summaries:
+        outcome.cause = outcome.cause or "no test result"
+        return
+
+    counts = {word: int(number) for number, word in re.findall(r"(\d+) (\w+)", summaries[-1])}
+    outcome.passed = counts.get("passed", 0)
+    outcome.failed = counts.get("failed", 0)
+    if "deselected" in counts:
+        outcome.cause = outcome.cause or f"{counts['deselected']} tests were filtered out"
+
+
 def judge(part: Part, status: int, output: str) -> Outcome:
     """Counts the tests of a part that has ended. A `SKIP:` line is a skipped test, also where the rest of the part passed."""
     outcome = Outcome(part.name, output=output, skips=re.findall(r"^SKIP: (.+)$", output, re.MULTILINE))
@@ -67,6 +81,8 @@ def judge(part: Part, status: int, output: str) -> Outcome:
                 outcome.cause = outcome.cause or f"{filtered} tests were filtered out"
         else:
             outcome.cause = outcome.cause or "no test result"
+    elif part.counting is Counting.PYTEST:
+        count_pytest(outcome)
     elif status == 0:
         outcome.passed = 1
     if outcome.cause:

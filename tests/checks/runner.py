@@ -7,9 +7,10 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from testrunner import checks, scenarios, scheduler
+from testrunner import checks, faults, scenarios, scheduler
 from testrunner.__main__ import select
 from testrunner.part import Counting, Part
+from testrunner.paths import ROOT
 from testrunner.report import Report
 
 RESULT = "test result: ok. {} passed; {} failed; 0 ignored; 0 measured; {} filtered out"
@@ -68,8 +69,24 @@ class Verdicts(unittest.TestCase):
             with self.subTest(script):
                 self.check([shell(script, counting=Counting.LIBTEST)], passes, f"{totals}, 0 skipped")
 
+    def test_pytest_tests_count_one_by_one(self):
+        for script, passes, totals in [
+            ("echo '== 7 passed in 61.20s (0:01:01) =='", True, "7 passed, 0 failed"),
+            ("echo '== 2 failed, 5 passed in 1.20s =='; exit 1", False, "5 passed, 2 failed"),
+            ("echo '== 7 passed, 1 error in 1.20s =='; exit 1", False, "7 passed, 1 failed"),
+            ("echo '== 1 passed, 6 deselected in 1.20s =='", False, "1 passed, 1 failed"),
+            ("true", False, "0 passed, 1 failed"),
+        ]:
+            with self.subTest(script):
+                self.check([shell(script, counting=Counting.PYTEST)], passes, f"{totals}, 0 skipped")
+
 
 class Selection(unittest.TestCase):
+    def test_every_fault_test_belongs_to_a_part(self):
+        package = ROOT / "tests/faults"
+        found = {path.relative_to(package).parts[0] for path in package.rglob("test_*.py")}
+        self.assertEqual(found, {path for suite in faults.SUITES.values() for path in suite.paths})
+
     def test_names_select_parts_and_families(self):
         known = ["unit", "posix/a", "posix/b", "cluster/a"]
         self.assertEqual(select(known, []), known)
