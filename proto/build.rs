@@ -3,7 +3,7 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "types", "meta", "session", "chunk", "control", "raft", "admin", "access", "tree", "audit",
-        "monitor", "storage", "takeover",
+        "monitor", "storage", "takeover", "dormant",
     ]
     .map(|f| format!("proto/{f}.proto"));
     for file in &files {

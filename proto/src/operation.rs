@@ -360,6 +360,7 @@ impl system::Op {
             Self::Relocate(v1::Relocate { new: Some(v1::NewChunk { form: Some(_), .. }), .. }) => {
                 (Cost::ManyRows, Some(FORMS))
             }
+            Self::DormancyStep(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a dormant session")),
             Self::AuditStep(_) => (Cost::ManyRows, Some(AUDIT)),
             Self::TreeStep(_) => (Cost::ManyRows, feature(FeatureLevel::V4, crate::tree::FEATURE)),
             Self::SetKeyring(_) => (Cost::Bounded, feature(FeatureLevel::V3, crate::encryption::FEATURE)),

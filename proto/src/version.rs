@@ -23,8 +23,10 @@ impl FeatureLevel {
     pub const V5: Self = Self(5);
     /// Log batches of version 13: erasure coding and cloud tiers.
     pub const V6: Self = Self(6);
+    /// Log batches of version 14: dormant sessions.
+    pub const V7: Self = Self(7);
     /// The newest level that this program supports. It supports all earlier ones too.
-    pub const NEWEST: Self = Self::V6;
+    pub const NEWEST: Self = Self::V7;
 
     /// The level in a message or row, where an absent field (0) means level 1. It may be newer than [`Self::NEWEST`].
     #[must_use]

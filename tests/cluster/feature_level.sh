@@ -37,7 +37,7 @@ refused 1 "master 3 at ${ADDRESS[m3]} supports only level 1.*$(node_of c2) at ${
 
 step "all programs are new; going back works until the level is raised"
 replace "$DFS_BIN_DIR" m3 c2
-shows "level 6 is available"
+shows "level 7 is available"
 put_files c
 [[ -s $WORK/c1/HISTORY && -s $WORK/c2/HISTORY ]] || fail "a daemon has not adopted the history at level 1"
 dfs-master --config "$WORK/m1.toml" backup "$WORK/level-1.backup"
@@ -52,7 +52,7 @@ rm -r "$WORK/m5"
 step "the level is raised under an old mount"
 replace "$DFS_BIN_DIR" c1 c2 m1 m2 m3
 mount_from "$OLD"
-shows "level 6 is available"
+shows "level 7 is available"
 NEW_MNT=$WORK/new-mnt
 mkdir "$NEW_MNT"
 (
@@ -62,29 +62,29 @@ mkdir "$NEW_MNT"
 ) || fail "the locks of an old and a new mount do not exclude each other"
 [[ $(dfs cluster upgrade --json | tr -d ' \n') == *'"raised":true'* ]] || fail "not raised"
 [[ $(dfs cluster upgrade --json | tr -d ' \n') == *'"raised":false'* ]] || fail "raised twice"
-[[ $(status_of 's["level"], s["upgrade_available"]') == "6 False" ]] || fail "$(dfs status)"
+[[ $(status_of 's["level"], s["upgrade_available"]') == "7 False" ]] || fail "$(dfs status)"
 cp "$WORK/files/a" "$MNT/copy"
 umount "$MNT"
 "$OLD/dfs" cat /copy | cmp - "$WORK/files/a"
 
-step "an old master refuses a data directory and a backup of level 6"
-wait_for 30 grep -q '^format = 6' "$WORK/m3/IDENTITY" || fail "master 3 has not recorded the level"
+step "an old master refuses a data directory and a backup of level 7"
+wait_for 30 grep -q '^format = 7' "$WORK/m3/IDENTITY" || fail "master 3 has not recorded the level"
 stop TERM m3
 checksums "$WORK/m3" >"$WORK/before"
-refused 2 "it has format 6, this program knows 1" "$OLD/dfs-master" --config "$WORK/m3.toml"
-refused 2 "it has format 6, this program knows 1" "$OLD/dfs-master" --config "$WORK/m3.toml" recover --others-are-lost
+refused 2 "it has format 7, this program knows 1" "$OLD/dfs-master" --config "$WORK/m3.toml"
+refused 2 "it has format 7, this program knows 1" "$OLD/dfs-master" --config "$WORK/m3.toml" recover --others-are-lost
 checksums "$WORK/m3" | cmp - "$WORK/before" || fail "the old master has changed the directory"
 ready 2
-dfs-master --config "$WORK/m1.toml" backup "$WORK/level-6.backup"
-refused 2 "keyspace format 6, this program knows 1" "$OLD/dfs-master" --config "$WORK/m5.toml" restore "$WORK/level-6.backup"
+dfs-master --config "$WORK/m1.toml" backup "$WORK/level-7.backup"
+refused 2 "keyspace format 7, this program knows 1" "$OLD/dfs-master" --config "$WORK/m5.toml" restore "$WORK/level-7.backup"
 [[ $(ls "$WORK/m5") == LOCK ]] || fail "the refused restore has left $(ls "$WORK/m5")"
-dfs-master --config "$WORK/m5.toml" restore "$WORK/level-6.backup"
-refused 2 "it has format 6, this program knows 1" "$OLD/dfs-master" --config "$WORK/m5.toml"
+dfs-master --config "$WORK/m5.toml" restore "$WORK/level-7.backup"
+refused 2 "it has format 7, this program knows 1" "$OLD/dfs-master" --config "$WORK/m5.toml"
 
 step "an old master on an empty directory gets nothing, and cannot be added"
 mv "$WORK/m3" "$WORK/m3.new"
 start_from "$OLD" m3
-logs m3 "protocol version 6, this master speaks 1"
+logs m3 "protocol version 7, this master speaks 1"
 shows "master 3 at ${ADDRESS[m3]} does not answer"
 [[ -e $WORK/m3/JOINING && -z $(ls "$WORK/m3/snapshots") ]] || fail "the old master has taken part"
 stop TERM m3
@@ -94,12 +94,12 @@ start m3
 configure_master m4 'join = true'
 start_from "$OLD" m4
 wait_for 30 test -e "$WORK/m4/STATE" || fail "master 4 does not start"
-refused 1 "supports feature level 1, the cluster is at level 6" dfs master add "${ADDRESS[m4]}"
+refused 1 "supports feature level 1, the cluster is at level 7" dfs master add "${ADDRESS[m4]}"
 
 step "an old chunk daemon is refused"
 stop TERM c2
 start_from "$OLD" c2
-logs c2 "supports feature level 1, the cluster is at level 6: upgrade its dfs-chunkd"
+logs c2 "supports feature level 1, the cluster is at level 7: upgrade its dfs-chunkd"
 replace "$DFS_BIN_DIR" c2
 files_are_whole
 dfs fsck --deep
@@ -109,4 +109,4 @@ stop TERM m1 m2 m3
 rm -r "$WORK/m1"
 configure_master m1 ''
 start_from "$OLD" m1
-logs c1 "the master supports only feature level 1, but this daemon's cluster is at level 6"
+logs c1 "the master supports only feature level 1, but this daemon's cluster is at level 7"

@@ -9,12 +9,13 @@ use dfs_proto::v1::{self, ErrorCode, command, system};
 use dfs_proto::{FeatureLevel, FsError, FsResult};
 use std::io;
 
-/// The last batch versions of levels 1 to 5.
+/// The last batch versions of levels 1 to 6.
 const LEVEL_1_BATCH: u32 = 8;
 const LEVEL_2_BATCH: u32 = 9;
 const LEVEL_3_BATCH: u32 = 10;
 const LEVEL_4_BATCH: u32 = 11;
 const LEVEL_5_BATCH: u32 = 12;
+const LEVEL_6_BATCH: u32 = 13;
 
 /// The version of the batches that a leader writes at a level.
 #[must_use]
@@ -25,6 +26,7 @@ pub fn batch_version(level: FeatureLevel) -> u32 {
         FeatureLevel::V3 => LEVEL_3_BATCH,
         FeatureLevel::V4 => LEVEL_4_BATCH,
         FeatureLevel::V5 => LEVEL_5_BATCH,
+        FeatureLevel::V6 => LEVEL_6_BATCH,
         _ => BATCH_VERSION,
     }
 }
@@ -38,7 +40,8 @@ pub const fn of_batch(version: u32) -> FeatureLevel {
         LEVEL_3_BATCH => FeatureLevel::V3,
         LEVEL_4_BATCH => FeatureLevel::V4,
         LEVEL_5_BATCH => FeatureLevel::V5,
-        _ => FeatureLevel::V6,
+        LEVEL_6_BATCH => FeatureLevel::V6,
+        _ => FeatureLevel::V7,
     }
 }
 

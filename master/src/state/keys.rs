@@ -46,6 +46,9 @@
 //! 2b                                           AlertsRow, from level 5
 //! 2c                                           TiersRow, from level 6
 //! 2d   tier, 1 if dropped else 0, chunk        ObjectRow, from level 6: the chunk has objects in the tier
+//! 2e   session                                 DormantRow, from level 7 like all below
+//! 2f   ino                                     ContestedRow; inode 0 stands for the files beyond the limit
+//! 30                                           DormancyClockRow
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -97,6 +100,9 @@ pub mod tag {
     pub const ALERTS: u8 = 0x2b;
     pub const TIERS: u8 = 0x2c;
     pub const OBJECT: u8 = 0x2d;
+    pub const DORMANT: u8 = 0x2e;
+    pub const CONTESTED: u8 = 0x2f;
+    pub const DORMANCY_CLOCK: u8 = 0x30;
 }
 
 /// A half-open range of keys: the first is included, the second is not.
@@ -116,6 +122,21 @@ pub(super) fn key(tag: u8, numbers: &[u64], tail: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn hold(seconds: u64, id: u64) -> Vec<u8> {
     key(tag::HOLD, &[seconds, id], &[])
+}
+
+#[must_use]
+pub fn dormant(session: SessionId) -> Vec<u8> {
+    key(tag::DORMANT, &[session.get()], &[])
+}
+
+#[must_use]
+pub fn contested(ino: InodeNo) -> Vec<u8> {
+    key(tag::CONTESTED, &[ino.get()], &[])
+}
+
+#[must_use]
+pub fn dormancy_clock() -> Vec<u8> {
+    vec![tag::DORMANCY_CLOCK]
 }
 
 #[must_use]

@@ -47,6 +47,7 @@ pub use check::{Check, Findings, check_invariants};
 pub use footprint::{changes_with_bytes, names_of, repaired_inodes, shown_as_committed, touched};
 pub use kv::{Kv, MemKv, WriteSet, write_set};
 pub use ops::data::replication_factor::of as replication_factor_of;
+pub use ops::dormancy;
 pub use ops::history::{release, snapshots};
 pub use ops::namespace::trash;
 pub use query::{access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below};
@@ -55,7 +56,7 @@ pub use read::*;
 /// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the replication factors of
 /// their files, and the first in which long operations run in steps. Entries of earlier versions keep their original behaviour,
 /// because another master may have applied them already.
-pub const BATCH_VERSION: u32 = 13;
+pub const BATCH_VERSION: u32 = 14;
 const REPLICATION_CHANGES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
 
@@ -268,6 +269,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         Some(system::Op::IndexParents(_)) => access::parent_index::extend(s),
         Some(system::Op::OpenSession(op)) => Ok(session::open(s, op)),
         Some(system::Op::CloseSession(op)) => session::close(s, op),
+        Some(system::Op::DormancyStep(op)) => dormancy::step(s, op),
         Some(system::Op::RegisterNode(op)) => nodes::register(s, op),
         Some(system::Op::FenceChunk(op)) => lifecycle::fence(s, op),
         Some(system::Op::SealedChunk(op)) => lifecycle::sealed(s, op),

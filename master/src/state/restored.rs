@@ -6,7 +6,8 @@
 //! * Inode, chunk and session numbers, and inode versions, continue above all that the lost history can have reached. That
 //!   history began below the [`Base`] of its own start, which counts seconds, and assigned fewer than `PER_SECOND` of each per
 //!   second. The same holds for the history after each restore.
-//! * Sessions end, with their results and leases: a client of the lost history must not carry on unaware.
+//! * Sessions end, also dormant ones, with their results and leases: a client of the lost history must not
+//!   carry on unaware.
 //! * Open chunks are fenced at an epoch above any of the lost history. Sealing determines their length ([`crate::chunks::seal`]).
 //! * Chunks that the lost history allocated are not deleted like dropped ones, unless the operator asks for it. Nor are chunks
 //!   that it may have appended to ([`may_have_more`]).
@@ -100,7 +101,15 @@ impl Restoring {
                 Ok(Some(row.encode_to_vec()))
             }
             Some(tag::TIERS) => Ok(Some(super::forms::tiers::restored(decode(key, &value)?).encode_to_vec())),
-            Some(tag::SESSION | tag::ANSWER | tag::LEASED | tag::ENDED | tag::ENDED_AT) => Ok(None),
+            Some(
+                tag::SESSION
+                | tag::ANSWER
+                | tag::LEASED
+                | tag::ENDED
+                | tag::ENDED_AT
+                | tag::DORMANT
+                | tag::CONTESTED,
+            ) => Ok(None),
             _ => Ok(Some(value)),
         }
     }

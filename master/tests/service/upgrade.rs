@@ -68,14 +68,14 @@ async fn a_gated_command_stays_out_of_the_log_until_the_upgrade() {
     assert_eq!(upgrade_for(master.address(), "gc").await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!((master.node().status().last_log, format_of(dir.path()).as_str()), (before, "format = 1"));
 
-    assert_eq!(upgrade(master.address()).await.unwrap(), (1, 6));
-    assert_eq!(format_of(dir.path()), "format = 6");
-    assert_eq!(upgrade(master.address()).await.unwrap(), (6, 6));
+    assert_eq!(upgrade(master.address()).await.unwrap(), (1, 7));
+    assert_eq!(format_of(dir.path()), "format = 7");
+    assert_eq!(upgrade(master.address()).await.unwrap(), (7, 7));
     assert_eq!(propose(&master, requirement()).await, None);
     master.shutdown().await;
 
     let master = start_with(Config { initial_level: FeatureLevel::V1, ..config(dir.path()) }).await;
-    assert_eq!(status(master.address()).await.level, 6, "the setting is for new clusters only");
+    assert_eq!(status(master.address()).await.level, 7, "the setting is for new clusters only");
     master.shutdown().await;
 }
 
@@ -96,7 +96,7 @@ async fn an_old_or_absent_daemon_prevents_the_upgrade_and_is_refused_after_it() 
     assert!(status(address).await.upgrade_blockers.iter().any(|line| line.contains("127.0.0.1:9007")));
 
     let _new = daemon::attach(address, daemon::hello(7, 1)).await.unwrap();
-    assert_eq!(upgrade(address).await.unwrap(), (1, 6));
+    assert_eq!(upgrade(address).await.unwrap(), (1, 7));
     let (failure, _) = daemon::attach(address, old_daemon(7)).await.unwrap_err();
     assert_eq!(failure.code(), ErrorCode::ErrorVersion);
     assert!(failure.message.contains("upgrade its dfs-chunkd"), "{failure:?}");
@@ -128,7 +128,7 @@ async fn a_stopped_master_prevents_the_upgrade_and_followers_record_the_level() 
         upgrade(masters[&leader].address()).await.is_ok()
     })
     .await;
-    let recorded = |config: &Config| format_of(&config.data) == "format = 6";
+    let recorded = |config: &Config| format_of(&config.data) == "format = 7";
     eventually("every directory records it", || async { configs.values().all(recorded) }).await;
     for master in masters.into_values() {
         master.shutdown().await;
@@ -140,7 +140,7 @@ async fn an_old_client_is_served_until_a_feature_that_it_lacks_is_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let mut old = client(master.address()).await;
-    assert_eq!((old.welcome.level, old.welcome.version), (6, 1));
+    assert_eq!((old.welcome.level, old.welcome.version), (7, 1));
     old.create("f", false).await;
     assert_eq!(propose(&master, requirement()).await, None);
     old.send_frame(ClientFrame { keep_alive: 1, ..ClientFrame::default() }).await;

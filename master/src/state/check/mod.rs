@@ -127,6 +127,7 @@ impl Violations {
 struct Found {
     rows: u64,
     cluster: Option<v1::ClusterRow>,
+    dormant: BTreeSet<u64>,
     keyring: v1::KeyringRow,
     tiers: v1::TiersRow,
     objects: BTreeMap<Vec<u8>, v1::ObjectRow>,
@@ -242,6 +243,14 @@ impl Found {
             Some(tag::ENDED) => {
                 self.ended.insert(at(0)?, decode(key, value)?);
             }
+            Some(tag::DORMANT) => {
+                decode::<v1::DormantRow>(key, value)?;
+                self.dormant.insert(at(0)?);
+            }
+            Some(tag::CONTESTED) => drop(decode::<v1::ContestedRow>(key, value)?),
+            Some(tag::DORMANCY_CLOCK) => {
+                decode::<v1::DormancyClockRow>(key, value)?;
+            }
             Some(tag::ENDED_AT) => {
                 self.ended_at.insert((at(0)?, at(1)?));
             }
@@ -317,6 +326,10 @@ fn check_sessions(found: &Found, violations: &mut Violations) {
             Err(_) => Subject::Nothing,
         };
         violations.push(subject, format!("leases of session {session}, which does not exist"));
+    }
+    for session in found.dormant.iter().filter(|session| found.sessions.contains_key(session)) {
+        let row = Subject::Row(keys::dormant(SessionId(*session)));
+        violations.push(row, format!("session {session} is both open and dormant"));
     }
     for (seconds, session) in &found.ended_at {
         let row = Subject::Row(keys::ended_at(*seconds, SessionId(*session)));

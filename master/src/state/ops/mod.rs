@@ -3,6 +3,7 @@
 mod attr_rules;
 pub(crate) mod chunks;
 pub(crate) mod data;
+pub mod dormancy;
 pub(crate) mod history;
 pub(crate) mod namespace;
 pub(crate) mod session;

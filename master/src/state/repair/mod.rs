@@ -126,6 +126,11 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
                 format!("the expiry entry of session {session} at {seconds} is removed"),
             )
         }
+        Some(tag::DORMANT) => {
+            let session = at(0)?;
+            let stays = s.tx.find_session(SessionId(session))?.is_none();
+            (stays, format!("the dormant record of open session {session} is removed"))
+        }
         Some(tag::LEASED) => {
             let session = at(0)?;
             let stays = s.tx.find_session(SessionId(session))?.is_some();

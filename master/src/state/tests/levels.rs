@@ -40,6 +40,7 @@ fn a_cluster_starts_at_the_level_of_its_first_batch() {
         (FeatureLevel::V4, 11, 4),
         (FeatureLevel::V5, 12, 5),
         (FeatureLevel::V6, 13, 6),
+        (FeatureLevel::V7, 14, 7),
     ] {
         assert_eq!(feature_level::batch_version(at), version);
         assert_eq!(cluster_row(&started_at(at).kv).unwrap().unwrap().format, format);
@@ -84,7 +85,7 @@ fn a_state_of_a_later_level_is_not_touched() {
     tx.put_row(keys::cluster(), &row);
     w.kv.apply(&tx.into_writes()).unwrap();
     let batch = v1::Batch { version: BATCH_VERSION, commands: vec![command(requirement(0))] };
-    assert!(apply(&w.kv, &batch).unwrap_err().to_string().contains("keyspace format 7"));
+    assert!(apply(&w.kv, &batch).unwrap_err().to_string().contains("keyspace format 8"));
 }
 
 #[test]
