@@ -56,6 +56,8 @@ pub struct Config {
     pub snapshot_every_entries: u64,
     /// How long a session outlives its last sign of life.
     pub session_ttl_ms: u64,
+    /// How long a silent client keeps its open files and uncontested locks after that.
+    pub dormant: Duration,
     /// Client networks whose root user is mapped to `nobody`.
     pub root_squash: Vec<IpNet>,
     /// Each chunk daemon's limit for re-replication, in bytes a second; 0: no limit.
@@ -126,6 +128,8 @@ struct File {
     snapshot_every: u64,
     #[serde(default = "session_ttl_s")]
     session_ttl_s: u64,
+    #[serde(default = "dormant_s")]
+    dormant_s: u64,
     #[serde(default, deserialize_with = "dfs_env::settings::one_or_many")]
     root_squash: Vec<IpNet>,
     #[serde(default = "repair_bandwidth")]
@@ -197,6 +201,9 @@ const fn compact_after_s() -> u64 {
 const fn snapshot_every() -> u64 {
     50_000
 }
+const fn dormant_s() -> u64 {
+    86_400
+}
 const fn session_ttl_s() -> u64 {
     limits::SESSION_TTL_MS / 1000
 }
@@ -235,6 +242,7 @@ impl Config {
             state_cache_bytes: state_cache().get(),
             snapshot_every_entries: snapshot_every(),
             session_ttl_ms: session_ttl_s() * 1000,
+            dormant: Duration::from_secs(dormant_s()),
             root_squash: Vec::new(),
             repair_bandwidth: repair_bandwidth().get(),
             dead_after: Duration::from_secs(dead_after_s()),
@@ -323,6 +331,7 @@ impl Config {
         within("session_ttl_s", self.session_ttl_ms, 1000, 3_600_000)?;
         let dead_after_ms = self.dead_after.as_secs().saturating_mul(1000);
         within("dead_after_s", dead_after_ms, limits::NODE_DEAD_MS, 86_400_000)?;
+        within("dormant_s", self.dormant.as_secs().saturating_mul(1000), 0, YEAR_MS)?;
         within("keep_deleted_s", self.keep_deleted.as_secs().saturating_mul(1000), 0, YEAR_MS)?;
         within(
             "trash_s",
@@ -426,6 +435,7 @@ impl File {
             root_squash: self.root_squash.into_iter().map(canonical).collect(),
             repair_bandwidth: self.repair_bandwidth.get(),
             dead_after: Duration::from_secs(self.dead_after_s),
+            dormant: Duration::from_secs(self.dormant_s),
             keep_deleted: Duration::from_secs(self.keep_deleted_s),
             trash: Duration::from_secs(self.trash_s),
             min_replicas: self.min_replicas.unwrap_or(0),

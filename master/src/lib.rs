@@ -102,6 +102,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         repair_bandwidth: config.repair_bandwidth,
         dead_after: config.dead_after,
         min_replicas: config.min_replicas,
+        dormant: config.dormant,
         keep_deleted: config.keep_deleted,
         trash: config.trash,
         compaction_bandwidth: config.compaction_bandwidth,

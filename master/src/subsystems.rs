@@ -26,6 +26,7 @@ use crate::leader::supervisor::{JobSet, Term};
 use crate::leader::upgrade::LevelSurvey;
 use crate::leader::{NotLeading, keyring, store_failed};
 use crate::monitor::Monitor;
+use crate::namespace::dormancy::upkeep::DormancyUpkeep;
 use crate::namespace::leases::hint_writer::HintWriter;
 use crate::namespace::orphans::OrphanReaper;
 use crate::namespace::sessions::expiry::SessionExpiry;
@@ -76,17 +77,18 @@ impl Term for Subsystems {
             Ok((
                 state::sessions(&*kv)?,
                 state::leased(&*kv)?,
+                state::dormancy::load(&*kv)?,
                 state::nodes(&*kv)?,
                 state::unsealed_chunks(&*kv)?,
             ))
         };
-        let (sessions, leased, nodes, unsealed) = match rows() {
+        let (sessions, leased, dormant, nodes, unsealed) = match rows() {
             Ok(rows) => rows,
             Err(error) => return Ok(Err(read("reading sessions, daemons and chunks", error))),
         };
         let elected = master.env.clock.boot();
         let leader = Arc::new(LeaderState::new(master, number, elected, cluster));
-        let sessions = Arc::new(SessionState::new(sessions, leased, elected));
+        let sessions = Arc::new(SessionState::new(sessions, leased, dormant, elected));
         let chunks = Arc::new(ChunkManager::new(Arc::clone(&leader), Arc::clone(&sessions) as _, nodes));
         let namespace = Arc::new(Namespace::new(Arc::clone(&leader), Arc::clone(&chunks), sessions));
         let access = match AccessControl::load(Arc::clone(&namespace)).await {
@@ -121,6 +123,7 @@ impl Term for Subsystems {
     fn spawn_jobs(&self, jobs: &mut JobSet) {
         let (namespace, chunks) = (|| Arc::clone(&self.namespace), || Arc::clone(&self.chunks));
         jobs.spawn(SessionExpiry(namespace()));
+        jobs.spawn(DormancyUpkeep(namespace()));
         jobs.spawn(HintWriter(namespace()));
         self.access.spawn_jobs(jobs);
         self.monitor.spawn_jobs(jobs);

@@ -383,11 +383,23 @@ fn session_table(sessions: &[SessionStatus]) -> String {
                 session.requests.to_string(),
                 format::ago(session.last_seen_ms),
                 format::name(session.identity.as_bytes()),
+                if session.dormant { "dormant" } else { "active" }.to_owned(),
             ]
         })
         .collect();
     table(
-        &[">SESSION", "CLIENT", "HOST", ">OPENS", ">LOCKS", ">LEASES", ">REQUESTS", "SEEN", "IDENTITY"],
+        &[
+            ">SESSION",
+            "CLIENT",
+            "HOST",
+            ">OPENS",
+            ">LOCKS",
+            ">LEASES",
+            ">REQUESTS",
+            "SEEN",
+            "IDENTITY",
+            "STATE",
+        ],
         &rows,
     )
 }
@@ -399,7 +411,7 @@ fn to_json(status: &StatusReply) -> Value {
         .map(|session| {
             json!({"session": session.session, "client": session.client, "host": session.host,
                    "last_seen_ms": session.last_seen_ms, "opens": session.opens, "locks": session.locks,
-                   "leases": session.leases, "requests": session.requests,
+                   "leases": session.leases, "requests": session.requests, "dormant": session.dormant,
                    "identity": Some(&session.identity).filter(|name| !name.is_empty()),
                    "max_level": known(session.max_level), "clock_offset_ms": session.clock_offset_ms})
         })

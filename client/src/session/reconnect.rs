@@ -141,6 +141,7 @@ impl SessionState {
             takes_leases: true,
             read_leases: held.read,
             write_leases: held.write,
+            predecessor: None,
         }
     }
 

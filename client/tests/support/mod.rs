@@ -91,6 +91,7 @@ impl Cluster {
             state_cache_bytes: 32 << 20,
             snapshot_every_entries: 10_000,
             session_ttl_ms: 20_000,
+            dormant: Duration::from_secs(86_400),
             root_squash: networks.map(|network| network.parse().expect("a network")).collect(),
             repair_bandwidth: 0,
             dead_after: Duration::from_secs(10),

@@ -38,12 +38,12 @@ impl AccessControl {
     /// This runs at every tick, because a session may have been attaching during the last one.
     fn fence_barred_sessions(&self) {
         let (mut tables, policy) = (self.namespace.tables(), self.policy.borrow());
-        let barred = tables
-            .sessions
-            .iter()
-            .filter(|(_, session)| policy.barred.binary_search(&session.identity.0).is_ok());
-        for id in barred.map(|(id, _)| *id).collect::<Vec<_>>() {
-            tables.fence(id);
+        let open = tables.sessions.iter().map(|(id, session)| (*id, session.identity.0));
+        let dormant = tables.dormant.records().iter().map(|(id, row)| (*id, row.identity));
+        let barred =
+            open.chain(dormant).filter(|(_, identity)| policy.barred.binary_search(identity).is_ok());
+        for (id, _) in barred.collect::<Vec<_>>() {
+            tables.evict(id);
         }
     }
 }

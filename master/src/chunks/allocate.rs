@@ -68,8 +68,9 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
     let are_full = manager.nodes.are_full(min_free_space(capacity), quorum);
     manager.lacks_space.fetch_or(are_full, Ordering::Relaxed);
     let has_trash = manager.leader.master.tree().trash_bytes > 0;
-    if are_full && !has_trash && manager.sessions.is_reclaimed() && !manager.coming.is_imminent(manager.now())
-    {
+    let nothing_comes =
+        !has_trash && manager.sessions.is_reclaimed() && !manager.coming.is_imminent(manager.now());
+    if are_full && nothing_comes && !yield_orphans(manager) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
         // A client that waits in vain reports lack of space only if the daemons reported it.
@@ -79,6 +80,17 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
         };
         FsError::new(code, error.to_string())
     }
+}
+
+/// Frees orphans of dormant sessions, which are the last thing to give way. False: there are none.
+fn yield_orphans(manager: &ChunkManager) -> bool {
+    let files = manager.sessions.yield_orphans();
+    if files > 0 {
+        tracing::warn!(files, "the chunk daemons are full; freeing removed files of dormant sessions");
+        manager.coming.expect(manager.now());
+        manager.compactions.expedite(manager.now() + super::compact::EXPEDITE);
+    }
+    files > 0
 }
 
 /// The candidate daemons. Right after an election they are still reconnecting, so this waits for them: otherwise a new chunk

@@ -35,6 +35,9 @@ pub trait SessionView: Send + Sync {
 
     /// Whether every session from before the election has reclaimed its state or has ended.
     fn is_reclaimed(&self) -> bool;
+
+    /// Gives up some of the orphans that are kept for dormant sessions, and returns their number.
+    fn yield_orphans(&self) -> usize;
 }
 
 /// The leader's state for chunk management: the daemons, and the queues of the chunk jobs.

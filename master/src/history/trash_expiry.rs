@@ -1,6 +1,7 @@
 //! The job that purges the trash: entries whose retention is over, and the oldest ones when space or the entry limit requires it.
 
 use super::{JobResult, repeat, seconds_of, step, unix_seconds};
+use crate::chunks::compact::EXPEDITE;
 use crate::chunks::job_error::JobError;
 use crate::leader::supervisor::BackgroundJob;
 use crate::namespace::state::Namespace;
@@ -21,8 +22,6 @@ const ENTRIES_MAX: u64 = 10_000_000;
 /// allocation has failed.
 const RESERVE_BYTES: u64 = 1 << 30;
 const RELIEF_BYTES: u64 = 16 << 30;
-/// For how long compaction skips its idle time after a purge for space.
-const EXPEDITE: Duration = Duration::from_secs(30);
 
 static AT_LIMIT: dfs_env::LogRateLimit = dfs_env::LogRateLimit::new();
 

@@ -52,6 +52,8 @@ pub struct Settings {
     /// The highest feature level that a new cluster starts at.
     pub initial_level: FeatureLevel,
     pub session_ttl: Duration,
+    /// How long a session stays dormant; zero: it ends at once.
+    pub dormant: Duration,
     pub authentication: Authentication,
     pub certificate_lifetime: Duration,
     /// Networks of clients whose root is mapped to `nobody`.

@@ -52,6 +52,7 @@ pub async fn take_lease(
         let mut tables = link.namespace.tables();
         let delegates_locks = tables.serves(link.session, link.generation)
             && tables.leases.held(link.session, ino) == Some(Kind::Write)
+            && tables.dormant.have_no_locks_on(ino)
             && tables.locks.requeue_waiters(ino, link.session);
         answer(Body::Leased(v1::Leased { attr: Some(attr), credit, delegates_locks }))
     });

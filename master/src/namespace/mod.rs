@@ -8,6 +8,7 @@
 //! per term, behind one mutex.
 
 pub(crate) mod confinement;
+pub(crate) mod dormancy;
 pub(crate) mod lease_requests;
 pub mod leases;
 pub(crate) mod link;

@@ -10,6 +10,9 @@
 //!                └──────────────────────────────────────────┘ └─▶ orphan, open (by a file handle)
 //! ```
 //!
+//! A queued orphan that a dormant session may have open is *held* instead of reaped, until such a session ends
+//! or the cluster is full.
+//!
 //! Two races shape the table. An Open is counted *before* it reads the inode, so either the reap sees the count or the Open sees
 //! the reap. A Create that opens learns its inode only from its result. It takes a [`Ticket`] before it is proposed, and an
 //! orphan queued meanwhile waits until every Create that could refer to it has ended.
@@ -26,6 +29,13 @@ pub struct Ticket(u64);
 pub struct Access {
     pub read: bool,
     pub write: bool,
+}
+
+/// What is known of a dormant session and an orphan. On a full cluster the weaker holds give way first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Hold {
+    MaybeOpen,
+    Open,
 }
 
 /// A session's opens of one inode. They share the union of their access modes.
@@ -48,6 +58,9 @@ pub struct OpenTable {
     queue: VecDeque<(InodeNo, Ticket)>,
     queued: BTreeSet<InodeNo>,
     reaping: BTreeSet<InodeNo>,
+    held: BTreeMap<InodeNo, Hold>,
+    /// Queued orphans that were held, and whose space is needed.
+    yielding: BTreeSet<InodeNo>,
     creating: BTreeSet<Ticket>,
     next_ticket: u64,
 }
@@ -166,8 +179,19 @@ impl OpenTable {
 
     /// Up to `max` orphans to free now: they are reaping from here on.
     pub fn take_unused(&mut self, max: usize) -> Vec<InodeNo> {
+        self.take_unheld(max, |_| None)
+    }
+
+    /// The same, but holds the orphans for which `hold_on` gives a reason, up to `max` of them too.
+    pub(crate) fn take_unheld(
+        &mut self,
+        max: usize,
+        hold_on: impl Fn(InodeNo) -> Option<Hold>,
+    ) -> Vec<InodeNo> {
         let mut taken = Vec::new();
+        let held_max = self.held.len().saturating_add(max);
         while taken.len() < max
+            && self.held.len() < held_max
             && let Some((ino, bound)) = self.queue.front().copied()
         {
             if self.creating.first().is_some_and(|oldest| *oldest < bound) {
@@ -175,13 +199,50 @@ impl OpenTable {
             }
             self.queue.pop_front();
             self.queued.remove(&ino);
+            self.held.remove(&ino);
+            let yields = self.yielding.remove(&ino);
+
             // It may have been opened again by its handle, or named, while it was queued.
-            if !self.counts.contains_key(&ino) && self.orphans.remove(&ino) {
+            if self.counts.contains_key(&ino) || !self.orphans.contains(&ino) {
+                continue;
+            }
+            if let Some(hold) = hold_on(ino).filter(|_| !yields) {
+                self.held.insert(ino, hold);
+            } else {
+                self.orphans.remove(&ino);
                 self.reaping.insert(ino);
                 taken.push(ino);
             }
         }
         taken
+    }
+
+    /// Queues the held orphans again, because a dormant session has ended.
+    pub(crate) fn review_held(&mut self) {
+        for ino in std::mem::take(&mut self.held).into_keys() {
+            self.queue_if_unused(ino);
+        }
+    }
+
+    /// Gives up the orphans with the weakest hold, and returns their number.
+    pub(crate) fn yield_held(&mut self) -> usize {
+        let weakest = self.held.values().min().copied();
+        let given_up: Vec<_> = self.held.extract_if(.., |_, hold| Some(*hold) == weakest).collect();
+        for (ino, _) in &given_up {
+            self.queue_if_unused(*ino);
+            self.yielding.extend(self.queued.get(ino));
+        }
+        given_up.len()
+    }
+
+    /// How many orphans are held for dormant sessions.
+    pub(crate) fn held_count(&self) -> usize {
+        self.held.len()
+    }
+
+    /// The inodes that a session has open, in ascending order.
+    pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = InodeNo> {
+        self.by_session.get(&session).into_iter().flatten().copied()
     }
 
     /// The command that frees them was applied.
@@ -254,6 +315,22 @@ mod tests {
         assert!(!opens.open(A, INO), "it is being freed");
         opens.reaped(&[INO]);
         assert!(!opens.has_unused());
+    }
+
+    #[test]
+    fn held_orphans_give_way_in_the_order_of_their_holds_or_go_with_their_session() {
+        let mut opens = OpenTable::default();
+        let hold_on = |ino| Some(if ino == INO { Hold::Open } else { Hold::MaybeOpen });
+        opens.orphaned(INO);
+        opens.orphaned(InodeNo(8));
+        assert!(opens.take_unheld(10, hold_on).is_empty());
+
+        assert_eq!(opens.yield_held(), 1);
+        assert_eq!(opens.take_unheld(10, hold_on), [InodeNo(8)]);
+
+        opens.review_held();
+        assert_eq!(opens.take_unused(10), [INO]);
+        assert_eq!(opens.yield_held(), 0);
     }
 
     #[test]

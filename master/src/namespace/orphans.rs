@@ -37,9 +37,9 @@ impl BackgroundJob for OrphanReaper {
                 scan_orphans(&namespace).await;
             }
             let batch = {
-                let mut tables = namespace.tables();
+                let tables = &mut *namespace.tables();
                 tables.release_abandoned(now.saturating_sub(namespace.leader.master.settings.session_ttl));
-                tables.opens.take_unused(REAP_BATCH)
+                tables.opens.take_unheld(REAP_BATCH, |ino| tables.dormant.hold_on(ino))
             };
             if reap(&namespace, &batch).await.is_err() {
                 return;

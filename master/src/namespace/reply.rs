@@ -71,3 +71,8 @@ pub(super) fn answer(body: v1::answer::Body) -> v1::Answer {
 pub fn empty() -> Answer {
     answer(Body::Empty(v1::Empty {}))
 }
+
+/// The refusal of a request that was made under a lost lock.
+pub fn lock_was_lost(seq: u64) -> Answered {
+    reply(seq, failed(FsError::new(ErrorCode::ErrorIo, "it was made under a lock that has been lost")))
+}

@@ -1,5 +1,6 @@
 //! The leader's namespace state: the session tables, the reclaim gate, and the opening and closing of sessions.
 
+use super::dormancy::DormantSessions;
 use super::leases::table::{Kind, LeaseHints};
 use super::quotas::Quotas;
 use super::sessions::Session;
@@ -36,14 +37,17 @@ pub struct SessionState {
 }
 
 impl SessionState {
-    /// The state at an election, from the session rows and lease hints in the applied state.
+    /// The state at an election, from the session rows, lease hints and dormant sessions in the applied state.
     pub fn new(
         sessions: Vec<(SessionId, SessionRow)>,
         hints: Vec<(SessionId, v1::LeaseKind, u32)>,
+        dormant: state::dormancy::Stored,
         elected: Duration,
     ) -> Self {
         let reclaimed = watch::Sender::new(sessions.is_empty());
-        Self { tables: Mutex::new(SessionTables::new(sessions, hints_of(hints), elected)), reclaimed }
+        let mut tables = SessionTables::new(sessions, hints_of(hints), elected);
+        tables.dormant = DormantSessions::new(dormant, elected);
+        Self { tables: Mutex::new(tables), reclaimed }
     }
 
     fn tables(&self) -> MutexGuard<'_, SessionTables> {
@@ -67,6 +71,10 @@ impl SessionView for SessionState {
     fn is_reclaimed(&self) -> bool {
         *self.reclaimed.borrow()
     }
+
+    fn yield_orphans(&self) -> usize {
+        self.tables().opens.yield_held()
+    }
 }
 
 /// The leader's state for serving clients.
@@ -81,12 +89,21 @@ pub struct Namespace {
     pub chunks: Arc<ChunkManager>,
     pub barriers: Barriers,
     pub quotas: Quotas,
+    /// Held while a row of contested locks is computed and logged. It is taken before the session tables.
+    pub(super) contest_turn: tokio::sync::Mutex<()>,
     sessions: Arc<SessionState>,
 }
 
 impl Namespace {
     pub fn new(leader: Arc<LeaderState>, chunks: Arc<ChunkManager>, sessions: Arc<SessionState>) -> Self {
-        Self { leader, chunks, barriers: Barriers::default(), quotas: Quotas::default(), sessions }
+        Self {
+            leader,
+            chunks,
+            barriers: Barriers::default(),
+            quotas: Quotas::default(),
+            contest_turn: tokio::sync::Mutex::default(),
+            sessions,
+        }
     }
 
     /// Locks the session tables.
@@ -164,23 +181,25 @@ impl Namespace {
     /// enough.
     pub async fn close_session(&self, id: SessionId, answers: Answers) -> Result<(), NotLeading> {
         let begins = self.tables().begin_closing(id);
-        self.finish_closing(id, answers, begins).await
+        self.finish_closing(id, close_command(id, answers), begins).await
     }
 
-    /// The same for a session that has been silent since before `before`. One that reattached while others were closed survives.
+    /// The same for a session that has been silent since before `before`, which becomes dormant if it can. One
+    /// that reattached while others were closed survives.
     pub async fn expire_session(&self, id: SessionId, before: Duration) -> Result<(), NotLeading> {
         let begins = self.tables().begin_expiring(id, before);
         let Some(begins) = begins else { return Ok(()) };
+
+        let dormancy = self.begin_dormancy(id);
         if begins {
-            tracing::info!(session = %id, "a session expired");
+            tracing::info!(session = %id, dormant = dormancy.is_some(), "a session expired");
         }
-        self.finish_closing(id, Answers::Keep, begins).await
+        self.finish_closing(id, dormancy.unwrap_or_else(|| close_command(id, Answers::Keep)), begins).await
     }
 
     /// `begins`: this is the first attempt.
-    async fn finish_closing(&self, id: SessionId, answers: Answers, begins: bool) -> Result<(), NotLeading> {
-        let close = v1::CloseSession { target: id.get(), keep_answers: answers == Answers::Keep };
-        match self.leader.master.system(system::Op::CloseSession(close)).await? {
+    async fn finish_closing(&self, id: SessionId, close: system::Op, begins: bool) -> Result<(), NotLeading> {
+        match self.leader.master.system(close).await? {
             Ok(system_answer::Body::Chunks(list)) => {
                 let chunks: Vec<ChunkId> = list.chunks.into_iter().map(ChunkId).collect();
                 // Hide the inodes before the session's leases end.
@@ -200,11 +219,26 @@ impl Namespace {
                 return Ok(());
             }
         }
+
+        // The record must be in the table before the session's locks and opens are released.
+        match state::dormancy::record(&*self.kv(), id) {
+            Ok(Some(row)) => self.tables().dormant.add(id, row),
+            Ok(None) => {}
+            Err(error) => {
+                store_failed("reading a dormant session", &error);
+                return Ok(());
+            }
+        }
+
         let now = self.now();
         let last = self.tables().end_session(id, now);
         self.reclaim(last);
         Ok(())
     }
+}
+
+fn close_command(id: SessionId, answers: Answers) -> system::Op {
+    system::Op::CloseSession(v1::CloseSession { target: id.get(), keep_answers: answers == Answers::Keep })
 }
 
 /// Groups the lease hints by session.

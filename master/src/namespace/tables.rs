@@ -1,5 +1,6 @@
 //! The session tables: sessions, leases, open files and locks, and the operations that span several of them.
 
+use super::dormancy::DormantSessions;
 use super::leases::getattr_callbacks::GetattrCallbacks;
 use super::leases::hint_queue::HintQueue;
 use super::leases::shared_directories::SharedDirectories;
@@ -36,6 +37,7 @@ pub(crate) struct SessionTables {
     pub names: NameQueue,
     pub opens: OpenTable,
     pub locks: Locks,
+    pub dormant: DormantSessions,
     /// Sessions from before the election that have not reclaimed their state yet.
     unclaimed: BTreeSet<SessionId>,
     /// Creates whose stream broke before their response, and when.
@@ -63,6 +65,7 @@ impl SessionTables {
             names: NameQueue::default(),
             opens: OpenTable::default(),
             locks: Locks::new(),
+            dormant: DormantSessions::default(),
             unclaimed,
             abandoned: VecDeque::new(),
             undecided: BTreeMap::new(),
@@ -72,7 +75,7 @@ impl SessionTables {
     /// Attaches a stream to a session. Returns the stream's generation, and a receiver that signals its replacement. None: the
     /// session is unknown, fenced or being closed.
     pub fn attach(&mut self, id: SessionId, now: Duration) -> Option<(u64, watch::Receiver<u64>)> {
-        self.sessions.get(&id).filter(|session| !session.closing && !session.fenced)?;
+        self.sessions.get(&id).filter(|session| session.is_attachable())?;
         // The old stream cannot deliver the results that it waits for. The client resends those requests.
         self.leases.end_waiting(id, now);
         // Dispatch first: a `Take` of another session that has just passed is no longer a claim, and its task must still be
@@ -83,6 +86,7 @@ impl SessionTables {
         session.seen = now;
         session.attached = true;
         session.recalls.clear();
+        session.revoked.clear();
         session.asks.clear();
         session.surplus = 0;
         // Callbacks to the old stream are not resent. The waiting queries read again.
@@ -125,6 +129,20 @@ impl SessionTables {
             tracing::warn!(session = %id, client = session.row.client, "disconnecting a session: it did not return a lease, or was evicted or revoked");
         }
         true
+    }
+
+    /// Ends an open or dormant session for good, the former as [`SessionTables::fence`] does. False: there is no
+    /// such session.
+    pub fn evict(&mut self, id: SessionId) -> bool {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.evicted = true;
+        }
+        self.fence(id) || self.dormant.release(id)
+    }
+
+    /// Whether this leader has never learned what a session holds.
+    pub fn is_unclaimed(&self, id: SessionId) -> bool {
+        self.unclaimed.contains(&id)
     }
 
     /// Replaces a session's opens, locks and leases with those that its client reclaims. True: no session is left to reclaim.
@@ -171,7 +189,10 @@ impl SessionTables {
 
     /// Releases everything that a session held, after Raft has closed it. True: no session is left to reclaim.
     pub fn end_session(&mut self, id: SessionId, now: Duration) -> bool {
-        self.sessions.remove(&id);
+        if self.sessions.remove(&id).is_some_and(|session| session.evicted) {
+            // The eviction may have come while its record was being logged.
+            self.dormant.release(id);
+        }
         self.leases.end_session(id, now);
         self.hints.notes.retain(|(session, ..)| *session != id);
         self.callbacks.cancel(id);
@@ -206,7 +227,9 @@ impl SessionTables {
     /// Whether a file's locks may be delegated to a session. Any other session that wants a lock claims the file first.
     #[must_use]
     pub fn may_delegate_locks(&self, ino: InodeNo, session: SessionId) -> bool {
-        self.leases.held(session, ino) == Some(Kind::Write) && self.locks.table.is_uncontended(ino, session)
+        self.leases.held(session, ino) == Some(Kind::Write)
+            && self.locks.table.is_uncontended(ino, session)
+            && self.dormant.have_no_locks_on(ino)
     }
 
     /// Records a Create with `open` that lost its stream before its response. It may still be applied, and its client may resend
@@ -362,6 +385,12 @@ impl SessionTables {
     /// Takes a session's pending getattr callbacks.
     pub fn take_asks(&mut self, session: SessionId) -> Vec<v1::Ask> {
         self.sessions.get_mut(&session).map_or_else(Vec::new, |session| std::mem::take(&mut session.asks))
+    }
+
+    /// Takes the inodes of a session's revoked leases.
+    pub fn take_revoked(&mut self, session: SessionId) -> Vec<u64> {
+        let revoked = self.sessions.get_mut(&session).map(|session| std::mem::take(&mut session.revoked));
+        revoked.into_iter().flatten().map(InodeNo::get).collect()
     }
 
     /// Takes a session's pending recalls.

@@ -91,6 +91,7 @@ impl v1::admin_server::Admin for AdminService {
         let mut reply = overview(&term)?;
         if request.get_ref().sessions {
             reply.sessions = sessions(&term, |_| true);
+            reply.sessions.extend(super::status::dormant_sessions(&term));
         }
         add_levels_and_clocks(&term, &mut reply)?;
         Ok(Response::new(reply))
@@ -101,7 +102,7 @@ impl v1::admin_server::Admin for AdminService {
         let term = self.authorize_admin("evict", session, now_ms, proof).await?;
         let id = SessionId(session);
         self.master.confirm().await.map_err(|_| redirect_to_leader())?;
-        if !term.namespace.tables().fence(id) {
+        if !term.namespace.tables().evict(id) {
             return Err(Status::not_found(format!("there is no session {id}")));
         }
         Ok(Response::new(v1::EvictReply {}))

@@ -156,6 +156,8 @@ fn sessions(scrape: &mut Scrape, term: &Subsystems) {
     );
     let tables = term.namespace.tables();
     scrape.gauge("cluster_sessions", "Client sessions", tables.sessions.len());
+    scrape.gauge("cluster_dormant_sessions", "Sessions of silent clients", tables.dormant.records().len());
+    scrape.gauge("cluster_dormant_files", "Removed files kept for silent clients", tables.opens.held_count());
     scrape.gauge("cluster_leases", "Leases that clients hold", tables.leases.total());
 }
 

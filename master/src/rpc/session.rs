@@ -96,11 +96,12 @@ async fn hello(
     // The rest of the first frame counts like any other's.
     let rest = ClientFrame { hello: None, ..first };
     let master = &supervisor.master;
+    let predecessor = hello.predecessor.as_ref().map(|ended| v1::Predecessor { locks: Vec::new(), ..*ended });
     match attach(&supervisor, peer, hello).await {
         Ok((link, observer, welcome)) => {
             let history = link.namespace.leader.history.clone();
             let masters = master.node.voters();
-            let mut connection = Connection::new(link, observer, inbound, rest)?;
+            let mut connection = Connection::new(link, observer, inbound, rest, predecessor)?;
             let directives = Some(connection.directives());
             let frame = MasterFrame {
                 welcome: Some(welcome),
@@ -148,16 +149,20 @@ async fn attach(
     let identity = gate::identity(master, peer)?.unwrap_or_default();
     let rule = AccessRule::new(&identity, master.squashes_root_of(&peer.address));
     let session = if hello.session == 0 {
-        namespace.open_session(hello.nonce, &hello.client, &hello.host).await??
+        open(&namespace, &hello).await?
     } else {
         let session = SessionId(hello.session);
         resume(&namespace, session, hello.nonce).await?;
         session
     };
     let expired = || FsError::new(ErrorCode::ErrorSessionExpired, format!("session {session} has expired"));
+    let predecessor = hello.predecessor.take_if(|_| hello.session == 0);
+    if let Some(predecessor) = &predecessor {
+        hello.locks.clone_from(&predecessor.locks);
+    }
     let recalls =
         Confinement { namespace: &namespace, session, rule: &rule }.restrict_hello(&mut hello).await;
-    let locks = held_locks(session, &hello.locks);
+    let mut locks = held_locks(session, &hello.locks);
     let leases = hello.takes_leases.then(|| held_leases(&hello));
     let (mut readers, writers) =
         (openers(&rule, &hello, |open| &open.reader), openers(&rule, &hello, |open| &open.writer));
@@ -174,6 +179,9 @@ async fn attach(
             attached.identity = (identity.id, identity.name.clone());
             attached.recalls.extend(recalls);
         }
+        if let Some(predecessor) = &predecessor {
+            locks = tables.inherited_locks(predecessor, hello.nonce, locks);
+        }
         let last = tables.assert_held(session, opens, &locks, leases, now);
         for (ino, uid) in writers {
             tables.opens.set_writer(session, InodeNo(ino), uid);
@@ -187,6 +195,8 @@ async fn attach(
     // Encryption may have been enabled since the first check, while this session's level was unknown.
     state::feature_level::check_client(&master.cluster()?, max_level)?;
     tracing::info!(%session, client = hello.client, host = hello.host, identity = identity.name, resumed = hello.session != 0, "attached");
+    let inherited = locks.iter().filter(|_| predecessor.is_some());
+    let kept_locks: BTreeSet<u64> = inherited.map(|(ino, _)| ino.get()).collect();
     let welcome = Welcome {
         session: session.get(),
         cluster_id: master.cluster_id.clone(),
@@ -198,6 +208,7 @@ async fn attach(
         level: master.level()?.get(),
         uses_trash: master.tree().uses_trash,
         term: namespace.leader.number,
+        kept_locks: kept_locks.into_iter().collect(),
         root_squash: link.rule.maps_users(),
         user: link.rule.user().cloned(),
         prepares: !link.rule.distrusts_writes(),
@@ -224,6 +235,19 @@ fn check(master: &MasterContext, hello: &Hello) -> Result<u32, FsError> {
         return Err(FsError::new(ErrorCode::ErrorInvalid, text));
     }
     Ok(version)
+}
+
+/// Opens a session, unless an earlier hello of a returning client has done so.
+async fn open(namespace: &Namespace, hello: &Hello) -> Result<SessionId, Refusal> {
+    if let Some(predecessor) = &hello.predecessor {
+        namespace.await_dormancy(predecessor).await?;
+
+        let heir = namespace.tables().heir_of(predecessor, hello.nonce);
+        if let Some(heir) = heir {
+            return resume(namespace, heir, hello.nonce).await.map(|()| heir);
+        }
+    }
+    Ok(namespace.open_session(hello.nonce, &hello.client, &hello.host).await??)
 }
 
 /// Checks that the session exists and that the client knows its nonce.

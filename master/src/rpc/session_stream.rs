@@ -25,7 +25,9 @@ use crate::namespace::{mutations, queries, quotas};
 use crate::state::feature_level;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, SESSION_WINDOW};
-use dfs_proto::v1::{ClientFrame, Directives, LeaseKind, MasterFrame, Recall, Timestamp, hold, request};
+use dfs_proto::v1::{
+    ClientFrame, Directives, LeaseKind, MasterFrame, Predecessor, Recall, Timestamp, hold, request,
+};
 use dfs_telemetry::Counter;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -57,6 +59,8 @@ pub struct Connection {
     replaced: watch::Receiver<u64>,
     /// The client said goodbye.
     closing: bool,
+    /// The client's last expired session, until it is released.
+    predecessor: Option<Predecessor>,
 }
 
 impl Connection {
@@ -66,6 +70,7 @@ impl Connection {
         observer: RequestObserver,
         inbound: Streaming<ClientFrame>,
         first: ClientFrame,
+        predecessor: Option<Predecessor>,
     ) -> Option<Self> {
         let (ended, replaced) = (link.namespace.leader.ended(), link.replaced.clone());
         let wake = link.namespace.tables().sessions.get(&link.session)?.wake.clone();
@@ -83,6 +88,7 @@ impl Connection {
             ended,
             replaced,
             closing: false,
+            predecessor,
         };
         connection.accept(first).is_ok().then_some(connection)
     }
@@ -191,6 +197,9 @@ impl Connection {
             session.clock_offset_ms = Some(offset);
         }
         if frame.keep_alive != 0 {
+            if let Some(predecessor) = self.predecessor.take() {
+                namespace.tables().release_predecessor(&predecessor);
+            }
             self.running.push(alive(Arc::clone(&self.link), frame.keep_alive).boxed());
         }
         self.unanswered += frame.requests.len();
@@ -221,6 +230,7 @@ impl Connection {
                         cred,
                         earlier: request.earlier,
                         behind: request.behind,
+                        is_fenced: request.fenced,
                         names_wanted,
                     };
                     // A frame's mutations enter the log together. Otherwise some would need a log entry and a sync of their own.
@@ -229,6 +239,7 @@ impl Connection {
                     );
                 }
                 Some(request::Op::Hold(hold)) => match hold.op {
+                    Some(hold::Op::Lock(_)) if request.fenced => self.respond(reply::lock_was_lost(seq)),
                     Some(hold::Op::Lock(lock)) => {
                         self.running.push(requests::lock(link, seq, lock).boxed());
                     }
@@ -309,7 +320,12 @@ impl Connection {
         }
         let (recalls, asks) = (tables.take_recalls(session), tables.take_asks(session));
         let surplus = tables.take_surplus(session) as u64;
-        let news = !recalls.is_empty() || !asks.is_empty() || surplus > 0 || directives.is_some();
+        let revoked_leases = tables.take_revoked(session);
+        let news = !recalls.is_empty()
+            || !revoked_leases.is_empty()
+            || !asks.is_empty()
+            || surplus > 0
+            || directives.is_some();
         if self.replies.is_empty() && self.keep_alive == 0 && !news {
             return None;
         }
@@ -321,6 +337,7 @@ impl Connection {
             keep_alive: std::mem::take(&mut self.keep_alive),
             asks,
             return_leases: surplus,
+            revoked_leases,
             directives,
             ..MasterFrame::default()
         };

@@ -6,6 +6,7 @@ use crate::chunks::scanner::plan::ScanSummary;
 use crate::chunks::{compact, write_quorum};
 use crate::leader::{clock_skew, membership, store_failed, upgrade};
 use crate::namespace::sessions::Session;
+use crate::namespace::sessions::expiry::EXPIRY_MARGIN;
 use crate::state;
 use crate::subsystems::Subsystems;
 use dfs_proto::v1::{
@@ -246,6 +247,26 @@ pub(super) fn sessions(term: &Subsystems, wanted: impl Fn(&Session) -> bool) -> 
             identity: session.identity.1.clone(),
             max_level: session.max_level.map_or(0, FeatureLevel::get),
             clock_offset_ms: session.clock_offset_ms,
+            dormant: false,
         });
+    status.collect()
+}
+
+pub(super) fn dormant_sessions(term: &Subsystems) -> Vec<SessionStatus> {
+    let silent_before_ms = millis(term.leader.master.settings.session_ttl + EXPIRY_MARGIN);
+    let dormant = &term.namespace.tables().dormant;
+    let now_ms = dormant.clock_ms(term.leader.now());
+
+    let status = dormant.records().iter().map(|(id, row)| SessionStatus {
+        session: id.get(),
+        client: row.client.clone(),
+        host: row.host.clone(),
+        last_seen_ms: now_ms.saturating_sub(row.since_ms) + silent_before_ms,
+        opens: row.open_count,
+        locks: row.locks.iter().filter(|lock| dormant.is_uncontested(row, lock)).count() as u64,
+        identity: row.identity_name.clone(),
+        dormant: true,
+        ..SessionStatus::default()
+    });
     status.collect()
 }

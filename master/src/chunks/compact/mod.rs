@@ -4,3 +4,7 @@ pub mod plan;
 mod run;
 
 pub(crate) use run::{Compactions, Compactor, Progress, commit, release_all};
+use std::time::Duration;
+
+/// For how long compaction skips its idle time after a purge for space.
+pub(crate) const EXPEDITE: Duration = Duration::from_secs(30);

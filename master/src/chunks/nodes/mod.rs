@@ -382,6 +382,14 @@ impl Nodes {
         taking.peek().is_some() && taking.filter(|node| !is_full(node)).count() < quorum
     }
 
+    /// Whether silent daemons leave fewer than `quorum` to take new chunks. Clients' reports do not count.
+    pub fn too_few_respond(&self, quorum: usize) -> bool {
+        let now = self.clock.boot();
+        let table = self.table();
+        let taking = || table.nodes.values().filter(|node| !node.row.draining);
+        taking().filter(|node| node.responds(now)).count() < quorum.min(taking().count())
+    }
+
     /// How many daemons are registered and not drained, whether or not they have attached to this leader.
     pub fn registered(&self) -> usize {
         self.table().nodes.values().filter(|node| !node.row.draining).count()
@@ -561,12 +569,16 @@ impl Node {
         Domain { host: self.row.host.clone(), rack: self.row.rack.clone() }
     }
 
+    fn responds(&self, now: Duration) -> bool {
+        self.link.is_some() && now.saturating_sub(self.seen) < Duration::from_millis(NODE_SUSPECT_MS)
+    }
+
     fn health(&self, now: Duration) -> Health {
         let silent = now.saturating_sub(self.seen);
         if silent >= self.dead_after {
             return Health::Dead;
         }
-        if silent >= Duration::from_millis(NODE_SUSPECT_MS) || self.link.is_none() {
+        if !self.responds(now) {
             return Health::Suspect;
         }
         match self.append_failures {

@@ -77,6 +77,9 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
             // No frame of this client is read before this response is on its way. So `alone` applies to the lease that the client
             // holds when the response arrives, if it holds any.
             Ok(Outcome::Held) => {
+                if !alone {
+                    link.namespace.contest(ino, &wanted).await?;
+                }
                 return done(answer(Body::Lock(v1::LockState { alone, ..Default::default() })));
             }
             Ok(Outcome::WouldBlock | Outcome::Waiting(_)) => return done(failed(ErrorCode::ErrorWouldBlock)),
@@ -89,6 +92,7 @@ pub async fn lock(link: Arc<SessionLink>, seq: u64, lock: v1::Lock) -> Result<Do
         };
         match verdict {
             Ok(Verdict::Held) => {
+                link.namespace.contest(ino, &wanted).await?;
                 // The grant may have taken hours: it counts only if this master still leads.
                 link.namespace.leader.master.confirm().await?;
                 return done(empty());

@@ -241,6 +241,16 @@ impl LockTable {
         self.counts.get(&session).copied().unwrap_or(0)
     }
 
+    /// Every held lock, ordered by inode.
+    pub(crate) fn all_held(&self) -> impl Iterator<Item = (InodeNo, &Lock)> {
+        self.files.iter().flat_map(|(ino, file)| file.held.iter().map(|lock| (*ino, lock)))
+    }
+
+    /// The locks that a session holds, ordered by inode.
+    pub(crate) fn held_by(&self, session: SessionId) -> impl Iterator<Item = (InodeNo, &Lock)> {
+        self.all_held().filter(move |(_, lock)| lock.owner.session == session)
+    }
+
     fn places_of(&self, session: SessionId) -> Vec<InodeNo> {
         let places = self.places.range((session, InodeNo(0))..=(session, InodeNo(u64::MAX)));
         places.map(|(_, ino)| *ino).collect()
@@ -384,7 +394,8 @@ impl LockTable {
         false
     }
 
-    fn holders(&self, ino: InodeNo, lock: &Lock) -> Vec<Owner> {
+    /// The owners of the locks that conflict with this one.
+    pub(crate) fn holders(&self, ino: InodeNo, lock: &Lock) -> Vec<Owner> {
         let held = self.files.get(&ino).map(|file| file.held.as_slice()).unwrap_or_default();
         held.iter().filter(|held| held.conflicts(lock)).map(|held| held.owner).collect()
     }

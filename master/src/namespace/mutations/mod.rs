@@ -10,7 +10,7 @@ mod steps;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::opens::{Access, Ticket};
-use super::reply::{Done, Shown, failed, leased, not_understood, reply};
+use super::reply::{Done, Shown, failed, leased, lock_was_lost, not_understood, reply};
 use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
 use crate::chunks::write_quorum;
@@ -38,6 +38,8 @@ pub struct RequestFields {
     pub cred: Cred,
     pub earlier: Vec<v1::EarlierSession>,
     pub behind: Option<v1::Behind>,
+    /// It was made under a lock that is lost.
+    pub is_fenced: bool,
     pub names_wanted: Names,
 }
 
@@ -47,7 +49,7 @@ pub async fn mutate(
     asked: RequestFields,
     mut mutation: Mutation,
 ) -> Result<Done, NotLeading> {
-    let RequestFields { seq, lowest_unanswered, cred, earlier, behind, names_wanted } = asked;
+    let RequestFields { seq, lowest_unanswered, cred, earlier, behind, is_fenced, names_wanted } = asked;
     if earlier.len() > EARLIER_SESSIONS_MAX {
         let error = FsError::new(ErrorCode::ErrorInvalid, format!("{} earlier sessions", earlier.len()));
         return Ok(Done::Reply(reply(seq, failed(error))));
@@ -71,6 +73,9 @@ pub async fn mutate(
     if behind.is_some() {
         // Wait here: resent one by one, the operations would lose their order.
         ended(&link, &earlier).await;
+    }
+    if is_fenced && !was_applied(&link, &earlier, seq).await {
+        return Ok(Done::Reply(lock_was_lost(seq)));
     }
     let makes = match (&behind, op) {
         (Some(behind), mutation::Op::Create(_)) => {
@@ -260,6 +265,13 @@ fn overlap(slices: &[v1::CommitSlice]) -> bool {
     // Slices may share a whole envelope.
     places.dedup_by(|place, before| place == before && place.3);
     places.windows(2).any(|pair| pair[0].0 == pair[1].0 && pair[0].1.saturating_add(pair[0].2) > pair[1].1)
+}
+
+/// Whether a mutation certainly has a stored response.
+async fn was_applied(link: &SessionLink, earlier: &[v1::EarlierSession], seq: u64) -> bool {
+    ended(link, earlier).await;
+    let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
+    state::is_answered(&*link.namespace.kv(), sessions, seq).unwrap_or(false)
 }
 
 /// Waits until a client's earlier sessions have ended. A silent session expires by itself.

@@ -1,11 +1,14 @@
-//! Session expiry: the job that closes silent sessions and fences those that do not return a recalled lease.
+//! Session expiry: the job that closes silent sessions and deals with recalls that make no progress.
 
 use super::Session;
+use super::slow_recall::{RECALL_WAIT, Remedy, SlowRecall};
+use crate::chunks::write_quorum;
 use crate::leader::supervisor::BackgroundJob;
 use crate::leader::{NotLeading, store_failed};
+use crate::namespace::leases::table::Kind;
 use crate::namespace::state::Namespace;
 use crate::state;
-use dfs_proto::{SessionId, limits};
+use dfs_proto::SessionId;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
@@ -19,13 +22,11 @@ const STRAYS_SCAN: Duration = Duration::from_secs(10);
 /// After a pause this long, the leader cannot tell which sessions were silent meanwhile.
 const STALL: Duration = Duration::from_secs(2);
 /// What a session gets on top of its time to live: clients give up before the master does.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
+pub const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
 /// Sessions closed concurrently: a network failure may end thousands at once, and other sessions wait for what each of them held.
 const CLOSED_AT_ONCE: usize = 64;
-/// How long a session may go without progress on a recall.
-const RECALL_WAIT: Duration = Duration::from_millis(limits::RECALL_MS);
 
-/// The job that closes silent sessions and fences those that do not return a recalled lease.
+/// The job that closes silent sessions and deals with recalls that make no progress.
 pub struct SessionExpiry(pub Arc<Namespace>);
 
 impl BackgroundJob for SessionExpiry {
@@ -66,19 +67,41 @@ impl BackgroundJob for SessionExpiry {
             if now < not_before {
                 continue;
             }
-            {
-                let mut tables = namespace.tables();
-                let before = now.saturating_sub(RECALL_WAIT);
-                tables.leases.end_undelivered(before, now);
-                tables.dispatch();
-                for id in tables.leases.overdue(before) {
-                    tables.fence(id);
-                }
-            }
+            remedy_slow_recalls(&namespace, now);
             if closing.is_terminated() {
                 closing = close_silent(Arc::clone(&namespace), now.saturating_sub(ttl + EXPIRY_MARGIN))
                     .boxed()
                     .fuse();
+            }
+        }
+    }
+}
+
+fn remedy_slow_recalls(namespace: &Namespace, now: Duration) {
+    let quorum = write_quorum::required(&namespace.chunks, 0, namespace.leader.replicas);
+    let daemons_are_away = namespace.chunks.nodes.too_few_respond(quorum);
+
+    let tables = &mut *namespace.tables();
+    let before = now.saturating_sub(RECALL_WAIT);
+    tables.leases.end_undelivered(before, now);
+    tables.dispatch();
+
+    for (id, ino, since) in tables.leases.stalled_recalls(before) {
+        let Some(session) = tables.sessions.get_mut(&id) else { continue };
+        let recall = SlowRecall {
+            waited: now - since,
+            is_revocable: session.survives_outages(),
+            waits_for_daemons: daemons_are_away && tables.leases.held(id, ino) == Some(Kind::Write),
+        };
+        match recall.remedy(namespace.leader.master.settings.session_ttl) {
+            Remedy::Wait => {}
+            Remedy::Excuse => tables.leases.progress(id, ino, now),
+            Remedy::Revoke => {
+                session.revoked.insert(ino);
+                session.wake.notify_one();
+            }
+            Remedy::Fence => {
+                tables.fence(id);
             }
         }
     }

@@ -1,10 +1,12 @@
 //! Client sessions as the leader tracks them: liveness, the attached stream, and pending recalls.
 
 pub(crate) mod expiry;
+mod slow_recall;
 
 use super::leases::table::Recall;
-use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{self, SessionRow};
+use dfs_proto::{FeatureLevel, InodeNo};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -24,6 +26,10 @@ pub(crate) struct Session {
     /// It did not return a lease in time, or was evicted. The leader ignores it, and expires it once its client can no longer
     /// assume that it holds a lease.
     pub fenced: bool,
+    /// It will not become dormant.
+    pub evicted: bool,
+    /// Revoked leases, for its stream's next frame.
+    pub(crate) revoked: BTreeSet<InodeNo>,
     /// Recalls and getattr callbacks for its stream's next frame.
     pub(crate) recalls: Vec<Recall>,
     pub(crate) asks: Vec<v1::Ask>,
@@ -50,6 +56,8 @@ impl Session {
             closing: false,
             attached: false,
             fenced: false,
+            evicted: false,
+            revoked: BTreeSet::new(),
             recalls: Vec::new(),
             asks: Vec::new(),
             surplus: 0,
@@ -58,5 +66,14 @@ impl Session {
             clock_offset_ms: None,
             wake: Arc::default(),
         }
+    }
+
+    pub fn is_attachable(&self) -> bool {
+        !self.closing && !self.fenced
+    }
+
+    /// Whether its client is known to inherit from a dormant session, and to understand a revoked lease.
+    pub fn survives_outages(&self) -> bool {
+        self.max_level >= Some(FeatureLevel::V7)
     }
 }

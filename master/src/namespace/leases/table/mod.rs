@@ -298,6 +298,11 @@ impl LeaseTable {
         self.holders.get(&session).map_or(0, |holder| holder.inos.len())
     }
 
+    /// The inodes on which a session holds leases, in ascending order.
+    pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = InodeNo> {
+        self.holders.get(&session).into_iter().flat_map(|holder| holder.inos.iter().copied())
+    }
+
     /// How many leases there are.
     #[must_use]
     pub fn total(&self) -> usize {
@@ -450,9 +455,13 @@ impl LeaseTable {
     /// log counts as making progress, however long the log takes.
     #[must_use]
     pub fn overdue(&self, before: Duration) -> BTreeSet<SessionId> {
-        let late = self.recalled.iter().filter(|(_, recalled)| recalled.since < before);
-        let late = late.map(|(of, _)| *of).filter(|(session, ino)| !self.is_changing(*session, *ino));
-        late.map(|(session, _)| session).collect()
+        self.stalled_recalls(before).into_iter().map(|(session, ..)| session).collect()
+    }
+
+    /// The recalls that make sessions overdue, each with the time of its last progress.
+    pub(crate) fn stalled_recalls(&self, before: Duration) -> Vec<(SessionId, InodeNo, Duration)> {
+        let all = self.recalled.iter().map(|((session, ino), recalled)| (*session, *ino, recalled.since));
+        all.filter(|(session, ino, since)| *since < before && !self.is_changing(*session, *ino)).collect()
     }
 
     /// Whether a change of an inode by a session has been proposed and not been applied yet.

@@ -1,0 +1,169 @@
+//! The transitions of a dormant session: writing its record, contesting its locks, and inheriting them.
+
+use super::record::{ENTRIES_MAX, span_of, spans_of};
+use crate::leader::NotLeading;
+use crate::namespace::leases::table::Kind;
+use crate::namespace::locks::table::Lock;
+use crate::namespace::state::Namespace;
+use crate::namespace::tables::SessionTables;
+use dfs_proto::v1::dormancy_step::{Begin, Op};
+use dfs_proto::v1::{DormancyStep, DormantRow, InodeSpan, Predecessor, system};
+use dfs_proto::{FeatureLevel, InodeNo, SessionId};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How often a hello checks whether its predecessor has become dormant.
+const CLOSING_POLL: Duration = Duration::from_millis(50);
+/// The pause after the log has refused a grant: full disks stay full for a while.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+impl SessionTables {
+    /// The record for a silent session. None: its client cannot come back to anything.
+    fn dormant_row(&self, id: SessionId, next_ino: u64, now: Duration) -> Option<DormantRow> {
+        let session = self.sessions.get(&id).filter(|session| !session.evicted)?;
+        let is_known = !self.is_unclaimed(id);
+        if is_known && !session.survives_outages() {
+            return None;
+        }
+
+        let is_write_leased = |ino: &InodeNo| self.leases.held(id, *ino) == Some(Kind::Write);
+        let locks: Vec<_> = self.locks.table.held_by(id).map(|(ino, lock)| span_of(ino, lock)).collect();
+        let in_use = self.opens.of(id).chain(locks.iter().map(|lock| InodeNo(lock.ino)));
+        let delegated: BTreeSet<InodeNo> = in_use.filter(is_write_leased).collect();
+        let knows_locks = is_known && locks.len().max(delegated.len()) <= ENTRIES_MAX;
+
+        // The client may still buffer writes under a lock that it has released, and that these have taken.
+        let of_others = self
+            .locks
+            .table
+            .all_held()
+            .filter(|(ino, lock)| lock.owner.session != id && (!knows_locks || delegated.contains(ino)));
+        let mut row = DormantRow {
+            nonce: session.row.nonce,
+            client: session.row.client.clone(),
+            host: session.row.host.clone(),
+            identity: session.identity.0,
+            identity_name: session.identity.1.clone(),
+            since_ms: self.dormant.clock_ms(now),
+            locks_of_others: of_others.map(|(ino, lock)| span_of(ino, lock)).take(ENTRIES_MAX).collect(),
+            open: spans_of(self.opens.of(id)),
+            open_count: self.opens.count(id) as u64,
+            maybe_open: spans_of(self.leases.of(id)),
+            ..DormantRow::default()
+        };
+
+        if knows_locks {
+            row.locks = locks;
+            row.delegated = delegated.into_iter().map(InodeNo::get).collect();
+        } else {
+            row.unknown_below = next_ino;
+        }
+        if !is_known {
+            row.maybe_open = vec![InodeSpan { first: 0, last: next_ino.saturating_sub(1) }];
+        }
+        Some(row)
+    }
+
+    /// Those of a returning client's locks that it keeps: all of a file's, or none. `nonce` is that of its new
+    /// session.
+    pub fn inherited_locks(
+        &self,
+        predecessor: &Predecessor,
+        nonce: u64,
+        mut locks: Vec<(InodeNo, Lock)>,
+    ) -> Vec<(InodeNo, Lock)> {
+        let Some(row) = self.dormant.inheritable(SessionId(predecessor.session), predecessor.nonce) else {
+            return Vec::new();
+        };
+
+        // A session with the same nonce comes from a hello of this client whose welcome was lost.
+        let is_foreign = |id| self.sessions.get(&id).is_none_or(|session| session.row.nonce != nonce);
+        let is_lost = |(ino, lock): &&(InodeNo, Lock)| {
+            let is_taken = self.locks.table.holders(*ino, lock).iter().any(|owner| is_foreign(owner.session));
+            is_taken || !self.dormant.is_uncontested(row, &span_of(*ino, lock))
+        };
+        let lost: BTreeSet<InodeNo> = locks.iter().filter(is_lost).map(|(ino, _)| *ino).collect();
+
+        locks.retain(|(ino, _)| !lost.contains(ino));
+        locks
+    }
+
+    /// The session that a returning client has already opened with a hello whose welcome was lost. It holds the
+    /// client's locks.
+    pub fn heir_of(&self, predecessor: &Predecessor, nonce: u64) -> Option<SessionId> {
+        self.dormant.inheritable(SessionId(predecessor.session), predecessor.nonce)?;
+        let mut attachable = self.sessions.iter().rev().filter(|(_, session)| session.is_attachable());
+        attachable.find(|(_, session)| session.row.nonce == nonce).map(|(id, _)| *id)
+    }
+
+    /// Gives up what is kept for a client's earlier session, because its new one holds everything.
+    pub fn release_predecessor(&mut self, predecessor: &Predecessor) {
+        let id = SessionId(predecessor.session);
+        if self.dormant.inheritable(id, predecessor.nonce).is_some() {
+            self.dormant.release(id);
+        }
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.evicted |= session.row.nonce == predecessor.nonce;
+        }
+    }
+
+    /// Whether a lock that the table has granted must be logged before its client may know of it.
+    pub fn contests(&self, ino: InodeNo, lock: &Lock, now: Duration) -> bool {
+        self.dormant.contest(&span_of(ino, lock), now).is_some()
+    }
+}
+
+impl Namespace {
+    pub(super) fn dormancy_step(&self, op: Op) -> system::Op {
+        let now_ms = self.tables().dormant.clock_ms(self.now());
+        system::Op::DormancyStep(DormancyStep { now_ms, op: Some(op) })
+    }
+
+    /// The command that makes a silent session dormant. None: the session ends for good.
+    pub(in crate::namespace) fn begin_dormancy(&self, id: SessionId) -> Option<system::Op> {
+        let master = &self.leader.master;
+        let cluster = master.cluster().ok()?;
+        if FeatureLevel::of(cluster.format) < FeatureLevel::V7 || master.settings.dormant.is_zero() {
+            return None;
+        }
+
+        let row = self.tables().dormant_row(id, cluster.next_ino, self.now())?;
+        Some(self.dormancy_step(Op::Begin(Begin { session: id.get(), row: Some(row) })))
+    }
+
+    /// Logs a granted lock if a dormant session may hold a conflicting one. An error must end the stream: the
+    /// client then reclaims its locks without this one, and asks again.
+    pub async fn contest(&self, ino: InodeNo, lock: &Lock) -> Result<(), NotLeading> {
+        while self.tables().contests(ino, lock, self.now()) {
+            let turn = self.contest_turn.lock().await;
+            let Some(contest) = self.tables().dormant.contest(&span_of(ino, lock), self.now()) else { break };
+
+            let command = self.dormancy_step(Op::Contest(contest.clone()));
+            if let Err(error) = self.leader.master.system(command).await? {
+                tracing::warn!(%ino, %error, "a lock cannot be taken from a dormant session yet");
+                drop(turn);
+                tokio::time::sleep(REFUSED_PAUSE).await;
+                return Err(NotLeading::default());
+            }
+            self.tables().dormant.contest_logged(contest);
+        }
+        Ok(())
+    }
+
+    /// Waits until a session that was refused has its record, if its client has locks to inherit. Bounded: such
+    /// a session expires.
+    pub async fn await_dormancy(&self, predecessor: &Predecessor) -> Result<(), NotLeading> {
+        let is_closing = || {
+            self.tables().sessions.get(&SessionId(predecessor.session)).is_some_and(|session| {
+                session.row.nonce == predecessor.nonce && !session.is_attachable() && !session.evicted
+            })
+        };
+        while !predecessor.locks.is_empty() && is_closing() {
+            tokio::time::sleep(CLOSING_POLL).await;
+            if *self.leader.ended().borrow() {
+                return Err(NotLeading::default());
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! What the leader does about a recall that makes no progress. No I/O.
+//!
+//! ```text
+//!  recalled ──10 s + half the session's lifetime──▶ revoked ──10 s──▶ the session is fenced
+//!     ▲  │ a commit, or too few chunk daemons respond
+//!     └──┘
+//! ```
+//!
+//! A revoked lease still needs its return, because only the client can stop its programs from using the cache.
+
+use dfs_proto::limits;
+use std::time::Duration;
+
+/// How long a session may go without progress on a recall before the leader looks at it.
+pub const RECALL_WAIT: Duration = Duration::from_millis(limits::RECALL_MS);
+
+#[derive(Clone, Copy, Debug)]
+pub struct SlowRecall {
+    /// Since the last progress; at least [`RECALL_WAIT`].
+    pub waited: Duration,
+    /// The client understands a revocation.
+    pub is_revocable: bool,
+    /// It is a write lease, and too few chunk daemons respond to store anything.
+    pub waits_for_daemons: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    Wait,
+    /// The delay is not the client's fault: its time starts again.
+    Excuse,
+    Revoke,
+    Fence,
+}
+
+impl SlowRecall {
+    pub fn remedy(self, session_ttl: Duration) -> Remedy {
+        let revoke_after = RECALL_WAIT + session_ttl / 2;
+        if self.waits_for_daemons {
+            Remedy::Excuse
+        } else if !self.is_revocable || self.waited >= revoke_after + RECALL_WAIT {
+            Remedy::Fence
+        } else if self.waited >= revoke_after {
+            Remedy::Revoke
+        } else {
+            Remedy::Wait
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn remedies(is_revocable: bool, waits_for_daemons: bool) -> [Remedy; 3] {
+        let recall = |waited| SlowRecall { waited, is_revocable, waits_for_daemons };
+        [11, 21, 31].map(|waited| recall(Duration::from_secs(waited)).remedy(Duration::from_secs(20)))
+    }
+
+    #[test]
+    fn a_slow_flush_costs_the_lease_before_the_session() {
+        assert_eq!(remedies(true, false), [Remedy::Wait, Remedy::Revoke, Remedy::Fence]);
+        assert_eq!(remedies(false, false), [Remedy::Fence; 3]);
+    }
+
+    #[test]
+    fn absent_chunk_daemons_cost_nothing() {
+        assert_eq!([remedies(true, true), remedies(false, true)], [[Remedy::Excuse; 3]; 2]);
+    }
+}
