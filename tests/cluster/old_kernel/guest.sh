@@ -56,9 +56,9 @@ run_unittest() { # STEP FILE TEST…
 
 step "guest: Linux $(uname -r), mount options: ${DFS_MOUNT_OPTIONS:-none}"
 options=(${DFS_MOUNT_OPTIONS:+-o "$DFS_MOUNT_OPTIONS"})
-# Without TLS, which an emulated processor is too slow for: a streaming mount misses its heartbeats.
-up --open --chunkds 1 "${options[@]}"
+up --chunkds 1 "${options[@]}"
 . "$HOME_DIR/cluster.env"
+[[ $(dfs --json status) =~ \"authentication\":\ ?\"required\" ]] || fail "the cluster is not secure"
 mkdir "$SECOND"
 timeout 120 dfs-mount --log-file "$HOME_DIR/log/second.log" "${options[@]}" "$SECOND" || fail "no second mount"
 
