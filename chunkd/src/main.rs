@@ -43,6 +43,8 @@ fn node_number(text: &str) -> Result<u64, &'static str> {
 }
 
 fn main() -> ExitCode {
+    dfs_env::runtime::ignore_hangup();
+
     let options = match Options::try_parse() {
         Ok(options) => options,
         Err(error) if error.use_stderr() => {

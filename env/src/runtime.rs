@@ -1,4 +1,4 @@
-//! Runtime setup for daemons: the tokio runtime, the open file limit, and supervised background tasks.
+//! Runtime setup for daemons: the tokio runtime, the open file limit, SIGHUP, and supervised tasks.
 
 use futures::FutureExt;
 use std::io;
@@ -34,6 +34,12 @@ pub fn build(name: &str) -> io::Result<Runtime> {
         builder.worker_threads(cores.div_ceil(2));
     }
     builder.build()
+}
+
+/// Makes this process and its children ignore SIGHUP, which a closing terminal or a log rotation sends.
+pub fn ignore_hangup() {
+    // SAFETY: it installs no handler and touches no memory. It cannot fail for this signal.
+    unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
 }
 
 /// A master has thousands of connections, and a chunk daemon keeps chunk files open besides. The default of 1024 is for

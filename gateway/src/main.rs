@@ -58,6 +58,8 @@ struct Gateway {
 }
 
 fn main() -> ExitCode {
+    dfs_env::runtime::ignore_hangup();
+
     let fail = |status: u8, line: &str| {
         eprintln!("dfs-gateway: {}", logging::escape(line));
         ExitCode::from(status)

@@ -24,6 +24,8 @@ use process::{
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    dfs_env::runtime::ignore_hangup();
+
     let result = daemonize::open_standard_streams()
         .map_err(Failure::operation)
         .and_then(|()| cli::parse(std::env::args_os()))

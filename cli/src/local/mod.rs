@@ -87,6 +87,9 @@ pub struct Up {
 }
 
 pub fn run(output: Output, command: Command) -> Result {
+    // A closing terminal must not leave half of a cluster running.
+    dfs_env::runtime::ignore_hangup();
+
     match command {
         Command::Up(args) => up(output, &args),
         Command::Down { home, force } => down(output, &Home::open(&home)?, force),

@@ -8,7 +8,7 @@ use super::failure::Failure;
 use super::mountpoint::{self, FS_TYPE, Mount, UnmountMode};
 use crate::fuse::SERVER_PID;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -47,7 +47,8 @@ pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
     let process = match flush_within(&place, (how == UnmountMode::Lazy).then_some(LAZY_FLUSH)) {
         Ok(process) => process,
         Err(error) if how == UnmountMode::Lazy => {
-            eprintln!("dfs-mount: {shown}: not everything could be written: {error}");
+            // The unmount must follow even if the terminal has closed.
+            let _ = writeln!(io::stderr(), "dfs-mount: {shown}: not everything could be written: {error}");
             return unmount(how);
         }
         Err(error) => {
