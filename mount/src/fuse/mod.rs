@@ -19,5 +19,6 @@ mod state;
 pub mod takeover;
 
 pub use atime::AtimePolicy;
+pub use invalidation::relocation::PathResolver;
 pub use ops::ioctl::SERVER_PID;
 pub use state::{Dfs, MountState};

@@ -129,8 +129,8 @@ impl Responder<ReplyEntry> {
     }
 
     /// Replies with an inode whose name and attributes must not be cached.
-    pub fn uncached_entry(&self, fs: &MountState, found: FsResult<Attr>) {
-        self.send_entry(fs, found, None, |_| Duration::ZERO);
+    pub fn uncached_entry(&self, fs: &MountState, found: FsResult<Attr>, dir: InodeNo, name: &[u8]) {
+        self.send_entry(fs, found, Some(LeasedName::uncached(dir, name)), |_| Duration::ZERO);
     }
 
     fn send_entry(

@@ -6,16 +6,17 @@ use super::file_growth::SizeRecipients;
 use super::handles::Handles;
 use super::interrupt::{InterruptPolicy, PendingRequests};
 use super::invalidation::Invalidator;
+use super::invalidation::relocation::Relocations;
 use super::invalidation::shared_dirs::SharedDirs;
 use super::ops::dirs::Dir;
 use super::ops::files::File;
-use super::ops::rename_race::RenameRetries;
 use super::takeover::lock_waits::LockWaits;
 use super::takeover::reader_gate::ReaderGate;
 use crate::kernel_cache::dir_cache::DirCache;
 use crate::kernel_cache::inflight_io::InflightIo;
 use crate::kernel_cache::inodes::InodeTable;
 use crate::kernel_cache::notify::KernelNotifier;
+use crate::kernel_cache::walks::Walks;
 use crate::procfs;
 use dfs_client::Client;
 use dfs_proto::takeover::Connection;
@@ -67,7 +68,8 @@ pub struct MountState {
     /// Writes that wait for something.
     pub requests: InflightIo,
     pub size_recipients: SizeRecipients,
-    pub renames: RenameRetries,
+    pub walks: Walks,
+    pub relocations: Relocations,
     pub shared_dirs: SharedDirs,
     /// Held from the moment that names become stale until their barrier is up.
     pub barrier: Mutex<()>,
@@ -110,7 +112,8 @@ impl Dfs {
             has_selinux: procfs::has_selinux(),
             requests: InflightIo::default(),
             size_recipients: SizeRecipients::default(),
-            renames: RenameRetries::default(),
+            walks: Walks::default(),
+            relocations: Relocations::default(),
             shared_dirs: SharedDirs::default(),
             barrier: Mutex::default(),
             has_expire_only: AtomicBool::new(false),

@@ -3,6 +3,7 @@
 //!
 //! Cached pages survive an open only if all of them were read under the lease that the client still holds.
 
+use super::aliases::AliasTable;
 use super::names::{NameReply, NameTable};
 use crate::id_map::IdMap;
 use bytes::Bytes;
@@ -10,7 +11,6 @@ use dfs_client::leases::Term;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,7 @@ pub struct InodeTable {
     root: InodeNo,
     began: Instant,
     pub names: NameTable,
+    pub aliases: AliasTable,
     shards: Vec<Mutex<IdMap<InodeNo, InodeEntry>>>,
 }
 
@@ -57,8 +58,6 @@ struct InodeEntry {
     replied_at: u64,
     /// Until when the kernel may have outdated permissions, in seconds since the mount.
     rights: u32,
-    /// The name by which the kernel came to know it, as a hash with its directory. 0: none.
-    called: u64,
 }
 
 impl InodeEntry {
@@ -142,6 +141,7 @@ impl InodeTable {
             root,
             began: Instant::now(),
             names: NameTable::default(),
+            aliases: AliasTable::default(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
         };
         // The kernel knows it without having looked it up.
@@ -186,35 +186,10 @@ impl InodeTable {
         known.add_recipient(thread, now);
     }
 
-    /// The kernel knows an inode by this name.
-    pub fn called(&self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
-        let called = hash(dir, name);
-        if let Some(known) = self.shard(ino).get_mut(&ino) {
-            known.called = called;
-        }
-    }
-
-    /// An inode has gained a name, so the kernel may know it by either.
-    pub fn linked(&self, ino: InodeNo) {
-        if let Some(known) = self.shard(ino).get_mut(&ino) {
-            known.called = 0;
-        }
-    }
-
-    /// As [`InodeTable::called`], for a name in a listing, which may be one of several.
-    pub fn listed(&self, ino: InodeNo, dir: InodeNo, name: &[u8]) {
-        if let Some(known) = self.shard(ino).get_mut(&ino)
-            && known.called == 0
-        {
-            known.called = hash(dir, name);
-        }
-    }
-
-    /// Whether the kernel knows an inode by another name than this.
-    #[must_use]
-    pub fn is_called_otherwise(&self, ino: InodeNo, dir: InodeNo, name: &[u8]) -> bool {
-        let called = self.shard(ino).get(&ino).map_or(0, |known| known.called);
-        called != 0 && called != hash(dir, name)
+    /// The kernel is about to remove a name.
+    pub fn name_removed(&self, dir: InodeNo, name: &[u8]) {
+        self.names.removed(dir, name);
+        self.aliases.removed(dir, name);
     }
 
     /// Records that a thread is about to receive attributes. Call it before computing their cache lifetime, so that a
@@ -349,6 +324,7 @@ impl InodeTable {
             shard.remove(&ino);
             // Under the lock, so that this cannot remove the name of a later lookup.
             self.names.forget(ino);
+            self.aliases.forget(ino);
         }
     }
 
@@ -435,6 +411,8 @@ impl InodeTable {
             for SavedName { parent, name, left } in names {
                 // The owner is unknown.
                 self.names.record((InodeNo(parent), &name), (ino, u32::MAX), left, &reply);
+                let attr = Attr { ino: ino.get(), ..Attr::default() };
+                self.aliases.record((InodeNo(parent), &name), &attr, left, 0);
             }
         }
     }
@@ -453,13 +431,6 @@ fn gives_rights(attr: &Attr) -> bool {
 
 fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_secs()).unwrap_or(u32::MAX)
-}
-
-/// Never 0.
-fn hash(dir: InodeNo, name: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (dir, name).hash(&mut hasher);
-    hasher.finish() | 1
 }
 
 #[cfg(test)]

@@ -2,8 +2,10 @@
 //!
 //! These modules keep records and send notifications. `fuse/invalidation/` decides when to invalidate.
 
+pub mod aliases;
 pub mod dir_cache;
 pub mod inflight_io;
 pub mod inodes;
 pub mod names;
 pub mod notify;
+pub mod walks;

@@ -253,6 +253,16 @@ impl NameTable {
         Some(self.lock().cached.get(&dir)?.names.get(name)?.ino)
     }
 
+    /// Whether a stale name has been cached again since it was listed.
+    #[must_use]
+    pub fn is_renewed(&self, dir: InodeNo, stale: &StaleName) -> bool {
+        let state = self.lock();
+        let current = state.stale.get(&dir).and_then(|dir| dir.names.get(&stale.name));
+        let cached = state.cached.get(&dir).and_then(|dir| dir.names.get(&stale.name));
+        current.is_some_and(|current| current.id != stale.id)
+            || cached.is_some_and(|cached| cached.ino == stale.cached.ino)
+    }
+
     /// Whether the kernel may resolve any name in a directory without a request.
     #[must_use]
     pub fn has_names_in(&self, dir: InodeNo) -> bool {
@@ -352,9 +362,9 @@ impl NameTable {
     }
 
     /// Records that a stale name no longer refers to its inode.
-    pub fn mark_changed(&self, dir: InodeNo, stale: &StaleName) {
+    pub fn mark_changed(&self, dir: InodeNo, name: &[u8]) {
         if let Some(dir) = self.lock().stale.get_mut(&dir)
-            && let Some(stale) = dir.names.get_mut(&stale.name)
+            && let Some(stale) = dir.names.get_mut(name)
         {
             stale.is_changed = true;
             dir.task.wake.notify_one();

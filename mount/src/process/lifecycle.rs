@@ -7,7 +7,7 @@ use super::failure::Failure;
 use super::mountpoint::{self, Mount};
 use super::namespace::MountNamespace;
 use super::options::Options;
-use super::syscall_helper::{HelperTask, assist};
+use super::syscall_helper::{HelperTask, Resolver, assist};
 use super::takeover::control_socket::ControlSocket;
 use super::takeover::predecessor::Predecessor;
 use super::takeover::successor::Successor;
@@ -304,7 +304,18 @@ impl Served {
             options.noatime == Some(true) || options.read_only,
             options.nodiratime && !is_root(),
         );
-        Dfs::new(self.client.clone(), root, registry, self.runtime.handle().clone(), atime, options.idmap)
+        let fs = Dfs::new(
+            self.client.clone(),
+            root,
+            registry,
+            self.runtime.handle().clone(),
+            atime,
+            options.idmap,
+        );
+
+        let resolver = Resolver { namespace: Arc::clone(&self.namespace), place: self.place.clone() };
+        fs.0.relocations.resolver.get_or_init(|| Box::new(resolver));
+        fs
     }
 
     fn start(&self, request: &MountRequest) -> Result<ActiveMount, Failure> {

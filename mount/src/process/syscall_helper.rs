@@ -5,16 +5,25 @@
 
 use super::mountpoint::{self, UnmountMode};
 use super::namespace::MountNamespace;
+use crate::fuse::PathResolver;
 use crate::fuse::takeover::reader_gate::READERS;
 use clap::ValueEnum;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use nix::unistd::{Pid, getpgid};
 use std::io;
-use std::path::Path;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often the helper process is polled for its exit.
-const POLL: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(2);
+/// How often a path is resolved while renames keep the kernel from moving a directory's entry.
+const RESOLVE_ATTEMPTS: usize = 200;
 /// The exit status for an error without an errno.
 const OTHER: u8 = 255;
 
@@ -31,6 +40,28 @@ pub enum HelperTask {
     Clear,
     /// Calls statfs(2) once for each thread that reads requests, which parks them for a takeover.
     Statfs,
+    /// Calls lstat(2) on a path in the mount.
+    Resolve,
+}
+
+/// Resolves paths of a mount in helper processes.
+pub struct Resolver {
+    pub namespace: Arc<MountNamespace>,
+    pub place: PathBuf,
+}
+
+impl PathResolver for Resolver {
+    fn resolve<'a>(&'a self, path: &'a Path, timeout: Duration) -> BoxFuture<'a, io::Result<()>> {
+        async move { assist(HelperTask::Resolve, &self.namespace, &self.place.join(path), timeout).await }
+            .boxed()
+    }
+
+    fn owns(&self, thread: u32) -> bool {
+        // A helper is a child that leads its process group.
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        let leader = getpgid(Some(Pid::from_raw(thread.cast_signed())));
+        thread != 0 && leader.and_then(|leader| waitid(Id::Pid(leader), flags)).is_ok()
+    }
 }
 
 /// A helper process that is killed when this is dropped.
@@ -57,7 +88,7 @@ pub async fn assist(
 ) -> io::Result<()> {
     let name = task.to_possible_value().expect("no task is hidden").get_name().to_owned();
     let mut command = Command::new("/proc/self/exe");
-    command.args(["--assist", &name]).arg(place);
+    command.args(["--assist", &name]).arg(place).process_group(0);
     namespace.pass_to(&mut command)?;
     let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let (mut helper, deadline) = (HelperProcess(child), Instant::now() + bound);
@@ -82,6 +113,7 @@ pub fn run(task: HelperTask, place: &Path) -> u8 {
         HelperTask::Write => write_pages(place),
         HelperTask::Unmount => mountpoint::unmount(place, UnmountMode::Now),
         HelperTask::Statfs => (0..READERS).try_for_each(|_| mountpoint::statfs(place)),
+        HelperTask::Resolve => resolve(place),
         HelperTask::Clear if !mountpoint::is_dead(place) => Ok(()),
         HelperTask::Abort | HelperTask::Clear => mountpoint::unmount(place, UnmountMode::Abort),
     };
@@ -89,6 +121,16 @@ pub fn run(task: HelperTask, place: &Path) -> u8 {
         Ok(()) => 0,
         Err(error) => error.raw_os_error().and_then(|code| u8::try_from(code).ok()).unwrap_or(OTHER),
     }
+}
+
+fn resolve(path: &Path) -> io::Result<()> {
+    for _ in 0..RESOLVE_ATTEMPTS {
+        match path.symlink_metadata() {
+            Err(error) if error.raw_os_error() == Some(libc::ESTALE) => std::thread::sleep(POLL),
+            result => return result.map(drop),
+        }
+    }
+    Err(io::Error::from_raw_os_error(libc::ESTALE))
 }
 
 fn write_pages(place: &Path) -> io::Result<()> {

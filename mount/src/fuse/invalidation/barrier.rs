@@ -31,12 +31,19 @@ impl MountState {
         }
     }
 
+    /// Call when a directory has become watched. Each walk through it then sends a GETATTR.
+    pub fn expose_walks(&self, dir: InodeNo) {
+        let _barrier = self.lock_barrier();
+        self.raise_barrier(dir);
+    }
+
     /// Whether a reply may make a directory's attributes cacheable.
     pub fn admit_dir_attr(&self, dir: InodeNo) -> bool {
         // Checked again after the flag is set: a barrier that is raised later sees it.
-        !self.has_barrier(dir) && {
+        let is_admitted = || !self.has_barrier(dir) && !self.walks.is_watched(dir);
+        is_admitted() && {
             self.inodes.set_has_attr(dir, true);
-            !self.has_barrier(dir)
+            is_admitted()
         }
     }
 
@@ -93,7 +100,7 @@ impl MountState {
             Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}
             Err(_) => return false,
         }
-        self.inodes.names.mark_changed(dir, stale);
+        self.inodes.names.mark_changed(dir, &stale.name);
         false
     }
 }

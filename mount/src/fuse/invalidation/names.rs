@@ -13,6 +13,7 @@ use super::PAUSE;
 use crate::fuse::errno::is_fault;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
+use crate::kernel_cache::aliases::NameKey;
 use crate::kernel_cache::names::{
     DELIVERY_MAX, Delivery, NameReply, NameTable, Progress, Recalled, StaleName, Task,
 };
@@ -46,15 +47,29 @@ pub struct LeasedName<'n> {
     pub left: Duration,
 }
 
+impl<'n> LeasedName<'n> {
+    /// A name that the kernel must not cache.
+    pub fn uncached(dir: InodeNo, name: &'n [u8]) -> Self {
+        Self { dir, name, left: Duration::ZERO }
+    }
+}
+
 impl MountState {
-    /// The name of an inode that was just created, if the client has cached it.
-    pub fn created_name<'n>(&self, dir: InodeNo, name: &'n [u8], attr: &Attr) -> Option<LeasedName<'n>> {
-        let (ino, left) = self.client.cached_name(dir, name)?;
-        (ino.get() == attr.ino).then_some(LeasedName { dir, name, left })
+    /// The name of an inode that was just created. It is cacheable if the client has cached it.
+    pub fn created_name<'n>(&self, dir: InodeNo, name: &'n [u8], attr: &Attr) -> LeasedName<'n> {
+        let cached = self.client.cached_name(dir, name).filter(|(ino, _)| ino.get() == attr.ino);
+        LeasedName { dir, name, left: cached.map_or(Duration::ZERO, |(_, left)| left) }
     }
 
-    /// How long the kernel may cache `name` as the name of `attr`'s inode. Records the name for a recall.
+    /// Records a name of `attr`'s inode before a reply gives it to the kernel. Returns its time-out.
     pub fn name_ttl(&self, reply: &NameReply, name: LeasedName<'_>, attr: &Attr) -> Duration {
+        let ttl = if name.left.is_zero() { Duration::ZERO } else { self.admit_name(reply, name, attr) };
+        self.inodes.aliases.record((name.dir, name.name), attr, ttl, reply.thread());
+        ttl
+    }
+
+    /// How long the kernel may cache a name. Records the name for a recall.
+    fn admit_name(&self, reply: &NameReply, name: LeasedName<'_>, attr: &Attr) -> Duration {
         let LeasedName { dir, name, left } = name;
         let (ino, names, can_expire) = (InodeNo(attr.ino), &self.inodes.names, self.can_expire());
         // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy directory.
@@ -156,6 +171,7 @@ impl MountState {
 
     /// Records a rename before its reply.
     pub fn name_moved(self: &Arc<Self>, old: (InodeNo, &Bytes), new: (InodeNo, &Bytes), exchange: bool) {
+        self.inodes.aliases.renamed((old.0, old.1), (new.0, new.1), exchange);
         self.make_stale(|names| names.renamed(old, new, exchange));
     }
 
@@ -196,14 +212,17 @@ impl MountState {
     /// Sends the notifications from another thread, and reports whether that thread waits for the lock.
     async fn notify(self: &Arc<Self>, dir: InodeNo, stale: &[StaleName], task: &Task) {
         let Ok(node) = self.inodes.node(dir) else { return };
-        let names: Vec<Bytes> = stale.iter().map(|stale| stale.name.clone()).collect();
+        let names = stale.to_vec();
         let (fs, thread) = (Arc::clone(self), Arc::new(AtomicU32::new(0)));
         let own = Arc::clone(&thread);
         let mut sending = tokio::task::spawn_blocking(move || {
             own.store(procfs::own_thread(), Ordering::Relaxed);
             let Some(kernel) = fs.kernel.get() else { return };
-            for name in &names {
-                invalidate_name(kernel, node, name, fs.can_expire());
+            for stale in &names {
+                let took_lock = invalidate_name(kernel, node, &stale.name, fs.can_expire());
+                let is_renewed = || fs.inodes.names.is_renewed(dir, stale);
+                let key = NameKey::of(dir, &stale.name);
+                fs.inodes.aliases.invalidated(stale.cached.ino, key, took_lock, is_renewed);
             }
             own.store(0, Ordering::Relaxed);
         });
@@ -219,15 +238,17 @@ impl MountState {
     }
 }
 
-fn invalidate_name(kernel: &KernelNotifier, dir: fuser::INodeNo, name: &[u8], expire_only: bool) {
+/// Returns whether the kernel had the name.
+fn invalidate_name(kernel: &KernelNotifier, dir: fuser::INodeNo, name: &[u8], expire_only: bool) -> bool {
     // Linux 6.19 finds the entry before it takes the lock, and so misses one that a rename has put there meanwhile.
     for _ in 0..2 {
         match kernel.invalidate_name(dir, name, expire_only) {
-            Ok(NotifyOutcome::Done) => return,
+            Ok(NotifyOutcome::Done) => return true,
             Ok(NotifyOutcome::Unknown) => {}
             Err(error) => tracing::debug!(%dir, %error, "a name could not be invalidated"),
         }
     }
+    false
 }
 
 /// Returns when a reply's thread has stored it. A revalidation holds no lock, so a thread that stored its reply after

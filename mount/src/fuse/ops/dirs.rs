@@ -349,7 +349,6 @@ impl MountState {
             // Count the lookup before computing the cache lifetime, and before the kernel can forget the inode.
             if L::PLUS {
                 self.inodes.looked_up(ino, entry.kind() == Kind::Dir, thread);
-                self.inodes.listed(ino, dir.ino, &entry.name);
             }
             let attr = if L::PLUS { self.entry_attr(dir, entry, delivery) } else { None };
             let added = self.line(entry, attr.as_ref()).map(|line| {
@@ -394,16 +393,15 @@ impl MountState {
         let thread = delivery.thread();
         match self.client.cached_lookup(dir.ino, &entry.name) {
             Some(Ok((attr, left))) if attr.ino == entry.ino => {
-                let left = if self.is_cacheable(&attr) {
-                    self.name_ttl(delivery, LeasedName { dir: dir.ino, name: &entry.name, left }, &attr)
-                } else {
-                    Duration::ZERO
-                };
+                let left = if self.is_cacheable(&attr) { left } else { Duration::ZERO };
+                let left =
+                    self.name_ttl(delivery, LeasedName { dir: dir.ino, name: &entry.name, left }, &attr);
                 self.record_entry_reply(thread, &attr, left, left);
                 Some((attr, left))
             }
             _ => entry.attr.map(|attr| {
                 let attr = self.client.listed(attr);
+                self.name_ttl(delivery, LeasedName::uncached(dir.ino, &entry.name), &attr);
                 self.record_uncached_attr_reply(thread, &attr);
                 (attr, Duration::ZERO)
             }),

@@ -148,10 +148,8 @@ impl MountState {
                 let delivery = NameReply::to(caller.thread);
                 let mut ttl = self.ttl(&made.attr);
                 if !anonymous {
-                    self.inodes.called(ino, parent, &name);
                     let name = self.created_name(parent, &name, &made.attr);
-                    ttl = name
-                        .map_or(Duration::ZERO, |name| ttl.min(self.name_ttl(&delivery, name, &made.attr)));
+                    ttl = ttl.min(self.name_ttl(&delivery, name, &made.attr));
                 }
                 // As with a link: what was there before, the kernel may know better by now.
                 let ttl = if made.created { ttl } else { Duration::ZERO };

@@ -5,6 +5,7 @@ use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::metrics::METADATA_CACHE;
 use crate::fuse::reply::AttrReply;
 use crate::fuse::state::Dfs;
+use crate::kernel_cache::walks::ANONYMOUS_DELAY;
 use fuser::Request;
 use std::time::Duration;
 
@@ -13,8 +14,13 @@ impl Dfs {
         let (ino, fs) = (self.inode(node), &self.0);
         fs.inodes.attr_asked(ino, request.pid());
         fs.size_recipients.saw_request(request.pid());
+        let refused_at = fs.walks.begin_getattr(request.pid(), ino);
+        let relocation = fs.reach(request.pid(), ino);
+        let is_retry = refused_at.is_some() || relocation.is_some();
+
         // The kernel asks for the directory's before almost every change in it.
-        if !fs.has_barrier(ino)
+        if !is_retry
+            && !fs.has_barrier(ino)
             && let Some((attr, left)) =
                 fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.ends_too_early(attr))
             && let Ok(shown) = fs.shown(&attr)
@@ -25,7 +31,8 @@ impl Dfs {
             return reply.send_attr(ttl, &attr, shown);
         }
         let caller = Caller::of(request);
-        if let Some(attr) = fs.shared_attr(ino, caller)
+        if !is_retry
+            && let Some(attr) = fs.shared_attr(ino, caller)
             && let Ok(shown) = fs.shown(&attr)
         {
             fs.record_attr_reply(request.pid(), &attr, Duration::ZERO);
@@ -34,6 +41,13 @@ impl Dfs {
         }
         METADATA_CACHE.count(false);
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
+            if let Some(refused_at) = refused_at {
+                tokio::time::sleep_until((refused_at + ANONYMOUS_DELAY).into()).await;
+                fs.walks.end_delay(ino, refused_at);
+            }
+            if let Some(relocation) = relocation {
+                fs.relocate(relocation).await;
+            }
             if fs.has_barrier(ino) {
                 fs.pass_barrier(ino, caller).await;
             }

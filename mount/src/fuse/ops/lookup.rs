@@ -16,20 +16,18 @@ impl Dfs {
     pub fn serve_lookup(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEntry) {
         let (parent, child, fs) = (self.inode(parent), child.as_bytes(), &self.0);
         let is_dots = matches!(child, b"." | b"..");
+        let lookup = fs.walks.begin_lookup(request.pid(), parent, child);
+        fs.reach(request.pid(), parent);
+
         let known = || {
             let (found, left) = if is_dots { None } else { fs.client.looked_up(parent, child) }?;
-            let waits =
-                found.is_some_and(|attr| fs.is_moved(&attr, parent, child) || fs.ends_too_early(&attr));
-            if found.is_none() {
-                fs.renames.end(request.pid());
-            }
+            let waits = found.is_some_and(|attr| fs.is_moved(&lookup, &attr) || fs.ends_too_early(&attr));
             (!waits).then_some((found, left))
         };
         let respond = |reply: ReplyEntry, (known, left): (Option<Attr>, _)| {
             let Some(attr) = known else { return reply.error(Errno::ENOENT) };
             let name = LeasedName { dir: parent, name: child, left };
             Responder::at_once(request, reply).entry(fs, Ok(attr), Some(name));
-            fs.inodes.called(InodeNo(attr.ino), parent, child);
         };
         let unanswered = at_once(reply, known, respond);
         METADATA_CACHE.count(unanswered.is_none());
@@ -46,13 +44,14 @@ impl Dfs {
             if caller.uid == 0
                 && let Some(attr) = client.known_name(parent, &child)
                 && !client.is_open(InodeNo(attr.ino))
-                && !fs.is_moved(&attr, parent, &child)
+                && !fs.is_moved(&lookup, &attr)
             {
-                answer.uncached_entry(&fs, Ok(attr));
-                return fs.inodes.called(InodeNo(attr.ino), parent, &child);
+                return answer.uncached_entry(&fs, Ok(attr), parent, &child);
             }
-            if let Some(attr) = fs.shared_entry(parent, &child, caller) {
-                return answer.uncached_entry(&fs, Ok(attr));
+            if let Some(attr) = fs.shared_entry(parent, &child, caller)
+                && !fs.is_moved(&lookup, &attr)
+            {
+                return answer.uncached_entry(&fs, Ok(attr), parent, &child);
             }
             let _locked = fs.inodes.names.request_in(parent);
             let mut found = client.lookup(&caller.reader(&fs), parent, &child).await;
@@ -63,17 +62,19 @@ impl Dfs {
             if let Some((attr, _)) = &settled {
                 found = attr.clone();
             }
-            match &found {
-                Ok(attr)
-                    if fs.is_moved(attr, parent, &child) && fs.renames.begin_again(caller.thread).await =>
-                {
-                    return answer.refuse(Errno::ESTALE);
+
+            if let Ok(attr) = &found
+                && !is_dots
+            {
+                if let Err(errno) = fs.check_rename_race(&lookup, attr, caller).await {
+                    return answer.refuse(errno);
                 }
-                Ok(_) => {}
-                Err(_) => fs.renames.end(caller.thread),
+                fs.prepare_relocation(&lookup, attr);
             }
-            let ino = found.as_ref().ok().map(|attr| InodeNo(attr.ino));
-            let may_be_reported = |attr: &Attr| !fs.ends_too_early(attr);
+
+            let is_checked = |attr: &Attr| found.as_ref().is_ok_and(|found| found.ino == attr.ino);
+            let may_be_reported =
+                |attr: &Attr| !fs.ends_too_early(attr) && (is_checked(attr) || !fs.is_moved(&lookup, attr));
             match client
                 .looked_up(parent, &child)
                 .filter(|(attr, _)| attr.as_ref().is_none_or(may_be_reported))
@@ -83,10 +84,7 @@ impl Dfs {
                     answer.entry(&fs, Ok(attr), Some(LeasedName { dir: parent, name: &child, left }));
                 }
                 // A local change overtook the lookup: the result is valid for this request but must not be cached.
-                None => answer.entry(&fs, found, None),
-            }
-            if let Some(ino) = ino {
-                fs.inodes.called(ino, parent, &child);
+                None => answer.entry(&fs, found, (!is_dots).then(|| LeasedName::uncached(parent, &child))),
             }
         });
     }

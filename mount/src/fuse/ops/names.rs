@@ -44,7 +44,7 @@ impl Dfs {
     ) {
         let remove = |client: &Client, cred: &Cred| {
             client.remove_at_once(cred, parent, name, directory)?;
-            self.0.inodes.names.removed(parent, name);
+            self.0.inodes.name_removed(parent, name);
             Some(())
         };
         let respond = |reply, removed| Responder::at_once(request, reply).empty(removed);
@@ -63,7 +63,7 @@ impl Dfs {
                 fs.changed_by(caller.thread, [parent]);
                 removed
             };
-            fs.replace_names(&[(parent, &name)], &answer, remove, || fs.inodes.names.removed(parent, &name))
+            fs.replace_names(&[(parent, &name)], &answer, remove, || fs.inodes.name_removed(parent, &name))
                 .await;
         });
     }
@@ -78,7 +78,7 @@ impl Dfs {
         let respond = |reply, made: FsResult<v1::Attr>| {
             let created = what.as_ref().ok().zip(made.as_ref().ok());
             let name =
-                created.and_then(|(what, attr)| self.0.created_name(InodeNo(what.parent), &what.name, attr));
+                created.map(|(what, attr)| self.0.created_name(InodeNo(what.parent), &what.name, attr));
             Responder::at_once(request, reply).entry(&self.0, made, name);
         };
         let Some(reply) = at_once(reply, made, respond) else { return };
@@ -92,7 +92,7 @@ impl Dfs {
             let _locked = fs.inodes.names.request_in(parent);
             let made = fs.client.create(&caller.cred(&fs), what).await.map(|made| made.attr);
             fs.changed_by(caller.thread, [parent]);
-            let name = made.as_ref().ok().and_then(|attr| fs.created_name(parent, &name, attr));
+            let name = made.as_ref().ok().map(|attr| fs.created_name(parent, &name, attr));
             answer.entry(&fs, made, name);
         });
     }
@@ -137,16 +137,10 @@ impl Dfs {
                     caller.thread,
                     [parent, new_parent].into_iter().chain(moved.into_iter().flatten()),
                 );
-                fs.renames.end(caller.thread);
                 renamed
             };
             let (old, new) = ((parent, &child), (new_parent, &new_child));
-            let record = || {
-                fs.name_moved(old, new, exchange);
-                for (ino, (dir, name)) in moved.into_iter().zip([new, old]) {
-                    ino.inspect(|ino| fs.inodes.called(*ino, dir, name));
-                }
-            };
+            let record = || fs.name_moved(old, new, exchange);
             fs.replace_names(&[(parent, &child), (new_parent, &new_child)], &answer, rename, record).await;
         });
     }
@@ -165,9 +159,8 @@ impl Dfs {
             let _locked = fs.inodes.names.request_in(parent);
             let linked = fs.client.link(&caller.cred(&fs), ino, parent, &child).await;
             fs.changed_by(caller.thread, [parent]);
-            fs.inodes.linked(ino);
             // The kernel stores this reply without checking for newer ones.
-            answer.uncached_entry(&fs, linked);
+            answer.uncached_entry(&fs, linked, parent, &child);
         });
     }
 }

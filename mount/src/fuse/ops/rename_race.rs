@@ -1,66 +1,93 @@
-//! Rename race detection: handles a file that this mount and another one rename to the same name concurrently.
+//! Rename race detection: handles an inode that this mount and another one rename to the same name.
 //!
 //! ```text
 //!   program     rename("new/7", "taken/7")          another mount has just done the same
-//!   kernel      new/7: inode 5, from its cache      taken/7: inode 5, from a fresh lookup
+//!   kernel      new/7: inode 5, resolved before     taken/7: inode 5, from a fresh lookup
 //!               two names of one file: there is nothing to do, and POSIX requires success
 //! ```
 //!
-//! Both programs would conclude that they own the file. So a lookup for rename(2) returns ESTALE if it finds a file
-//! with a single link that the kernel has cached under another name. The kernel then looks up both names again, and the
-//! program learns that the old one is gone.
+//! Both programs would conclude that they own the file. So a lookup returns ESTALE if its caller
+//! [may hold](crate::kernel_cache::walks) a name that the inode has lost. The kernel then resolves all names
+//! again, and a rename finds its source gone. Any other call succeeds in that retry.
 
-use super::locks::in_call;
+use crate::fuse::caller::Caller;
 use crate::fuse::state::MountState;
-use dfs_proto::InodeNo;
-use dfs_proto::v1::{Attr, Kind};
-use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use crate::kernel_cache::aliases::Alias;
+use crate::kernel_cache::walks::Lookup;
+use dfs_proto::v1::{Attr, ErrorCode, Kind};
+use fuser::Errno;
+use std::time::{Duration, Instant};
 
-/// The system calls that rename, as this machine has them.
-const RENAMES: &[libc::c_long] = &[
-    libc::SYS_renameat2,
-    #[cfg(target_arch = "x86_64")]
-    libc::SYS_rename,
-    #[cfg(target_arch = "x86_64")]
-    libc::SYS_renameat,
-];
-/// The most threads that are tracked. A thread that is evicted between its two lookups gets a second ESTALE.
-const MOST: usize = 1024;
-
-/// Threads whose rename(2) is repeating its lookups. The kernel retries only once: a second ESTALE would reach the
-/// program.
-#[derive(Default)]
-pub struct RenameRetries(Mutex<VecDeque<u32>>);
-
-impl RenameRetries {
-    fn again(&self) -> MutexGuard<'_, VecDeque<u32>> {
-        // Every change is a single step: a poisoned list is whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether a thread is in rename(2) and is to look its names up again.
-    pub async fn begin_again(&self, thread: u32) -> bool {
-        !self.again().contains(&thread) && in_call(thread, RENAMES).await && {
-            let mut again = self.again();
-            again.truncate(MOST - 1);
-            again.push_front(thread);
-            true
-        }
-    }
-
-    /// A thread has found nothing under a name, or renames.
-    pub fn end(&self, thread: u32) {
-        self.again().retain(|other| *other != thread);
-    }
-}
+/// How long a lookup waits for the invalidation of a former name, which its own caller may be blocking.
+const INVALIDATION_WAIT: Duration = Duration::from_millis(50);
+const PAUSE: Duration = Duration::from_millis(1);
 
 impl MountState {
-    /// Whether a file that was found has no other name than this, and the kernel knows it by another one.
-    pub fn is_moved(&self, found: &Attr, dir: InodeNo, name: &[u8]) -> bool {
+    /// Whether a lookup needs [`MountState::check_rename_race`] or [`MountState::prepare_relocation`].
+    pub fn is_moved(&self, lookup: &Lookup, found: &Attr) -> bool {
+        !self.held_names(lookup, found).is_empty() || self.has_changed_parent(lookup, found)
+    }
+
+    /// Decides whether a lookup may return the inode that it has found.
+    ///
+    /// # Errors
+    /// The reply that keeps a rename from succeeding without effect.
+    pub async fn check_rename_race(
+        &self,
+        lookup: &Lookup,
+        found: &Attr,
+        caller: Caller,
+    ) -> Result<(), Errno> {
+        let has_links = found.kind() != Kind::Dir && found.nlink > 1;
+        let mut links = Vec::new();
+        for alias in self.held_names(lookup, found).iter().filter(|alias| has_links || lookup.holds(alias)) {
+            match self.client.lookup(&caller.reader(self), alias.dir, &alias.name).await {
+                Ok(attr) if attr.ino == found.ino && has_links => {
+                    self.inodes.aliases.verified(found, alias.key);
+                    links.push(alias.key);
+                }
+                // The caller cannot have resolved it either.
+                Err(error) if error.code == ErrorCode::ErrorAccess && has_links => links.push(alias.key),
+                // The kernel retries only once. Without a target it sends the rename, and the master decides.
+                Err(error) if error.code == ErrorCode::ErrorNotFound && lookup.holds(alias) => {
+                    return Err(Errno::ENOENT);
+                }
+                _ => {}
+            }
+        }
+
+        let began = Instant::now();
+        loop {
+            let mut held = self.held_names(lookup, found);
+            held.retain(|alias| !links.contains(&alias.key));
+            if held.is_empty() {
+                return Ok(());
+            }
+
+            held.retain(|alias| alias.cached_until > Some(Instant::now()));
+            if held.is_empty() || began.elapsed() > INVALIDATION_WAIT {
+                break;
+            }
+            for alias in held {
+                self.inodes.names.mark_changed(alias.dir, &alias.name);
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+
+        self.walks.refuse(lookup);
+        self.expose_walks(lookup.dir);
+        Err(Errno::ESTALE)
+    }
+
+    /// The other names of an inode that a lookup's caller may be renaming.
+    fn held_names(&self, lookup: &Lookup, found: &Attr) -> Vec<Alias> {
         // overlayfs does not look again, and keeps the error.
-        let looks_again = self.kernel.get().is_some_and(|kernel| !kernel.options.overlay);
-        let one_name = found.kind() != Kind::Dir && found.nlink == 1;
-        looks_again && one_name && self.inodes.is_called_otherwise(InodeNo(found.ino), dir, name)
+        if self.kernel.get().is_none_or(|kernel| kernel.options.overlay) {
+            return Vec::new();
+        }
+
+        // The kernel itself returns ESTALE if a rename finds a directory under a second parent.
+        let is_guarded = |alias: &Alias| found.kind() == Kind::Dir && alias.dir != lookup.dir;
+        self.inodes.aliases.former(found, lookup.key, |alias| !is_guarded(alias) && lookup.may_hold(alias))
     }
 }
