@@ -7,6 +7,7 @@
 //! process/   command line and options ── lifecycle (connect, mount, serve, flush, unmount) ── fuse/
 //! ```
 
+mod detached_mount;
 mod fuse;
 mod id_map;
 mod kernel_cache;

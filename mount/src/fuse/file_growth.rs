@@ -191,8 +191,9 @@ impl MountState {
         loop {
             let done = self.size_recipients.done.notified();
             let left = self.size_recipients.of(ino);
+            let is_read = self.requests.has_reads(ino);
             awaited.retain_mut(|(recipient, ran_before)| {
-                let goes_on = left.contains(recipient) && may_still_clear(recipient, ran_before);
+                let goes_on = left.contains(recipient) && may_still_clear(recipient, ran_before, is_read);
                 if !goes_on {
                     self.size_recipients.remove(|other| other == recipient);
                 }
@@ -206,12 +207,14 @@ impl MountState {
     }
 }
 
-/// Whether a recipient's current activity suggests that it may still zero the page.
-fn may_still_clear(recipient: &SizeRecipient, ran_before: &mut Option<Duration>) -> bool {
+/// Whether a recipient's current activity suggests that it may still zero the page. `is_read`: a read
+/// keeps pages of the file locked.
+fn may_still_clear(recipient: &SizeRecipient, ran_before: &mut Option<Duration>, is_read: bool) -> bool {
     match procfs::doing(recipient.thread) {
         ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) < RAN,
         ThreadActivity::Runs { ran: None } => recipient.replied_at.elapsed() < 10 * RAN,
         ThreadActivity::WaitsForPage => true,
+        ThreadActivity::Blocked => is_read,
         ThreadActivity::Other => false,
     }
 }

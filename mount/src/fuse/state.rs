@@ -75,6 +75,8 @@ pub struct MountState {
     pub barrier: Mutex<()>,
     /// Whether the kernel offers `FUSE_EXPIRE_ONLY`.
     pub has_expire_only: AtomicBool,
+    /// Whether `/proc` shows where in the kernel each caller waits.
+    pub sees_callers: AtomicBool,
     pub mounts: procfs::MountTable,
     pub atime: AtimePolicy,
     /// The `idmap` option.
@@ -117,6 +119,7 @@ impl Dfs {
             shared_dirs: SharedDirs::default(),
             barrier: Mutex::default(),
             has_expire_only: AtomicBool::new(false),
+            sees_callers: AtomicBool::new(procfs::shows_stacks()),
             mounts: procfs::MountTable::default(),
             atime,
             idmap,

@@ -212,6 +212,11 @@ impl InflightIo {
         is_being_read || self.outgrown().contains(&ino)
     }
 
+    /// Whether a read of a file is in flight.
+    pub fn has_reads(&self, ino: InodeNo) -> bool {
+        self.lock().of(ino).any(|request| !request.is_write())
+    }
+
     fn outgrown(&self) -> MutexGuard<'_, Vec<InodeNo>> {
         // Every change is a single step: a poisoned list is whole.
         self.outgrown.lock().unwrap_or_else(PoisonError::into_inner)

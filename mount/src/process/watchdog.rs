@@ -6,11 +6,11 @@
 //!
 //! The watchdog's standard output is that file. Its standard input is a pipe that closes with dfs-mount's last thread.
 
-use crate::procfs;
+use crate::{detached_mount, procfs};
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -21,9 +21,6 @@ pub const NAME: &CStr = c"dfs-watchdog";
 const INTERVAL_MS: libc::c_int = 1000;
 /// Where systems mount fusectl.
 const FUSECTL: &str = "/sys/fs/fuse/connections";
-/// `FSOPEN_CLOEXEC` and `FSMOUNT_CLOEXEC`, and `FSCONFIG_CMD_CREATE`, of linux/mount.h.
-const CLOEXEC: libc::c_long = 1;
-const CMD_CREATE: libc::c_long = 6;
 
 /// A running watchdog. It lasts as long as this process, even if this is dropped.
 pub struct Watchdog(Child);
@@ -57,28 +54,9 @@ impl Watchdog {
 
 fn open_abort_file(minor: u32) -> io::Result<File> {
     let open = |fusectl: &str| File::options().write(true).open(format!("{fusectl}/{minor}/abort"));
-    mount_fusectl()
+    detached_mount::mount(c"fusectl")
         .and_then(|root| open(&format!("/proc/self/fd/{}", root.as_raw_fd())))
         .or_else(|_| open(FUSECTL))
-}
-
-/// Mounts fusectl without attaching it to any directory. Only root can.
-fn mount_fusectl() -> io::Result<OwnedFd> {
-    const NONE: libc::c_long = 0;
-    let checked =
-        |result| RawFd::try_from(result).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error);
-    // SAFETY: the only pointer is to a static C string. fsopen and fsmount return new descriptors.
-    unsafe {
-        let context =
-            OwnedFd::from_raw_fd(checked(libc::syscall(libc::SYS_fsopen, c"fusectl".as_ptr(), CLOEXEC))?);
-        checked(libc::syscall(libc::SYS_fsconfig, context.as_raw_fd(), CMD_CREATE, NONE, NONE, NONE))?;
-        Ok(OwnedFd::from_raw_fd(checked(libc::syscall(
-            libc::SYS_fsmount,
-            context.as_raw_fd(),
-            CLOEXEC,
-            NONE,
-        ))?))
-    }
 }
 
 /// Runs in the watchdog process, until dfs-mount has exited or its connection is aborted.

@@ -1,9 +1,11 @@
 //! Thread inspection through `/proc`: the pending signals, current system call, rights and mounts of a thread that
 //! made a request.
 
+mod instance;
 mod mounts;
 mod rights;
 
+pub use instance::{shows_stacks, text};
 pub use mounts::{MountFlags, MountTable, opened_through};
 pub use rights::{Rights, lacks_linux_immutable, mounter_capabilities, rights};
 
@@ -42,7 +44,7 @@ impl ThreadFiles {
         let with_text = |file: File| Some((read(&file).ok()?, file));
         let kept = slot().take().filter(|(of, _)| *of == thread);
         // The kept file fails if its thread is gone, but another thread may have that id now.
-        let reopen = || with_text(File::open(format!("/proc/{thread}/{}", self.name)).ok()?);
+        let reopen = || with_text(File::open(instance::path(thread, self.name)?).ok()?);
         let (text, file) = kept.and_then(|(_, file)| with_text(file)).or_else(reopen)?;
         *slot() = Some((thread, file));
         Some(text)
@@ -148,8 +150,9 @@ pub fn is_killed(thread: u32) -> bool {
 #[must_use]
 pub fn is_parent_zombie() -> bool {
     // Not getppid(2): `/proc` may belong to another pid namespace.
-    let own = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let parent = field(&own, "PPid:").and_then(|parent| status(parent.parse().ok()?));
+    let own = instance::own_status();
+    let parent = field(&own, "PPid:")
+        .and_then(|parent| read(&File::open(format!("/proc/{parent}/status")).ok()?).ok());
     parent.is_some_and(|status| field(&status, "State:").is_some_and(|state| state.starts_with('Z')))
 }
 
@@ -181,7 +184,7 @@ pub fn dying(thread: u32) -> bool {
 /// Why a thread is closing its files implicitly. `None` for an explicit close, or if the thread is gone.
 #[must_use]
 pub fn implicit_close(thread: u32) -> Option<ImplicitClose> {
-    parse_implicit_close(&status(thread)?, || read(&File::open(format!("/proc/{thread}/stat")).ok()?).ok())
+    parse_implicit_close(&status(thread)?, || read(&File::open(instance::path(thread, "stat")?).ok()?).ok())
 }
 
 /// How the kernel's functions begin in which a thread waits for a locked page, since Linux 5.16 and before.
@@ -194,6 +197,8 @@ pub enum ThreadActivity {
     Runs { ran: Option<Duration> },
     /// It waits until a page of a file is unlocked.
     WaitsForPage,
+    /// It sleeps uninterruptibly, and this process may not know where.
+    Blocked,
     /// It waits for something else, or is gone.
     Other,
 }
@@ -201,7 +206,7 @@ pub enum ThreadActivity {
 /// What a thread does now. Nothing that is read for it waits for the thread.
 #[must_use]
 pub fn doing(thread: u32) -> ThreadActivity {
-    let says = |what: &str| std::fs::read_to_string(format!("/proc/{thread}/{what}")).ok();
+    let says = |what: &str| text(thread, what);
     let is_about_pages = |function: &str| PAGE_WAITS.iter().any(|name| function.starts_with(name));
     // Before its state and after it: it may be woken, or fall asleep, in between.
     let waits_in = says("wchan").unwrap_or_default();
@@ -210,6 +215,7 @@ pub fn doing(thread: u32) -> ThreadActivity {
             let nanos = says("schedstat").and_then(|text| text.split_ascii_whitespace().next()?.parse().ok());
             ThreadActivity::Runs { ran: nanos.map(Duration::from_nanos) }
         }
+        Some('D') if waits_in == "0" && says("wchan").as_deref() == Some("0") => ThreadActivity::Blocked,
         Some('D')
             if [waits_in, says("wchan").unwrap_or_default()].iter().any(|name| is_about_pages(name)) =>
         {

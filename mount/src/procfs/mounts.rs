@@ -3,9 +3,9 @@
 //! One FUSE connection serves all bind mounts, and a request does not name its mount. The mount namespace of the calling
 //! thread and its open descriptors narrow that down.
 
-use super::field;
+use super::{field, instance, text};
 use std::fs::File;
-use std::io::{Read, Seek};
+use std::io::{ErrorKind, Read, Seek};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -64,10 +64,15 @@ impl MountTable {
         mounts.is_some_and(|mounts| mounts.iter().any(|mount| mount.idmapped))
     }
 
-    /// A thread's mount namespace, unless it is this process's.
+    /// A thread's mount namespace, unless it is known to be this process's.
     fn foreign_namespace(&self, thread: u32) -> Option<PathBuf> {
         let own = self.own_namespace.get_or_init(|| std::fs::read_link("/proc/self/ns/mnt").ok());
-        std::fs::read_link(format!("/proc/{thread}/ns/mnt")).ok().filter(|other| Some(other) != own.as_ref())
+        let link = instance::path(thread, "ns/mnt")?;
+        match std::fs::read_link(&link) {
+            // The link needs CAP_SYS_PTRACE, and `mountinfo` does not. The thread gets a table of its own.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Some(link),
+            namespace => namespace.ok().filter(|other| Some(other) != own.as_ref()),
+        }
     }
 
     /// The same, at most [`FOREIGN_TTL`] old. Otherwise the first read of every file would resolve a path in `/proc`.
@@ -112,7 +117,7 @@ impl MountTable {
     }
 
     fn read_of(&self, thread: u32) -> Option<Mounts> {
-        self.read(&mut File::open(format!("/proc/{thread}/mountinfo")).ok()?)
+        self.read(&mut File::open(instance::path(thread, "mountinfo")?).ok()?)
     }
 
     fn read(&self, file: &mut File) -> Option<Mounts> {
@@ -148,13 +153,13 @@ fn parse_mount(line: &str, device: &str) -> Option<MountFlags> {
 #[must_use]
 pub fn opened_through(thread: u32, st_ino: u64, mounts: &[MountFlags]) -> Option<MountFlags> {
     let mount_of = |descriptor: u32| {
-        let info = std::fs::read_to_string(format!("/proc/{thread}/fdinfo/{descriptor}")).ok()?;
+        let info = text(thread, &format!("fdinfo/{descriptor}"))?;
         let number = |key| field(&info, key)?.parse::<u64>().ok();
         let id = number("mnt_id:").filter(|_| number("ino:") == Some(st_ino))?;
         mounts.iter().find(|mount| mount.id == id).copied()
     };
     // Not `/proc/TID/syscall`: reading it waits for a thread in execve(2), which may be waiting for this mount.
-    let entries = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).ok()?.take(DESCRIPTORS_MAX);
+    let entries = std::fs::read_dir(instance::path(thread, "fdinfo")?).ok()?.take(DESCRIPTORS_MAX);
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).find_map(mount_of)
 }
 

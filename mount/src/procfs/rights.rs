@@ -1,6 +1,6 @@
 //! A thread's rights: its ids, supplementary groups and capabilities, and the id maps of its user namespace.
 
-use super::{field, parse_user, status};
+use super::{field, instance, parse_user, status, text};
 use dfs_proto::limits;
 use dfs_proto::posix::capabilities::{Capabilities, Capability};
 use std::ops::RangeInclusive;
@@ -57,7 +57,7 @@ pub fn mounter_capabilities(thread: u32, uid: u32) -> Option<Capabilities> {
 
 /// Capabilities over the ids that a thread's user namespace maps. It must not be this process's.
 fn in_namespace_of(thread: u32, set: u32) -> Option<Capabilities> {
-    let map = |name| std::fs::read_to_string(format!("/proc/{thread}/{name}")).ok();
+    let map = |name| text(thread, name);
     Some(Capabilities { set, uids: parse_id_map(&map("uid_map")?), gids: parse_id_map(&map("gid_map")?) })
 }
 
@@ -71,11 +71,17 @@ pub fn lacks_linux_immutable(thread: u32) -> bool {
 
 /// Whether a thread is in this process's user namespace, if that is known. Any user has all capabilities in a new one.
 fn shares_user_namespace(thread: u32) -> Option<bool> {
-    let namespace = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/user")).ok();
-    Some(namespace("self")? == namespace(&thread.to_string())?)
+    if let Ok(namespace) = std::fs::read_link(instance::path(thread, "ns/user")?) {
+        return Some(std::fs::read_link("/proc/self/ns/user").ok()? == namespace);
+    }
+
+    // The link needs CAP_SYS_PTRACE, and the id maps do not. A nested namespace with equal maps has all of
+    // this one's ids, so its capabilities apply to the same inodes.
+    let is_equal = |map| Some(text(thread, map)? == text(std::process::id(), map)?);
+    Some(is_equal("uid_map")? && is_equal("gid_map")?)
 }
 
-fn parse_effective(status: &str) -> u64 {
+pub(super) fn parse_effective(status: &str) -> u64 {
     field(status, "CapEff:").and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap_or(0)
 }
 

@@ -5,13 +5,15 @@
 //! barrier invalidates them, lets no reply make them cacheable, and delays each GETATTR until the stale names have
 //! been invalidated or found unchanged.
 
-use super::syscall::{Syscall, is_walking};
+use super::names::SHORT_TTL;
+use super::syscall::may_hold_lock;
 use crate::fuse::caller::Caller;
 use crate::fuse::state::MountState;
-use crate::kernel_cache::names::{Progress, StaleName};
+use crate::kernel_cache::names::{DELIVERY_MAX, Progress, StaleName};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::ErrorCode;
 use futures::future::join_all;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The most stale names that a GETATTR looks up. With more, it waits for their invalidation.
@@ -75,10 +77,16 @@ impl MountState {
             }
             // The kernel also checks permissions while it holds the lock. If no request holds it, this caller may.
             if state == Progress::Blocked && names.requests_in(dir).is_none() {
-                let may_hold_lock =
-                    matches!(Syscall::of(caller.thread), Some(Syscall::ChangesNames | Syscall::Unknown))
-                        && !is_walking(caller.thread);
-                if may_hold_lock || blocked_since.get_or_insert_with(Instant::now).elapsed() > BLOCKED_MAX {
+                let wait_max = match may_hold_lock(caller.thread) {
+                    Some(true) => return,
+                    Some(false) => BLOCKED_MAX,
+                    // It may be about to use a stale name, so it waits for the names' time-outs.
+                    None => {
+                        self.sees_callers.store(false, Ordering::Relaxed);
+                        SHORT_TTL + DELIVERY_MAX
+                    }
+                };
+                if blocked_since.get_or_insert_with(Instant::now).elapsed() > wait_max {
                     return;
                 }
             } else {

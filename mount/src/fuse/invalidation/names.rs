@@ -28,8 +28,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a kernel without `FUSE_EXPIRE_ONLY` may cache a name. It bounds the time for which the barrier stays up.
-const TTL_WITHOUT_EXPIRE: Duration = Duration::from_secs(1);
+/// How long the kernel may cache a name if the barrier may have to stay up until its time-out: without
+/// `FUSE_EXPIRE_ONLY`, or if callers cannot be inspected.
+pub(super) const SHORT_TTL: Duration = Duration::from_secs(1);
 /// How long a thread of another pid namespace, which cannot be observed, gets to store a reply.
 const UNOBSERVED: Duration = Duration::from_millis(20);
 /// A thread that has used this much CPU time has stored its reply.
@@ -78,7 +79,11 @@ impl MountState {
             return Duration::ZERO;
         }
         let Some(term) = self.client.lease_term(ino) else { return Duration::ZERO };
-        let ttl = if can_expire { left } else { left.min(TTL_WITHOUT_EXPIRE) };
+        if reply.thread() == 0 {
+            self.sees_callers.store(false, Ordering::Relaxed);
+        }
+        let can_invalidate = can_expire && self.sees_callers.load(Ordering::Relaxed);
+        let ttl = if can_invalidate { left } else { left.min(SHORT_TTL) };
         // Checked after the record: a recall or a rename that begins later finds it.
         let is_valid = names.record((dir, name), (ino, attr.uid), ttl, reply)
             && self.client.is_name_of(dir, name, attr, term);
@@ -272,7 +277,9 @@ fn has_run(thread: u32, age: Duration, ran_before: &mut Option<Duration>) -> boo
     }
     match procfs::doing(thread) {
         ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) >= RAN,
-        ThreadActivity::Runs { ran: None } | ThreadActivity::WaitsForPage => age >= UNOBSERVED,
+        ThreadActivity::Runs { ran: None } | ThreadActivity::WaitsForPage | ThreadActivity::Blocked => {
+            age >= UNOBSERVED
+        }
         ThreadActivity::Other => true,
     }
 }

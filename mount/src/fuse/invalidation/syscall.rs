@@ -83,12 +83,15 @@ impl Syscall {
     }
 }
 
-/// Whether a waiting thread is resolving a path, and so has not locked a directory yet. False if that is unknown: only
-/// root can read a kernel stack.
+/// Whether a waiting thread changes names and is past its path walk, so that it may have locked a directory.
+/// None: the thread cannot be inspected.
 #[must_use]
-pub fn is_walking(thread: u32) -> bool {
-    std::fs::read_to_string(format!("/proc/{thread}/stack"))
-        .is_ok_and(|stack| stack.contains(" link_path_walk"))
+pub fn may_hold_lock(thread: u32) -> Option<bool> {
+    match Syscall::of(thread) {
+        Some(Syscall::ChangesNames) => Some(!procfs::text(thread, "stack")?.contains(" link_path_walk")),
+        Some(Syscall::Unknown) => None,
+        Some(Syscall::Opens | Syscall::Other) | None => Some(false),
+    }
 }
 
 #[cfg(test)]

@@ -38,6 +38,9 @@ const COPIERS: &[libc::c_long] = &[
     libc::SYS_setxattr,
     libc::SYS_lsetxattr,
     libc::SYS_fsetxattr,
+    // `renameat` of asm-generic/unistd.h, which rename(3) uses there.
+    #[cfg(target_arch = "aarch64")]
+    38,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_open,
     #[cfg(target_arch = "x86_64")]
