@@ -26,6 +26,9 @@ use tokio::sync::Notify;
 const AGE: Duration = Duration::from_millis(200);
 /// How often the watcher checks the pending requests.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// How long an exiting thread waits for a close on a hard mount. The kernel discards the signals of such a
+/// thread, so nothing else could end it. The flush continues.
+const EXIT_WAIT: Duration = Duration::from_secs(5);
 /// A check that is later than this means that the watcher was not scheduled.
 const LATE: Duration = Duration::from_secs(1);
 
@@ -37,7 +40,7 @@ pub enum InterruptPolicy {
     /// SIGKILL, for a request that the kernel may send in the background (readahead), without FUSE_INTERRUPT. The thread
     /// may be waiting for the request's pages.
     KilledInBackground,
-    /// SIGKILL, also when the process is already closing its files because of it; and execve(2), which closes files, too.
+    /// SIGKILL; and an exit or execve(2) that closes the file, as [`procfs::dying`] decides.
     KilledOrDying,
     /// FUSE_INTERRUPT, whatever the signal. The operation must await [`ReplySlot::interrupted`] and reply itself.
     AnySignal,
@@ -250,7 +253,7 @@ impl PendingRequests {
     }
 
     /// Applies the timeout and the interrupt policy to every request that is at least [`AGE`] old.
-    fn sweep(&self, now: Instant, is_killed: impl Fn(u32) -> bool, dying: impl Fn(u32) -> bool) {
+    fn sweep(&self, now: Instant, is_killed: impl Fn(u32) -> bool, dying: impl Fn(u32, bool) -> bool) {
         let age = |waiting: &PendingRequest| now.saturating_duration_since(waiting.since);
         let old: Vec<_> =
             self.lock().waiting.values().filter(|waiting| age(waiting) >= AGE).cloned().collect();
@@ -259,6 +262,7 @@ impl PendingRequests {
         let mut killed = |thread| *seen.entry(thread).or_insert_with(|| is_killed(thread));
         for waiting in old {
             let (age, PendingRequest { thread, policy, signalled, request, .. }) = (age(&waiting), waiting);
+            let is_overdue = self.limit.is_none() && age >= EXIT_WAIT;
             match policy {
                 InterruptPolicy::AnySignal if signalled => request.cancel(),
                 InterruptPolicy::AnySignal => {}
@@ -270,7 +274,9 @@ impl PendingRequests {
                 }
                 InterruptPolicy::Killed if signalled && killed(thread) => request.interrupt(),
                 InterruptPolicy::KilledInBackground if killed(thread) => request.interrupt(),
-                InterruptPolicy::KilledOrDying if killed(thread) || dying(thread) => request.interrupt(),
+                InterruptPolicy::KilledOrDying if killed(thread) || dying(thread, is_overdue) => {
+                    request.interrupt()
+                }
                 _ => {}
             }
         }
@@ -325,12 +331,12 @@ mod tests {
     fn an_operation_survives_a_handled_signal_and_ends_once_on_a_later_sigkill() {
         let (registry, _slot, answers, guard) = one_request(7, InterruptPolicy::Killed);
         let later = Instant::now() + AGE;
-        registry.sweep(later, |_| unreachable!("no poll without an interrupt"), |_| false);
+        registry.sweep(later, |_| unreachable!("no poll without an interrupt"), |_, _| false);
         registry.signal(1);
-        registry.sweep(later, |_| false, |_| false);
+        registry.sweep(later, |_| false, |_, _| false);
         assert!(answers.try_recv().is_err());
-        registry.sweep(later, |_| true, |_| false);
-        registry.sweep(later, |_| true, |_| false);
+        registry.sweep(later, |_| true, |_, _| false);
+        registry.sweep(later, |_| true, |_, _| false);
         assert_eq!(answers.try_iter().collect::<Vec<_>>(), [Some(libc::EINTR)]);
         drop(guard);
         registry.signal(1);
@@ -343,7 +349,7 @@ mod tests {
             let began = Instant::now();
             let (registry, slot, _answers, _guard) = one_request(thread, InterruptPolicy::AnySignal);
             let cancelled_at = |now| {
-                registry.sweep(now, |_| true, |_| true);
+                registry.sweep(now, |_| true, |_, _| true);
                 slot.interrupted().now_or_never().is_some()
             };
             registry.signal(2);
@@ -361,9 +367,9 @@ mod tests {
             [(InterruptPolicy::KilledInBackground, true), (InterruptPolicy::KilledOrDying, false)]
         {
             let (registry, _slot, answers, _guard) = one_request(7, policy);
-            registry.sweep(Instant::now() + AGE, |_| false, |_| false);
+            registry.sweep(Instant::now() + AGE, |_| false, |_, _| false);
             assert!(answers.try_recv().is_err());
-            registry.sweep(Instant::now() + AGE, |_| killed, |_| !killed);
+            registry.sweep(Instant::now() + AGE, |_| killed, |_, _| !killed);
             assert_eq!(answers.try_recv(), Ok(Some(libc::EINTR)));
         }
     }
@@ -388,9 +394,9 @@ mod tests {
             })
             .collect();
         let alive = |_| false;
-        registry.sweep(Instant::now() + limit - Duration::from_secs(1), alive, |_| false);
+        registry.sweep(Instant::now() + limit - Duration::from_secs(1), alive, |_, _| false);
         assert!(answers.try_recv().is_err(), "in time");
-        registry.sweep(Instant::now() + limit, alive, |_| false);
+        registry.sweep(Instant::now() + limit, alive, |_, _| false);
         assert_eq!(answers.try_iter().collect::<Vec<_>>(), [Some(libc::ETIMEDOUT); 3]);
         assert!(slots[3].take().is_some(), "a lock may be held for days");
         drop(guards);
@@ -408,9 +414,9 @@ mod tests {
         let hour = Duration::from_secs(3600);
         let woken = Instant::now() + hour;
         registry.was_away(hour - LATE, woken);
-        registry.sweep(woken, alive, |_| false);
+        registry.sweep(woken, alive, |_, _| false);
         assert!(answers.try_recv().is_err(), "the cluster had no time to answer");
-        registry.sweep(woken + limit, alive, |_| false);
+        registry.sweep(woken + limit, alive, |_, _| false);
         assert_eq!(answers.try_recv(), Ok(Some(libc::ETIMEDOUT)));
     }
 

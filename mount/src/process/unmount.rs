@@ -7,6 +7,7 @@ use super::daemonize::wait_for_end;
 use super::failure::Failure;
 use super::mountpoint::{self, FS_TYPE, Mount, UnmountMode};
 use crate::fuse::SERVER_PID;
+use dfs_proto::limits;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
@@ -15,6 +16,8 @@ use std::time::{Duration, Instant};
 
 /// How long the process may take to end once it is unmounted: what is left to do is bounded by its operation time-out.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long an unmount waits for the flush, also of a hard mount. The mount and its data then stay.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(limits::OPERATION_MS + limits::OPERATION_SLACK_MS);
 /// How long a lazy unmount waits for the flush. dfs-mount continues the flush afterwards.
 const LAZY_FLUSH: Duration = Duration::from_secs(10);
 /// How long a busy mount is retried, and how often. A single stat(2) or statfs(2) of another process makes it busy while the call lasts.
@@ -44,7 +47,8 @@ pub fn run(named: &Path, how: UnmountMode) -> Result<(), Failure> {
     if mountpoint::is_dead(&place) {
         return unmount(UnmountMode::Lazy);
     }
-    let process = match flush_within(&place, (how == UnmountMode::Lazy).then_some(LAZY_FLUSH)) {
+    let flush_timeout = if how == UnmountMode::Lazy { LAZY_FLUSH } else { FLUSH_TIMEOUT };
+    let process = match flush_within(&place, flush_timeout) {
         Ok(process) => process,
         Err(error) if how == UnmountMode::Lazy => {
             // The unmount must follow even if the terminal has closed.
@@ -100,8 +104,7 @@ pub fn check_mounted(place: &Path, named: &Path) -> Result<Mount, Failure> {
 }
 
 /// As [`flush`], with a timeout. A flush that still hangs then ends with this process.
-fn flush_within(place: &Path, bound: Option<Duration>) -> io::Result<u32> {
-    let Some(bound) = bound else { return flush(place) };
+fn flush_within(place: &Path, bound: Duration) -> io::Result<u32> {
     let (sender, flushed) = std::sync::mpsc::channel();
     let place = place.to_owned();
     std::thread::Builder::new().name("flush".to_owned()).spawn(move || {

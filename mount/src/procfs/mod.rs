@@ -107,9 +107,16 @@ pub fn parse_exiting(stat: &str) -> Option<u64> {
     number(52).filter(|_| number(9).is_some_and(|flags| flags & EXITING != 0))
 }
 
-/// Whether a thread ends with this status because of SIGKILL, which is no longer pending then.
+/// Whether a thread ends with this status because of a signal.
 fn was_killed(status: u64) -> bool {
-    status & 0x7f == u64::from(libc::SIGKILL.unsigned_abs())
+    status & 0x7f != 0
+}
+
+/// Whether the text of an exiting thread's `/proc/TID/status` shows the signal that ends it. Most such signals
+/// stay pending, whereas the exit status reads as 0 without CAP_SYS_PTRACE.
+fn parse_has_fatal_signal(status: &str) -> bool {
+    let mask = |key| field(status, key).and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap_or(0);
+    (mask("SigPnd:") | mask("ShdPnd:")) & !(mask("SigBlk:") | mask("SigCgt:")) != 0
 }
 
 /// What a file of `/proc` says now. There may be a thread's name in it, which need not be text.
@@ -170,13 +177,15 @@ pub fn user(thread: u32) -> Option<u32> {
     parse_user(&status(thread)?)
 }
 
-/// Whether a thread must not wait for its closes, because SIGKILL is ending it or it is in execve(2). While it waits,
-/// readers of its `/proc` files such as ps(1) block too, and no program sees the result.
+/// Whether a thread must not wait for its closes: a signal is ending it, it is in execve(2), or it exits and
+/// `is_overdue`. While it waits, no signal reaches it, and no program sees the result.
 #[must_use]
-pub fn dying(thread: u32) -> bool {
+pub fn dying(thread: u32, is_overdue: bool) -> bool {
     match implicit_close(thread) {
         Some(ImplicitClose::Execs) => true,
-        Some(ImplicitClose::Exits(status)) => was_killed(status),
+        Some(ImplicitClose::Exits(code)) => {
+            is_overdue || was_killed(code) || status(thread).is_some_and(|text| parse_has_fatal_signal(&text))
+        }
         None => false,
     }
 }
@@ -266,6 +275,14 @@ mod tests {
     }
 
     #[test]
+    fn a_pending_signal_is_fatal_unless_it_is_blocked_or_handled() {
+        let term = 1 << (libc::SIGTERM - 1);
+        assert!(parse_has_fatal_signal(&status(0, term, 0, 0)));
+        assert!(!parse_has_fatal_signal(&status(0, term, term, 0)));
+        assert!(!parse_has_fatal_signal(&status(0, term, 0, term)));
+    }
+
+    #[test]
     fn the_user_is_the_file_system_uid() {
         assert_eq!(parse_user("Name:\tUid: 9\nUid:\t1\t2\t3\t4\nGid:\t5\t6\t7\t8\n"), Some(4));
         assert_eq!((parse_user("Name:\tx\n"), user(u32::MAX)), (None, None));
@@ -338,7 +355,7 @@ mod tests {
     fn the_own_process_is_readable() {
         let own = std::process::id();
         assert!(user(own).is_some() && !is_killed(own));
-        assert!(!dying(own));
+        assert!(!dying(own, true));
         assert!(!is_killed(u32::MAX));
     }
 }
