@@ -11,6 +11,7 @@
 
 mod barrier;
 mod names;
+pub mod refused_write;
 pub mod relocation;
 pub mod shared_dirs;
 mod syscall;

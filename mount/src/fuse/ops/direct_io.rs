@@ -25,6 +25,7 @@ use super::files::{File, WriteTo};
 use super::locks::in_call;
 use crate::fuse::caller::Caller;
 use crate::fuse::interrupt::ErrorReply;
+use crate::fuse::invalidation::refused_write::WrittenPages;
 use crate::fuse::state::MountState;
 use dfs_proto::FsResult;
 use dfs_proto::takeover::FailedWrite;
@@ -78,26 +79,29 @@ pub struct WriteReply {
     reply: ReplyWrite,
     /// Of a direct write: through which file, and where it begins.
     direct: Option<(Arc<File>, u64)>,
+    /// Of a program's write through the page cache.
+    pages: Option<WrittenPages>,
 }
 
 impl WriteReply {
     /// None: it was the second write after one that had failed, and has got the error.
-    pub fn begin(reply: ReplyWrite, file: &Arc<File>, to: WriteTo) -> Option<Self> {
+    pub fn begin(reply: ReplyWrite, file: &Arc<File>, to: WriteTo, pages: WrittenPages) -> Option<Self> {
         // Pages of a mapping come at any time, and through any file.
         if to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
-            return Some(Self { reply, direct: None });
+            return Some(Self { reply, direct: None, pages: None });
         }
         let refused = file.refusal.begin(to.offset);
         // Whose locks count the kernel says of direct writes only.
         if to.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
-            return Some(Self { reply, direct: Some((Arc::clone(file), to.offset)) });
+            return Some(Self { reply, direct: Some((Arc::clone(file), to.offset)), pages: None });
         }
+        let reply = Self { reply, direct: None, pages: Some(pages) };
         match refused {
             Some(errno) => {
-                reply.error(errno);
+                reply.refuse(errno);
                 None
             }
-            None => Some(Self { reply, direct: None }),
+            None => Some(reply),
         }
     }
 
@@ -108,6 +112,10 @@ impl WriteReply {
 
 impl ErrorReply for WriteReply {
     fn refuse(self, errno: Errno) {
+        if let Some(pages) = self.pages {
+            return pages.discard(move || self.reply.error(errno));
+        }
+
         let mut again = false;
         if let Some((file, offset)) = self.direct {
             file.refusal.replace(Some((offset, errno)));

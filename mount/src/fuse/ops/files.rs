@@ -6,6 +6,7 @@ use crate::fuse::caller::Caller;
 use crate::fuse::convert::open_flags;
 use crate::fuse::file_growth::GrowthGuard;
 use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
+use crate::fuse::invalidation::refused_write::WrittenPages;
 use crate::fuse::reply::{Responder, bad_handle};
 use crate::fuse::state::{Dfs, MountState};
 use crate::kernel_cache::names::NameReply;
@@ -205,7 +206,10 @@ impl MountState {
         let Ok(file) = self.file(to.handle) else {
             return reply.refuse(Errno::EBADF);
         };
-        let Some(reply) = WriteReply::begin(reply, &file, to) else { return };
+        let (ino, id) = (file.open.ino, request.request_id().0);
+        let range = to.offset..to.offset.saturating_add(data.len() as u64);
+        let pages = WrittenPages { fs: Arc::clone(self), ino, id, range: range.clone() };
+        let Some(reply) = WriteReply::begin(reply, &file, to, pages) else { return };
         // Shared pages are written back through any handle, at their own place.
         let write_back = to.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let ends_privileges = to.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
@@ -215,8 +219,6 @@ impl MountState {
         };
         let direct = file.is_direct() && !write_back;
         let written = u32::try_from(data.len()).expect("a write is below 16 MiB");
-        let (ino, id) = (file.open.ino, request.request_id().0);
-        let range = to.offset..to.offset.saturating_add(data.len() as u64);
         if !direct {
             let _runtime = self.runtime.enter();
             // Which groups the writer is in is asked for when it counts.
