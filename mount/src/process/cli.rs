@@ -54,7 +54,7 @@ Options of -o (separated by commas):
 Also accepted: suid, dev, exec, sync and their opposites, and fstab's _netdev, nofail and x-….
 
 SOURCE may name the masters and a directory: HOST:PORT,HOST:PORT:/PATH. Any other name is a label.
-In fstab:  dfs  /mnt/dfs  fuse.dfs  _netdev,noatime  0 0
+In fstab:  dfs  /mnt/dfs  fuse.dfs  _netdev,hard,noatime  0 0
 
 Exit status: 0 the mount is usable; 1 failure; 2 invalid arguments or settings.
 A failure prints one line with the cause.";
