@@ -74,7 +74,10 @@ services:
   # Mounts the cluster on /mnt/dfs, and has the admin credential.
   client:
     <<: *service
-    command: [dfs-mount, --foreground, /mnt/dfs]
+    command: [dfs-mount, --foreground, -o, hard, /mnt/dfs]
+    # If you share the mount with the host or with other containers, enable the next line. Otherwise their
+    # programs cannot be killed while they wait for the cluster.
+    # pid: host
     # It stops first, so that it can flush.
     depends_on: [master-1, master-2, master-3, chunkd-1, chunkd-2, chunkd-3]
     user: root

@@ -15,6 +15,11 @@ use std::path::{Path, PathBuf};
 pub const SETTINGS_DIR: &str = "/etc/dfs";
 const CLUSTER_KEY: &str = "cluster.key";
 const WRAPPING_KEY: &str = "wrapping.key";
+/// A database does not survive a soft mount's timeout, so new machines mount hard.
+const HARD_MOUNTS: &str = "\
+# Hard mounts: programs wait during an outage. `-o soft` overrides this, and the dfs command still times out.
+operation_timeout_s = 0
+";
 
 #[derive(clap::Args, Debug)]
 pub struct Options {
@@ -248,7 +253,7 @@ impl MachineFiles {
             // This machine became a client before it became a master.
             Ok(())
         } else {
-            self.write(client, Reader::Everyone, settings)
+            self.write(client, Reader::Everyone, settings + HARD_MOUNTS)
         }
     }
 }

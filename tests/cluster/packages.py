@@ -67,11 +67,11 @@ def units(run):
     run(re.search(r"```sh\n(.*?)```", (ROOT / "docs/operations/gateway.md").read_text(), re.DOTALL)[1])
     ready = r"exec 3<>/dev/tcp/127.0.0.1/9730; printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3; grep '200 OK' <&3"
     wait_for(60, "the gateway is ready", lambda: run(ready, check=False))
-    helper, unit = "mount -t fuse.dfs -o _netdev dfs /mnt/dfs", "systemctl enable --now dfs-mount@mnt-dfs"
+    helper, unit = "mount -t fuse.dfs -o _netdev,hard dfs /mnt/dfs", "systemctl enable --now dfs-mount@mnt-dfs"
     run("cat /usr/share/doc/dfs-client/examples/fstab.example >>/etc/fstab")
     for number, (mount, unmount) in enumerate([
         (unit, "systemctl stop dfs-mount@mnt-dfs"),
-        ("dfs-mount --log-file FILE /mnt/dfs", "dfs-mount --unmount DIR"),
+        ("dfs-mount -o hard --log-file FILE /mnt/dfs", "dfs-mount --unmount DIR"),
         (helper, "umount.fuse.dfs DIR"),
         (helper, "dfs-mount --unmount --lazy DIR"),
         (helper, "umount -c DIR"),
