@@ -138,3 +138,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Conversions keep failing ({{ $labels.kind }})"
+      - alert: DfsWriteConflicts
+        expr: increase(dfs_mount_write_conflicts_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Data written on {{ $labels.instance }} conflicted with another client's after an outage"
