@@ -12,7 +12,7 @@ use dfs_proto::FsError;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::BEHIND_MAX;
 use dfs_proto::v1::{self, Behind as Made, hold, mutation, query, request};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -51,6 +51,8 @@ pub(crate) struct OpTracker {
     /// Operations before this position were acknowledged in sessions that have ended. They rely on no lease and delay
     /// no lease return.
     own_from: QueuePosition,
+    /// Inodes whose leases were revoked. The unanswered operations no longer delay their return.
+    revoked: HashSet<u64>,
     /// By inode: the last operation that touches it, the one that creates it, and the last one that registers an open.
     touched: HashMap<u64, QueuePosition>,
     born: HashMap<u64, QueuePosition>,
@@ -86,13 +88,21 @@ impl OpTracker {
     /// Whether the client may acknowledge an operation before the master applies it.
     pub fn is_allowed(&self, now: Instant) -> bool {
         let careful = self.refused.is_some_and(|at| now < at + CAREFUL);
-        let made_up = self.unanswered.first().is_none_or(|oldest| *oldest >= self.own_from);
+        let made_up =
+            self.unanswered.first().is_none_or(|oldest| *oldest >= self.own_from) && self.revoked.is_empty();
         self.unanswered.len() < BEHIND_MAX && self.has_recent_frame(now) && !careful && made_up
     }
 
     /// The session has ended. `next` is the next position.
     pub fn session_ended(&mut self, next: QueuePosition) {
         self.own_from = next;
+    }
+
+    /// An inode's lease was revoked. No operation is asynchronous until the unanswered ones are answered.
+    pub fn revoke(&mut self, ino: u64) {
+        if !self.unanswered.is_empty() {
+            self.revoked.insert(ino);
+        }
     }
 
     /// Backpressure: the barrier to wait for before more operations are acknowledged. `Nothing` below the limit.
@@ -128,6 +138,7 @@ impl OpTracker {
         match self.unanswered.first().copied() {
             None => {
                 self.places().for_each(HashMap::clear);
+                self.revoked.clear();
             }
             Some(oldest) if self.touched.len() > STALE_MAX => {
                 self.places().for_each(|places| places.retain(|_, place| *place >= oldest));
@@ -179,9 +190,17 @@ impl OpTracker {
     /// The barrier for the operations that touch an inode and rely on a lease. The lease is returned after them.
     pub fn leased(&self, ino: u64) -> Barrier {
         match self.of(ino) {
+            _ if self.revoked.contains(&ino) => Barrier::Nothing,
             Barrier::All(place) => Barrier::Own(place),
             others => others,
         }
+    }
+
+    /// Whether the return of an inode's lease may be sent. The registration of its delegated opens overtakes
+    /// operations that wait for other files' data, and then the return need not wait for those either.
+    pub fn may_return(&self, ino: u64) -> bool {
+        let is_registered = self.touched.get(&ino) == self.opened.get(&ino) && !self.is_being_opened(ino);
+        is_registered || self.is_over(self.leased(ino))
     }
 
     /// Whether a name was acknowledged that the master may still refuse.

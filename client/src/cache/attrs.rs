@@ -177,6 +177,11 @@ impl Cache {
         self.attr_shard(ino).peek(&ino.get()).map(|known| known.attr)
     }
 
+    /// The same, unless they are newer than `version` and the name changes that wait for the inode's data.
+    pub(crate) fn attr_up_to(&self, ino: InodeNo, version: u64) -> Option<Attr> {
+        self.last_attr(ino).filter(|attr| attr.version <= version + self.ahead.of(ino))
+    }
+
     /// Waits until this version of an inode, or a later one, is cached.
     pub async fn knows(&self, ino: InodeNo, version: u64) {
         // Register before checking: an update that finds no waiter then precedes the check.

@@ -4,8 +4,12 @@ use super::{Cache, CachedName, Edition, Ticket, stamp_of};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, DirPage};
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+/// How many recently used names of each shard a search by inode tries first.
+const RECENT_NAMES: usize = 512;
 
 impl Cache {
     /// Records a local removal or creation of a name, or both, in a directory under this client's write lease.
@@ -101,6 +105,20 @@ impl Cache {
         }
         let term = self.entries().lacks(parent, name)?;
         Some((None, self.left(parent, Some(term))?))
+    }
+
+    /// A directory and a name that an inode had, even if the entry is no longer valid. It may scan the whole cache.
+    pub(crate) fn last_name(&self, ino: InodeNo) -> Option<(InodeNo, Bytes)> {
+        let search = |depth: usize| {
+            self.names.iter().find_map(|shard| {
+                let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+                let key = shard.iter().take(depth).find(|(_, named)| named.ino == Some(ino))?.0.clone();
+                // The next search is likely to need the same directories.
+                shard.promote(&key);
+                Some((InodeNo(key.0), key.1))
+            })
+        };
+        search(RECENT_NAMES).or_else(|| search(usize::MAX))
     }
 
     /// Caches the page of directory entries that follows the cookie `after`.

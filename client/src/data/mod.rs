@@ -136,8 +136,8 @@ impl DataPlane {
     /// attributes after the last commit, or None if there was nothing to commit.
     ///
     /// # Errors
-    /// ErrorNoSpace or ErrorIo after the operation time-out, or an earlier such error that is still unreported. The
-    /// data is then dropped. Also any error that the master returns for the commit.
+    /// ErrorNoSpace, ErrorIo or ErrorTimedOut after the operation time-out: the data stays buffered
+    /// ([`WriteBackError::is_timeout`]). Otherwise the error for which data was dropped, now or earlier.
     pub async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
         self.writer.flush(ino).await
     }
@@ -308,6 +308,20 @@ impl DataPlane {
             at = start + bytes.len() as u64;
         }
         Ok(data.freeze())
+    }
+
+    /// Reads without the uncommitted writes.
+    pub(crate) async fn read_committed(&self, attr: &Attr, offset: u64, len: usize) -> FsResult<Bytes> {
+        self.reader.read(InodeNo(attr.ino), &ReadState::default(), attr, offset, len).await
+    }
+
+    /// The cached slices and the range that they cover, even without a lease, unless they are newer than `version`.
+    pub(crate) fn layout_up_to(
+        &self,
+        ino: InodeNo,
+        version: u64,
+    ) -> Option<(Vec<v1::Slice>, std::ops::Range<u64>)> {
+        self.reader.layout_up_to(ino, version)
     }
 
     /// The committed slices from the start of `first` on, and the offset up to which the list is complete. It has at least `count`

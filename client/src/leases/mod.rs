@@ -13,6 +13,7 @@
 //!
 //! This module does no I/O. The session reports grants and recalls in the order in which they arrived.
 
+mod loss;
 mod takeover;
 mod time_slice;
 
@@ -112,6 +113,8 @@ struct HeldLease {
     has_kernel_writes: bool,
     /// This client created the inode under this lease, and no other client has accessed it since. An open counts as an access.
     is_unshared: bool,
+    /// It must be returned without waiting for the flush.
+    is_revoked: bool,
 }
 
 impl HeldLease {
@@ -130,6 +133,7 @@ impl HeldLease {
             returning_to: None,
             has_kernel_writes,
             is_unshared,
+            is_revoked: false,
         }
     }
 
@@ -164,8 +168,8 @@ pub struct Leases {
     next_term: AtomicU64,
     /// Until when the leases are valid, in milliseconds since boot.
     deadline: AtomicU64,
-    /// Leases that ended with their session and may have buffered data, with the inode's version at that time. That
-    /// data is not visible to any program, and is committed only if no other client has changed the inode since.
+    /// Leases that were lost and may have buffered data, with the inode's version at that time. That data is not
+    /// visible to any program until it is recovered (`vfs/recovery/`).
     lost: Mutex<HashMap<InodeNo, u64>>,
     lost_count: AtomicUsize,
     /// A reserved lease was used.

@@ -111,5 +111,6 @@ pub(super) fn change_in(request: &Request) -> Option<&mutation::Op> {
 /// Whether a request is idempotent: it may be resent in a new session although the old one may have applied it.
 pub(super) fn harmless_twice(request: &Request) -> bool {
     let Some(request::Op::Mutation(change)) = &request.op else { return true };
-    change.op.as_ref().is_some_and(|op| op.describe().idempotent)
+    // A commit cannot be applied twice, but the client must know its outcome before it moves appended data.
+    change.op.as_ref().is_some_and(|op| op.describe().idempotent && !matches!(op, mutation::Op::Commit(_)))
 }

@@ -58,6 +58,10 @@ impl ReclaimSet {
         }
     }
 
+    pub fn writer(&self, ino: u64) -> Option<&Cred> {
+        self.opens.get(&ino)?.writer.as_ref()
+    }
+
     pub fn closed(&mut self, ino: u64) {
         if let Some(open) = self.opens.get_mut(&ino) {
             open.count -= 1;

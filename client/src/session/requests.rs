@@ -233,8 +233,7 @@ impl SessionState {
         }
         // A lease is returned only after the answers to the operations that rely on it.
         let tracker = &self.async_meta.tracker;
-        let settled =
-            |returned: &mut LeaseReturn| returned.flushing || tracker.is_over(tracker.leased(returned.ino));
+        let settled = |returned: &mut LeaseReturn| returned.flushing || tracker.may_return(returned.ino);
         frame.returned.extend(self.leasing.returned.extract_if(.., settled).take(limits::FRAME_REQUESTS_MAX));
         if self.requests.unsent.is_empty()
             && self.async_meta.queue.is_empty()

@@ -3,14 +3,16 @@
 
 use super::{Client, ClientState, own_cred, unexpected};
 use crate::data::DataPlane;
+use crate::data::write::outage::Wait;
 use crate::leases::{Kind, LeaseTerm};
 use crate::session::{LeaseRecall, Session, SessionEvent};
 use dfs_env::defect::{self, Defect};
-use dfs_proto::v1::{self, ErrorCode, LeaseKind, answer, hold};
-use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_proto::v1::{self, LeaseKind, answer, hold};
+use dfs_proto::{FsResult, InodeNo};
 use futures::FutureExt;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -35,9 +37,6 @@ const WRITE_BACK: Duration = Duration::from_millis(200);
 /// How long a getattr callback waits for the answer to a commit. The master sends that answer before the callback.
 const COMMIT_RESPONSE_WAIT: Duration = Duration::from_millis(500);
 
-/// How long a getattr waits for buffered data that has outlived its session.
-const LOOK_WAIT: Duration = Duration::from_secs(5);
-
 /// How many files and directories are invalidated concurrently when the master is silent. A directory that is being
 /// listed waits for a moment, but takes no thread.
 const FILES_AT_ONCE: usize = 64;
@@ -48,21 +47,6 @@ pub trait Kernel: Send + Sync + 'static {
     /// Invalidates an inode's cached attributes, file data, directory listing and names. Returns when none of them can
     /// be used any more.
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()>;
-}
-
-/// Keeps a write-back error for the writer while another task flushes the file, even if that task is cancelled.
-struct WriterErrorGuard<'d> {
-    data: &'d DataPlane,
-    ino: InodeNo,
-    error: Option<FsError>,
-}
-
-impl Drop for WriterErrorGuard<'_> {
-    fn drop(&mut self) {
-        if let Some(error) = self.error.take() {
-            self.data.keep_error(self.ino, error);
-        }
-    }
 }
 
 impl Client {
@@ -84,6 +68,10 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
             next = wanted.recv() => next,
             _ = look.tick() => {
                 let Some(inner) = inner.upgrade() else { return };
+                if inner.session.fatal_error().is_some() {
+                    inner.report_unstored();
+                    inner.drop_unstored();
+                }
                 let is_valid = !inner.session.leases().left().is_zero();
                 if was_valid && !is_valid {
                     inner.drop_pages_of_all();
@@ -94,6 +82,12 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
             }
         };
         let (Some(next), Some(inner)) = (next, inner.upgrade()) else { return };
+        match &next {
+            // These read the caches, which the tasks of later events invalidate.
+            SessionEvent::Leave(LeaseRecall { ino, term: None, .. }) => inner.record_baseline(*ino),
+            SessionEvent::Undo(failed_op) => inner.save_refused(failed_op),
+            _ => {}
+        }
         tokio::spawn(async move {
             match next {
                 SessionEvent::Leave(recall) => inner.leave(recall).await,
@@ -141,7 +135,26 @@ pub(super) async fn run(inner: Weak<ClientState>, mut wanted: mpsc::UnboundedRec
 }
 
 impl ClientState {
+    /// Returns a lease after the flush, however long that takes, unless the leader revokes it.
     async fn leave(&self, recall: LeaseRecall) {
+        let mut flush = pin!(self.flush_and_return(recall));
+        let Some(term) = recall.term else { return flush.await };
+        let return_revoked = || Box::pin(self.return_revoked(recall.ino, term));
+        tokio::select! {
+            biased;
+            () = &mut flush => {
+                // A downgrade does not satisfy a revocation that has just arrived.
+                if self.session.leases().is_revoked(recall.ino, term) {
+                    return_revoked().await;
+                }
+            }
+            () = self.revoked(recall.ino, term) => {
+                futures::future::join(flush, return_revoked()).await;
+            }
+        }
+    }
+
+    async fn flush_and_return(&self, recall: LeaseRecall) {
         let (LeaseRecall { ino, held, keep, term }, leases) = (recall, self.session.leases());
         let held = leases.depart(ino).await.unwrap_or(held);
         self.end_turn(ino);
@@ -176,7 +189,7 @@ impl ClientState {
             }
         }
         let flushes = if held == Kind::Write { FLUSHES } else { 1 };
-        for _ in 0..flushes {
+        for round in 1.. {
             match held {
                 Kind::Write => self.flush_for_good(ino).await,
                 Kind::Read => self.flush_for_a_while(ino).await,
@@ -184,62 +197,39 @@ impl ClientState {
             if keep.is_none() {
                 self.data.forget_layout(ino);
             }
-            if let Some(version) = leases.lost_at(ino).filter(|_| self.data.dirty(ino).is_none()) {
-                leases.settle_lost(ino, version);
-            }
-            if self.session.give_back(ino, term, keep, || self.data.dirty(ino).is_none()).is_ok() {
+
+            // Data that awaits recovery does not rely on a read lease.
+            let is_independent = !self.settle_if_clean(ino) && held == Kind::Read;
+            // Remaining writes of shared mappings are committed later, as if they were written then. But no client may
+            // see the file before the masters know the outcome of a prepared commit.
+            let may_remain = || round >= flushes && !self.data.is_undecided(ino);
+            let is_clean = || is_independent || self.data.dirty(ino).is_none() || may_remain();
+            if self.session.give_back(ino, term, keep, is_clean).is_ok()
+                || self.session.fatal_error().is_some()
+            {
                 return;
             }
+            if round >= flushes {
+                tokio::time::sleep(TICK).await;
+            }
         }
-        // Remaining writes of shared mappings are committed later, as if they were written then. But no client may see
-        // the file before the masters know the outcome of a prepared commit. If this client cannot inform them, they
-        // end the session, and sealing decides.
-        let _clean_enough = self.session.give_back(ino, term, keep, || !self.data.is_undecided(ino));
     }
 
     /// Commits what the kernel wrote back under a read lease, but delays other clients only for a limited time.
     async fn flush_for_a_while(&self, ino: InodeNo) {
-        if self.data.dirty(ino).is_none() {
+        if self.data.dirty(ino).is_none() || self.session.leases().lost_at(ino).is_some() {
             return;
         }
-        let _running = Arc::clone(&self.recall_flushes);
         self.session.flush_first(ino);
-        match tokio::time::timeout(WRITE_BACK, self.data.flush(ino)).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => self.data.keep_error(ino, error),
-            Err(_) => {
-                tracing::debug!(%ino, "committing writes of a shared mapping after other clients proceeded");
-            }
+        if tokio::time::timeout(WRITE_BACK, self.flush_for_good(ino)).await.is_err() {
+            tracing::debug!(%ino, "committing writes of a shared mapping after other clients proceeded");
         }
     }
 
-    /// Commits an inode's buffered writes. Data that cannot be committed is dropped, and the writer gets a write-back
-    /// error: a later commit would overwrite another client's writes.
+    /// Waits until an inode's buffered writes are committed or refused. The writer gets any error.
     async fn flush_for_good(&self, ino: InodeNo) {
-        let _running = Arc::clone(&self.recall_flushes);
-        let mut unreported = WriterErrorGuard { data: &self.data, ino, error: None };
-        let mut flushed = false;
-        for _ in 0..FLUSHES {
-            if flushed || self.data.dirty(ino).is_none() {
-                break;
-            }
-            // If the data is durable, the masters only lack the outcome of a prepared commit.
-            let durable = self.data.is_durable(ino);
-            // An error of an earlier flush comes first; the bytes may still be there.
-            let result = self.data.flush(ino).await;
-            flushed = result.is_ok();
-            if let Err(error) = result
-                && !durable
-            {
-                unreported.error.get_or_insert(error);
-            }
-        }
-        // Data that arrived after a successful flush is not this call's concern.
-        if !flushed && self.data.dirty(ino).is_some() && !self.data.is_durable(ino) {
-            tracing::error!(%ino, error = ?unreported.error, "write-back failed during a lease recall; buffered writes are lost");
-            self.data.discard(ino);
-            let text = "buffered writes were lost during a lease recall";
-            unreported.error.get_or_insert_with(|| FsError::new(ErrorCode::ErrorIo, text));
+        if self.data.dirty(ino).is_some() {
+            let _no_timeout = self.data.drain(ino, Wait::Forever).await;
         }
     }
 
@@ -258,30 +248,10 @@ impl ClientState {
     /// The attributes of a leased file as this client's programs see them, including buffered changes.
     async fn attr_with_buffered_changes(&self, ino: InodeNo) -> Option<v1::Attr> {
         let leases = self.session.leases();
-        let term = leases.term(ino)?;
+        let term = leases.term(ino).filter(|_| self.settle_if_clean(ino))?;
         let attr = self.attr_now(ino).await.ok()?;
         // Not if the lease ended meanwhile: another client may have changed the file since.
         leases.is_current(ino, term).then_some(attr)
-    }
-
-    /// Commits or drops data that was buffered under a lease lost with its session, before any program reads or extends it.
-    pub(super) async fn settle_lost(&self, ino: InodeNo) {
-        let leases = self.session.leases();
-        let Some(version) = leases.lost_at(ino) else { return };
-        self.flush_for_good(ino).await;
-        leases.settle_lost(ino, version);
-    }
-
-    /// The same with a bounded wait, for callers that only read attributes.
-    pub(super) async fn settle_lost_soon(self: &Arc<Self>, ino: InodeNo) {
-        if self.session.leases().lost_at(ino).is_some() {
-            let inner = Arc::clone(self);
-            // The task continues after the caller stops waiting, so that no error is lost.
-            let settling = tokio::spawn(async move { inner.settle_lost(ino).await });
-            if tokio::time::timeout(LOOK_WAIT, settling).await.is_err() {
-                tracing::debug!(%ino, "the file's attributes with its buffered writes are not known yet");
-            }
-        }
     }
 
     /// The master has been silent for so long that it may have expired the session. Invalidates the kernel's pages,

@@ -75,6 +75,7 @@ impl Source for ClientSource {
     fn scrape(&self, scrape: &mut Scrape) {
         let Some(client) = self.0.upgrade().map(|inner| Client { inner }) else { return };
         let metrics = &client.inner.metrics;
+        let saves = &client.inner.recovery.saves;
         for (name, help, value) in [
             ("mount_read_bytes", "Data read, except from the kernel's page cache", metrics.read_bytes.get()),
             ("mount_written_bytes", "Data written", metrics.written_bytes.get()),
@@ -89,6 +90,12 @@ impl Source for ClientSource {
                 "Asynchronous operations that were sent twice",
                 client.sent_again(),
             ),
+            (
+                "mount_write_conflicts",
+                "Files whose written data conflicted after an outage",
+                saves.conflicts.get(),
+            ),
+            ("mount_write_conflicts_saved", "Saved copies of conflicting data", saves.saved.get()),
             ("mount_prepared_commits", "Commits logged in parallel with their data", client.noted()),
             (
                 "mount_delegated_lock_operations",

@@ -15,6 +15,7 @@ mod metrics;
 mod open_files;
 mod ops;
 mod quota_credit;
+mod recovery;
 mod removed_inodes;
 mod statahead;
 mod sync_mutation;
@@ -30,7 +31,7 @@ pub(crate) use ops::resolve::process_cred;
 
 use crate::async_meta::xattrs::KnownXattrs;
 use crate::cache::Cache;
-use crate::data::{DataConfig, DataPlane};
+use crate::data::{DataConfig, DataPlane, WriteBackError};
 use crate::session::{Session, SessionEvent};
 use crate::{ClientConfig, Master, settings};
 use async_meta::AsyncMeta;
@@ -43,9 +44,10 @@ use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use futures::future::BoxFuture;
 use open_files::OpenFiles;
 use ops::locks::Closings;
+use recovery::{Baselines, Recovery};
 use removed_inodes::RemovedInodes;
 use statahead::Statahead;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use task_tracker::Background;
 use tokio::sync::mpsc;
@@ -81,8 +83,7 @@ struct ClientState {
     pub statahead: Statahead,
     pub removed: RemovedInodes,
     pub closings: Arc<Closings>,
-    /// Has one more reference for each flush that may hold a write-back error outside the data plane.
-    pub recall_flushes: Arc<()>,
+    pub recovery: Recovery,
     /// The cache above this client, if any.
     pub kernel: OnceLock<Arc<dyn Kernel>>,
 }
@@ -114,47 +115,7 @@ impl Client {
             let session = Arc::downgrade(&session);
             tokio::spawn(renewer.run(move || session.strong_count() > 0));
         }
-        let leases = session.leases();
-        let cache = Arc::new(Cache::new(Arc::clone(leases), limits::ATTR_CACHE_ENTRIES, session.hash_key()));
-        let async_meta = AsyncMeta::default();
-        let master: Arc<dyn Master> =
-            Arc::new(CommitObserver::new(Arc::clone(&session), Arc::clone(&cache), async_meta.clone()));
-        let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
-        let data = DataPlane::new(
-            env.clone(),
-            Arc::clone(&master),
-            DataConfig {
-                write_memory: config.write_memory,
-                read_cache: config.read_cache,
-                append_progress: config.append_progress,
-                readahead_bytes: config.readahead,
-                local_reads: config.local_reads,
-                operation_timeout: config.operation_timeout,
-                ..DataConfig::default()
-            },
-            Arc::clone(leases),
-        );
-        data.prefer_host(&host);
-        let client = Self {
-            inner: Arc::new(ClientState {
-                config,
-                session,
-                master,
-                data,
-                cache,
-                files: Arc::default(),
-                atimes: Atimes::default(),
-                metrics: metrics::Metrics::new(env),
-                xattrs: KnownXattrs::default(),
-                background: Background::default(),
-                async_meta,
-                statahead: Statahead::default(),
-                removed: RemovedInodes::default(),
-                closings: Arc::default(),
-                recall_flushes: Arc::default(),
-                kernel: OnceLock::new(),
-            }),
-        };
+        let client = Self { inner: Arc::new_cyclic(|this| ClientState::new(env, config, session, this)) };
         tokio::spawn(lease_recall::run(Arc::downgrade(&client.inner), events));
         client.start_touching();
         client
@@ -169,6 +130,10 @@ impl Client {
             self.inner.config.operation_timeout.unwrap_or(Duration::from_millis(limits::OPERATION_MS));
         let all = async {
             let flushed = self.inner.data.flush_all().await;
+            if flushed.as_ref().is_err_and(WriteBackError::is_timeout) {
+                return flushed;
+            }
+            self.inner.recovery.saves.tasks.idle().await;
             self.inner.background.idle().await;
             flushed.and(self.sync_to_end().await)
         };
@@ -179,13 +144,27 @@ impl Client {
                 format!("not everything was written within {bound:?}"),
             )),
         };
-        self.inner.session.goodbye(COURTESY).await;
-        flushed
+
+        match &self.end().await[..] {
+            [] => flushed,
+            [path] => flushed.map_err(|error| error.during(format!("storing {path}"))),
+            [path, others @ ..] => {
+                flushed.map_err(|error| error.during(format!("storing {path} and {} more", others.len())))
+            }
+        }
     }
 
     /// Ends the session as it is: what is not written is lost. Later calls fail.
     pub async fn leave(&self) {
+        self.end().await;
+    }
+
+    /// Ends the session. Returns the paths of the files whose data is lost.
+    async fn end(&self) -> Vec<String> {
+        let unstored = self.inner.report_unstored();
         self.inner.session.goodbye(COURTESY).await;
+        self.inner.drop_unstored();
+        unstored
     }
 
     /// Returns when everything written before the call is durable, as sync(2) does.
@@ -208,6 +187,9 @@ impl Client {
 
     async fn sync_all(&self) -> FsResult<()> {
         let flushed = self.inner.data.sync_all().await;
+        if flushed.as_ref().is_err_and(WriteBackError::is_timeout) {
+            return flushed;
+        }
         let flushed = flushed.and(self.inner.session.caught_up().await);
         // Access times are best effort: they must not delay a sync while no master answers.
         if tokio::time::timeout(COURTESY, self.inner.send_touches()).await.is_err() {
@@ -306,6 +288,57 @@ fn check_name(name: &[u8]) -> FsResult<()> {
 }
 
 impl ClientState {
+    fn new(env: Env, config: ClientConfig, session: Arc<Session>, this: &Weak<Self>) -> Self {
+        let leases = session.leases();
+        let cache = Arc::new(Cache::new(Arc::clone(leases), limits::ATTR_CACHE_ENTRIES, session.hash_key()));
+        let async_meta = AsyncMeta::default();
+        let baselines = Arc::new(Baselines::default());
+        let master: Arc<dyn Master> = Arc::new(CommitObserver {
+            session: Arc::clone(&session),
+            cache: Arc::clone(&cache),
+            async_meta: async_meta.clone(),
+            baselines: Arc::clone(&baselines),
+            client: Weak::clone(this),
+        });
+
+        let host = if config.host.is_empty() { settings::host_name() } else { config.host.clone() };
+        let data = DataPlane::new(
+            env.clone(),
+            Arc::clone(&master),
+            DataConfig {
+                write_memory: config.write_memory,
+                read_cache: config.read_cache,
+                append_progress: config.append_progress,
+                readahead_bytes: config.readahead,
+                local_reads: config.local_reads,
+                operation_timeout: config.operation_timeout,
+                ..DataConfig::default()
+            },
+            Arc::clone(leases),
+        );
+        data.prefer_host(&host);
+        data.set_outage_hooks(Weak::<Self>::clone(this));
+
+        Self {
+            config,
+            session,
+            master,
+            data,
+            cache,
+            files: Arc::default(),
+            atimes: Atimes::default(),
+            metrics: metrics::Metrics::new(env),
+            xattrs: KnownXattrs::default(),
+            background: Background::default(),
+            async_meta,
+            statahead: Statahead::default(),
+            removed: RemovedInodes::default(),
+            closings: Arc::default(),
+            recovery: Recovery::new(Weak::clone(this), baselines),
+            kernel: OnceLock::new(),
+        }
+    }
+
     /// Applies the storage policy in the file's attributes (replication factor and chunk size) to its later writes.
     pub fn follow_policy(&self, attr: &Attr) {
         self.data.set_policy(InodeNo(attr.ino), attr, self.master.defaults());

@@ -16,7 +16,7 @@ impl ClientState {
     /// Returns when a file may grow to `size`, or fails with `ErrorQuota`.
     pub(super) async fn take_credit(&self, ino: InodeNo, size: u64) -> FsResult<()> {
         while let Some(file) = self.files.state(ino).filter(|file| !file.has_credit(size)) {
-            self.settle_lost(ino).await;
+            self.settle_lost(ino).await?;
             // Testing a new lease through `take_write_lease` would count as its use, and hand it to a waiting client.
             if !self.session.leases().may_write(ino) {
                 self.take_write_lease(ino).await?;

@@ -40,7 +40,7 @@ impl ClientState {
         (Made { _underway: underway, ticket: ticket.at(response.seen) }, response.result)
     }
 
-    fn invalidate_in_kernel(&self, inos: Vec<InodeNo>) {
+    pub(super) fn invalidate_in_kernel(&self, inos: Vec<InodeNo>) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
         // The invalidation may wait for the kernel request that caused this mutation.
         tokio::spawn(async move {

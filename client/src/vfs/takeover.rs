@@ -34,7 +34,7 @@ impl Client {
     pub fn suspend(&self) -> Result<takeover::ClientSnapshot, &'static str> {
         let inner = &self.inner;
         let committed = || {
-            let snapshot = inner.data.snapshot().filter(|_| Arc::strong_count(&inner.recall_flushes) == 1);
+            let snapshot = inner.data.snapshot().filter(|_| inner.recovery.saves.tasks.is_idle());
             snapshot.ok_or("written data is not committed")
         };
         committed()?;

@@ -17,7 +17,7 @@ impl Default for Background {
 }
 
 impl Background {
-    /// Starts a task, which must limit its own duration.
+    /// Starts a task, which must end at the latest when the client does.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let done = Done(Arc::clone(&self.running));
         self.running.send_modify(|count| *count += 1);

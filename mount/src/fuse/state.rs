@@ -160,6 +160,7 @@ impl MountState {
     pub fn mounted(self: &Arc<Self>, kernel: KernelNotifier) {
         // A second time cannot be: one mount a process.
         let _ = self.kernel.set(kernel);
+        self.client.set_root(self.inodes.root());
         self.client.serve_kernel(Arc::new(Invalidator(Arc::downgrade(self))));
     }
 }

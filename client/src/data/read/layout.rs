@@ -192,6 +192,13 @@ impl Layouts {
         Some((slices, later.next().map_or(known.to, |next| next.file_offset)))
     }
 
+    /// The cached slices and their window, even without a lease, unless they are newer than `version`.
+    pub(super) fn up_to(&self, ino: InodeNo, version: u64) -> Option<(Vec<Slice>, std::ops::Range<u64>)> {
+        let inner = self.lock();
+        let known = inner.known.peek(&ino).filter(|known| (1..=version).contains(&known.version))?;
+        Some((known.slices.values().copied().collect(), known.from..known.to))
+    }
+
     /// Whether [`Layouts::get`] would hit.
     #[must_use]
     pub fn knows(&self, ino: InodeNo, from: u64, to: u64, version: u64) -> bool {

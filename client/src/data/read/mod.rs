@@ -207,6 +207,10 @@ impl Reader {
         self.layouts.forget(ino);
     }
 
+    pub(crate) fn layout_up_to(&self, ino: InodeNo, version: u64) -> Option<(Vec<Slice>, Range<u64>)> {
+        self.layouts.up_to(ino, version)
+    }
+
     pub(crate) fn knows_layout(&self, attr: &dfs_proto::v1::Attr) -> bool {
         attr.size == 0 || self.layouts.knows(InodeNo(attr.ino), 0, attr.size, attr.version)
     }

@@ -2,6 +2,12 @@
 
 use super::*;
 
+/// Fails the write-back of inode 6 while a call waits for it.
+async fn lose_data_during<T>(data: &DataPlane, call: impl Future<Output = T>) -> T {
+    let fail = async { data.fail(InodeNo(6), &ErrorCode::ErrorNoSpace.into()) };
+    futures::future::join(call, fail).await.0
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_replica_dies_in_the_middle_and_every_byte_arrives() {
     let mut cluster = Cluster::start(3, 2, 64 << 20).await;
@@ -145,8 +151,8 @@ async fn data_that_no_daemon_accepts_ends_in_an_error_and_memory_stays_bounded()
     assert!(data.try_write(InodeNo(6), 1 << 20, &[1; 4096]).is_none());
     let error = data.flush(InodeNo(6)).await.unwrap_err();
     assert!(matches!(error.code, ErrorCode::ErrorIo | ErrorCode::ErrorNoSpace), "{error}");
-    // Reported once; memory is free again.
-    data.try_write(InodeNo(6), 0, &[1; 4096]).unwrap().unwrap();
+    assert!(data.try_write(InodeNo(6), 1 << 20, &[1; 4096]).is_none(), "the data stays");
+    data.flush(InodeNo(6)).await.unwrap_err();
     data.discard(InodeNo(6));
     data.flush(InodeNo(6)).await.unwrap();
 }
@@ -158,11 +164,12 @@ async fn an_error_that_no_caller_received_goes_to_the_next_caller() {
     let config = DataConfig { operation_timeout: Some(Duration::from_secs(3)), ..DataConfig::default() };
     let (data, ino) = (cluster.client_with(config), InodeNo(6));
     write(&data, 6, 0, &[1; 10], 10).await;
-    data.sync(ino, None).await.unwrap_err().tell(|_| false);
+    lose_data_during(&data, data.sync(ino, None)).await.unwrap_err().tell(|_| false);
     assert!(data.flush(ino).await.is_err());
     data.flush(ino).await.unwrap();
     write(&data, 6, 0, &[1; 10], 10).await;
-    let (killed, other) = tokio::join!(data.sync(ino, None), data.sync(ino, None));
+    let (killed, other) =
+        lose_data_during(&data, futures::future::join(data.sync(ino, None), data.sync(ino, None))).await;
     other.unwrap_err().tell(|_| true);
     killed.unwrap_err().tell(|_| false);
     data.flush(ino).await.unwrap();
@@ -205,7 +212,7 @@ async fn a_sync_reports_data_loss_that_another_callers_write_reported() {
     write(&data, 6, 0, &[1; 4096], 4096).await;
     // Through another open file, with O_DSYNC.
     write(&data, 6, 4096, &[1; 10], 10).await;
-    data.settle_write(ino, false, None).await.unwrap_err();
+    lose_data_during(&data, data.settle_write(ino, false, None)).await.unwrap_err();
     data.sync(ino, None).await.unwrap_err().tell(|_| true);
     data.sync(ino, None).await.unwrap();
 }

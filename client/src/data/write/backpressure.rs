@@ -8,7 +8,7 @@
 //!
 //! The masters report that only if waiting cannot help: no absent daemon may have space, and no chunk is about to
 //! be deleted. Data that waits for a chunk fails when they have reported it for [`FULL_MS`], even on a hard mount.
-//! With any other refusal the data waits for the operation time-out, as for an unresponsive cluster.
+//! With any other refusal the data stays buffered, as for an unresponsive cluster.
 
 use super::PoolKey;
 use super::chunk_pool::{OpenChunk, Pool};

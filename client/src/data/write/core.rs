@@ -6,6 +6,7 @@ use super::chunk_pool::{OpenChunk, Pool};
 use super::close_policy::{RecentHealth, SMALL};
 use super::commit;
 use super::commit::prepared::{Fate, Prepared, PreparedSlices};
+use super::errors::{WriteBackError, timed_out};
 use super::inode::{Committing, Inode, Record};
 use super::{Action, CommitId, PoolKey, PoolPolicy, RunNo, Settings, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
@@ -23,8 +24,6 @@ pub(super) const COMMIT_RECORDS: usize = COMMIT_SLICES_MAX / 2;
 /// Committed records up to this length go into the read cache, because small files are often read soon after.
 pub(super) const KEEP_MAX: usize = 128 << 10;
 
-/// How many operation time-outs an inode may stall while other data of the same pool makes progress.
-const SLOW: u32 = 10;
 /// Limit on the files batched into one sync.
 const BATCH_MAX: usize = 64;
 
@@ -76,7 +75,7 @@ pub struct Core<P = PoolPolicy> {
     pub(super) seals: usize,
     pub(super) health: RecentHealth,
     /// Bytes in memory: unsent, queued, sent, committing.
-    used: u64,
+    pub(super) used: u64,
     /// Bytes written since the last write-back of all inodes.
     since_relief: u64,
     next_id: u64,
@@ -86,7 +85,7 @@ pub struct Core<P = PoolPolicy> {
 }
 
 /// The error for data that could not be stored, derived from `cause` if there is one.
-fn not_stored(cause: Option<&FsError>, otherwise: &str) -> FsError {
+pub(super) fn not_stored(cause: Option<&FsError>, otherwise: &str) -> FsError {
     let Some(cause) = cause else { return FsError::new(ErrorCode::ErrorIo, otherwise) };
     let code = match cause.code {
         ErrorCode::ErrorNoSpace | ErrorCode::ErrorNoNodes => ErrorCode::ErrorNoSpace,
@@ -191,6 +190,9 @@ impl<P: PoolKey> Core<P> {
 
     /// Keeps an unreported error for the next write or flush. `told_sync`: a sync of all files has already reported it.
     pub fn keep_error(&mut self, ino: InodeNo, error: FsError, told_sync: bool, now: Duration) {
+        if WriteBackError::is_timeout(&error) {
+            return;
+        }
         let inode = self.inode(ino, now);
         inode.error.get_or_insert(error);
         inode.told_sync |= told_sync;
@@ -215,7 +217,9 @@ impl<P: PoolKey> Core<P> {
     /// Keeps the error of a synchronous write for the next sync or close, because other writers' data may have been
     /// lost with it.
     pub fn write_was_told(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
-        self.inode(ino, now).told_write.get_or_insert_with(|| error.clone());
+        if !WriteBackError::is_timeout(error) {
+            self.inode(ino, now).told_write.get_or_insert_with(|| error.clone());
+        }
     }
 
     /// Takes the error for a sync or close.
@@ -259,6 +263,12 @@ impl<P: PoolKey> Core<P> {
             self.relieve(true, now);
             return None;
         }
+        self.buffer(ino, offset, data, mtime, now);
+        Some(Ok(()))
+    }
+
+    /// Buffers data, even if the buffer is full.
+    pub(super) fn buffer(&mut self, ino: InodeNo, offset: u64, data: &[u8], mtime: Timestamp, now: Duration) {
         let inode = self.inode(ino, now);
         if inode.is_clean() {
             inode.progress_at = now;
@@ -279,7 +289,6 @@ impl<P: PoolKey> Core<P> {
             self.line_up(ino);
             self.dispatch(now);
         }
-        Some(Ok(()))
     }
 
     /// Starts write-back of all inodes to free memory. `cut`: include data that does not fill a run.
@@ -293,7 +302,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Requests a sync and commit of an inode's runs.
-    fn push(&mut self, ino: InodeNo, cut: bool, now: Duration) {
+    pub(super) fn push(&mut self, ino: InodeNo, cut: bool, now: Duration) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         if cut {
             inode.cut_all();
@@ -545,7 +554,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Frees records that are no longer needed.
-    fn drop_records(&mut self, records: Vec<Record>) {
+    pub(super) fn drop_records(&mut self, records: Vec<Record>) {
         for record in records {
             self.used -= record.len();
             self.release(&record);
@@ -662,8 +671,7 @@ impl<P: PoolKey> Core<P> {
                 // The response does not say which chunk was fenced, so abandon all chunks that the commit named.
                 let chunks: BTreeSet<ChunkId> = commit.records.iter().map(|record| record.chunk).collect();
                 let request_seal = error.code == ErrorCode::ErrorStaleEpoch;
-                // If another client has changed the inode meanwhile, the whole next commit is refused
-                // (`vfs/commit_observer.rs`).
+                // If the lease was lost, the next commit starts with a recovery (`vfs/recovery/`).
                 self.take_back(ino, commit);
                 for chunk in chunks {
                     self.give_up(chunk, &[], &error, request_seal, now);
@@ -698,7 +706,7 @@ impl<P: PoolKey> Core<P> {
                 self.wake_satisfied(ino);
                 self.forget_if_done(ino);
             }
-            // Another client has changed the file since the lease was lost, so none of this data may be committed.
+            // None of this data may be committed. The driver has taken a copy to save.
             Err(error) if error.code == ErrorCode::ErrorConflict => {
                 self.drop_records(commit.records);
                 self.fail_inode(ino, &FsError { code: ErrorCode::ErrorIo, ..error }, now);
@@ -734,7 +742,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Puts the contents of a failed commit back, ahead of everything newer.
-    fn take_back(&mut self, ino: InodeNo, commit: Committing) {
+    pub(super) fn take_back(&mut self, ino: InodeNo, commit: Committing) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         let written_since = inode.kill_priv.is_some();
         inode.kill_priv = inode.kill_priv.take().or(commit.kill_priv);
@@ -830,11 +838,11 @@ impl<P: PoolKey> Core<P> {
         self.wake_satisfied(ino);
     }
 
-    /// Runs the timers: abandons stalled chunks and inodes, and writes back old data.
+    /// Runs the timers: abandons stalled chunks, fails data that has no space, and writes back old data.
     pub fn tick(&mut self, now: Duration) {
         self.check_chunks(now);
         let mut due = Vec::new();
-        let mut stalled = Vec::new();
+        let mut without_space = Vec::new();
         let mut lonely = Vec::new();
         for (ino, inode) in &self.inodes {
             if inode.is_clean() {
@@ -843,13 +851,13 @@ impl<P: PoolKey> Core<P> {
             if inode.must_confirm(now) {
                 lonely.push(*ino);
             }
-            // The session bounds a commit in flight. Dropping its data now could reorder commits.
+            // Dropping the data of a commit in flight could reorder commits.
             let bytes = inode.oldest_uncommitted().is_some() || inode.extents.unsent() > 0;
             if bytes
                 && inode.committing.is_none()
-                && let Some(error) = self.no_space_error(inode).or_else(|| self.stall_error(inode, now))
+                && let Some(error) = self.no_space_error(inode)
             {
-                stalled.push((*ino, error));
+                without_space.push((*ino, error));
                 continue;
             }
             let old = |since: Option<Duration>| {
@@ -860,8 +868,8 @@ impl<P: PoolKey> Core<P> {
                 due.push((*ino, unsent));
             }
         }
-        for (ino, error) in stalled {
-            tracing::error!(%ino, %error, "write-back timed out and data was lost: check the chunk daemons with `dfs status`");
+        for (ino, error) in without_space {
+            tracing::error!(%ino, %error, "the chunk daemons are full and data was lost");
             self.fail_inode(ino, &error, now);
         }
         for (ino, unsent) in due {
@@ -874,24 +882,11 @@ impl<P: PoolKey> Core<P> {
         self.dispatch(now);
     }
 
-    /// The error for an inode that has stalled for too long. While other data reaches the disks, the inode may only be
-    /// waiting for its turn, so it gets more time.
-    fn stall_error(&self, inode: &Inode<P>, now: Duration) -> Option<FsError> {
-        let timeout = self.settings.operation_timeout;
-        let waited = now.saturating_sub(inode.progress_at);
-        let pool = self.pools.get(&inode.policy);
-        let stored_at = pool.map_or(Duration::ZERO, |pool| pool.stored_at);
-        let is_late = !timeout.is_zero() && waited > timeout;
-        let is_stalled = is_late && (now.saturating_sub(stored_at) > timeout || waited > timeout * SLOW);
-        let cause = pool.and_then(|pool| pool.error.as_ref());
-        is_stalled.then(|| not_stored(cause, "no chunk daemon accepted the data in time"))
-    }
-
     /// The error for a write that timed out waiting for buffer memory.
     #[must_use]
     pub fn full_error(&self) -> FsError {
         let cause = self.pools.values().find_map(|pool| pool.error.as_ref());
-        not_stored(cause, "timed out waiting for write buffer memory")
+        timed_out(&not_stored(cause, "timed out waiting for write buffer memory"))
     }
 
     /// Checks the invariants. Recounts the memory in use, which must equal [`Core::used`].

@@ -5,6 +5,7 @@ use super::Under;
 use super::attrs::AttrSet;
 use super::core::{Core, Dirty};
 use super::errors::{UnreportedErrors, WriteBackError};
+use super::outage::{OutageHooks, Pieces, Wait};
 use super::running_clock::RunningClock;
 use super::{Action, CommitId, PoolPolicy, Settings, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
@@ -20,7 +21,7 @@ use dfs_proto::v1::{self, Attr, Cred, hold, mutation};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo, NodeId};
 use dfs_telemetry::trace::{self, Span};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -29,6 +30,8 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 const TICK: Duration = Duration::from_millis(50);
 /// How often a writer that waits for memory checks its time-out.
 const LOOK: Duration = Duration::from_millis(500);
+/// How often a caller that waits for write-back checks its time-out.
+const TIMEOUT_CHECK: Duration = Duration::from_millis(200);
 /// Limit on concurrent seal requests to the master.
 const SEALS_AT_ONCE: usize = 64;
 /// How long an allocation waits for the answers to failure reports.
@@ -45,13 +48,27 @@ pub(crate) trait Hooks: Send + Sync + 'static {
     fn keep(&self, chunk: ChunkId, offset: u64, bytes: Bytes);
 }
 
+/// Why a caller waits for write-back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// It reports a write-back error to a program.
+    Report,
+    /// It only needs the data to leave the buffer.
+    Drain(Wait),
+}
+
+struct Flush {
+    purpose: Purpose,
+    done: oneshot::Sender<Result<Option<Attr>, WriteBackError>>,
+}
+
 struct WriterState {
     core: Core,
     awake: RunningClock,
     /// Append streams by address. They are numbered, so that the end of an old stream is not mistaken for a newer one's.
     links: HashMap<String, (u64, AppendLink)>,
     next_link: u64,
-    flushes: HashMap<Waiter, oneshot::Sender<Result<Option<Attr>, WriteBackError>>>,
+    flushes: HashMap<Waiter, Flush>,
     /// The call that waits for each inode. The appends and commits on its behalf belong to its trace.
     spans: HashMap<InodeNo, Span>,
     /// Name changes whose data is committed or lost, still to be reported to the session.
@@ -81,6 +98,7 @@ pub(crate) struct Writer {
     env: Env,
     master: Arc<dyn Master>,
     hooks: Arc<dyn Hooks>,
+    pub(super) outage_hooks: OnceLock<Weak<dyn OutageHooks>>,
     handle: Handle,
     operation_timeout: Duration,
     /// Taken before the read cache's locks, never after one; nothing is awaited under it.
@@ -118,6 +136,7 @@ impl Writer {
             env,
             master,
             hooks,
+            outage_hooks: OnceLock::new(),
             handle: Handle::current(),
             operation_timeout,
             state: Mutex::new(WriterState {
@@ -219,8 +238,13 @@ impl Writer {
                                     .or_insert_with(|| self.write_back_error(ino, error))
                                     .clone()
                             };
+                            let result = match result.map_err(failure) {
+                                // An error that no caller takes is pending again before the lock is released.
+                                Err(_) if flush.purpose != Purpose::Report => Ok(None),
+                                result => result,
+                            };
                             // The waiter may have given up.
-                            drop(flush.send(result.map_err(failure)));
+                            drop(flush.done.send(result));
                         }
                     }
                     Action::Keep { chunk, offset, bytes } => self.hooks.keep(chunk, offset, bytes),
@@ -327,8 +351,36 @@ impl Writer {
             }
             // If a new session has begun since, the confirmation finds nothing there, which is harmless.
             let session = this.master.session();
-            this.with(|core, now| core.committed((ino, id), session, result, now));
+            match &result {
+                Err(error) if error.code == ErrorCode::ErrorConflict => {
+                    this.save_conflicting(ino, error, |core, now| {
+                        let pieces = core.conflicting(ino, id);
+                        core.committed((ino, id), session, Err(error.clone()), now);
+                        pieces
+                    });
+                }
+                _ => this.with(|core, now| core.committed((ino, id), session, result, now)),
+            }
         });
+    }
+
+    fn outage_hooks(&self) -> Option<Arc<dyn OutageHooks>> {
+        self.outage_hooks.get()?.upgrade()
+    }
+
+    /// Saves the data that `take` removes from the buffer. The save begins before any caller gets the error.
+    pub(super) fn save_conflicting(
+        &self,
+        ino: InodeNo,
+        cause: &FsError,
+        take: impl FnOnce(&mut Core, Duration) -> Pieces,
+    ) {
+        let save = self.outage_hooks().map(|hooks| hooks.begin_save(ino, cause));
+        let pieces = self.with(take);
+        if let Some(save) = save {
+            // The receiver is gone only while the client shuts down.
+            let _gone = save.send(pieces);
+        }
     }
 
     fn alloc(&self, policy: PoolPolicy, count: u32) {
@@ -373,6 +425,11 @@ impl Writer {
         self.with(|core, now| core.write(ino, offset, data, mtime, now))
     }
 
+    pub(super) fn try_append(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
+        let mtime = self.master.now();
+        self.with(|core, now| core.append(ino, offset, data, mtime, now))
+    }
+
     /// Buffers data, and waits for memory if necessary. Returns the number of bytes accepted: all, or fewer if the
     /// lease in `under` ended.
     pub(crate) async fn write(
@@ -414,8 +471,17 @@ impl Writer {
                 Some(Some(result)) => return result.map(|()| true),
                 Some(None) => {}
             }
-            if !self.comes_free(freed, began).await? {
-                tracing::debug!(%ino, "a write waits for memory");
+            match (self.comes_free(freed, began).await, under) {
+                (Ok(true), _) => {}
+                (Ok(false), _) => tracing::debug!(%ino, "a write waits for memory"),
+                // The kernel drops a page whose write-back fails. It has only a few such requests in flight, so the
+                // buffer exceeds its limit by that much for each time-out.
+                (Err(_), Under::AnyLease(leases)) => {
+                    let mtime = self.master.now();
+                    let buffer = || self.with(|core, now| core.buffer(ino, offset, data, mtime, now));
+                    return Ok(leases.keeping(ino, buffer).is_some());
+                }
+                (Err(error), _) => return Err(error),
             }
         }
     }
@@ -462,9 +528,23 @@ impl Writer {
         settled.inspect_err(|error| self.with(|core, now| core.write_was_told(ino, error, now)))
     }
 
+    pub(super) async fn drain(&self, ino: InodeNo, wait: Wait) -> FsResult<()> {
+        let drained = self.wait(ino, Purpose::Drain(wait), |core, now| core.drain(ino, now)).await;
+        drained.map(drop).map_err(WriteBackError::heard)
+    }
+
     pub(super) async fn wait_for(
         &self,
         ino: InodeNo,
+        register: impl FnOnce(&mut Core, Duration) -> FsResult<Option<Waiter>>,
+    ) -> Result<Option<Attr>, WriteBackError> {
+        self.wait(ino, Purpose::Report, register).await
+    }
+
+    async fn wait(
+        &self,
+        ino: InodeNo,
+        purpose: Purpose,
         register: impl FnOnce(&mut Core, Duration) -> FsResult<Option<Waiter>>,
     ) -> Result<Option<Attr>, WriteBackError> {
         let answer = {
@@ -473,10 +553,10 @@ impl Writer {
             let waiter = register(&mut state.core, now);
             let answer = match &waiter {
                 Ok(Some(waiter)) => {
-                    let (sender, answer) = oneshot::channel();
-                    state.flushes.insert(*waiter, sender);
+                    let (done, answer) = oneshot::channel();
+                    state.flushes.insert(*waiter, Flush { purpose, done });
                     state.spans.insert(ino, Span::current());
-                    Some(answer)
+                    Some((*waiter, now, answer))
                 }
                 Ok(None) | Err(_) => None,
             };
@@ -485,12 +565,36 @@ impl Writer {
             waiter.map_err(|error| self.earlier_error(ino, error, reported))?;
             answer
         };
-        let Some(answer) = answer else { return Ok(None) };
+        let Some((waiter, since, mut answer)) = answer else { return Ok(None) };
+
         let _phase = trace::phase("write_back");
-        // The core bounds this wait: it fails the inode after a stall of the operation time-out.
+        let is_endless = self.operation_timeout.is_zero() || purpose == Purpose::Drain(Wait::Forever);
+        let answer = loop {
+            if is_endless {
+                break answer.await;
+            }
+            if let Ok(answer) = tokio::time::timeout(TIMEOUT_CHECK, &mut answer).await {
+                break answer;
+            }
+            if let Some(error) = self.time_out(ino, waiter, since) {
+                tracing::warn!(%ino, %error, "a call timed out waiting for write-back");
+                return Err(self.write_back_error(ino, error));
+            }
+        };
+
         let shut_down =
             || self.write_back_error(ino, FsError::new(ErrorCode::ErrorIo, "the client was shut down"));
-        answer.await.unwrap_or_else(|_| Err(shut_down()))
+        answer.unwrap_or_else(|_| Err(shut_down()))
+    }
+
+    /// Ends a wait that has timed out, and returns its error.
+    fn time_out(&self, ino: InodeNo, waiter: Waiter, since: Duration) -> Option<FsError> {
+        let is_cut_off = self.outage_hooks().is_some_and(|hooks| hooks.is_cut_off());
+        let (mut state, now) = self.enter();
+        let error = state.core.time_out((ino, waiter), since, is_cut_off, now)?;
+        state.flushes.remove(&waiter);
+        state.spans.remove(&ino);
+        Some(error)
     }
 
     /// Applies the close policy. True: write-back starts soon, and the caller need not wait.
@@ -576,6 +680,10 @@ impl Writer {
         let mut first = Ok(());
         while let Some((ino, flushed)) = flushes.next().await {
             if let Err(error) = flushed {
+                if WriteBackError::is_timeout(&error) {
+                    // Each further group of files would wait as long again.
+                    return first.and(Err(error));
+                }
                 // The program that wrote the data must get the error too.
                 self.keep_error(ino, error.clone(), true);
                 first = first.and(Err(error));

@@ -7,6 +7,14 @@ use dfs_proto::{FsError, InodeNo};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// Ends the message of a wait that timed out. The code cannot mark it, because it names the cause.
+const STAYS_BUFFERED: &str = "; written data stays buffered";
+
+/// The error for a caller that stops waiting for write-back.
+pub(super) fn timed_out(cause: &FsError) -> FsError {
+    FsError::new(cause.code, format!("{}{STAYS_BUFFERED}", cause.message))
+}
+
 /// Errors that no waiter received. Its lock is taken after all others, and nothing is called under it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnreportedErrors(Arc<Mutex<Vec<(InodeNo, FsError)>>>);
@@ -41,6 +49,17 @@ pub struct WriteBackError(Arc<Source>);
 impl WriteBackError {
     pub(super) fn new(ino: InodeNo, error: FsError, back: &UnreportedErrors) -> Self {
         Self(Arc::new(Source { ino, error, received: AtomicBool::new(false), back: back.clone() }))
+    }
+
+    /// Whether an error only means that a wait for write-back timed out. The data is still stored when the cluster
+    /// returns, so no later call reports this error.
+    #[must_use]
+    pub fn is_timeout(error: &FsError) -> bool {
+        error.message.ends_with(STAYS_BUFFERED)
+    }
+
+    pub(crate) fn has_timed_out(&self) -> bool {
+        Self::is_timeout(&self.0.error)
     }
 
     /// Marks the error as reported and returns it.

@@ -55,6 +55,8 @@ pub struct Extents {
     full: Vec<u64>,
     /// When the oldest unsent byte was written.
     oldest: Option<Duration>,
+    /// The data from this offset on was written with O_APPEND.
+    pub(super) appended_from: Option<u64>,
 }
 
 fn index(distance: u64) -> usize {
@@ -102,6 +104,7 @@ impl Extents {
     pub fn write(&mut self, mut offset: u64, mut data: &[u8], now: Duration) {
         if !data.is_empty() {
             self.oldest = Some(self.oldest.map_or(now, |oldest| oldest.min(now)));
+            self.appended_from = self.appended_from.map(|from| from.max(offset + data.len() as u64));
         }
         while !data.is_empty() {
             let taken = self.write_some(offset, data, now);

@@ -16,7 +16,7 @@
 //! The invariants:
 //!
 //! * Written data stays in memory until the master has committed it, or until an error is recorded in its place. A
-//!   failed chunk costs time, never data.
+//!   failed chunk or an outage costs time, never data.
 //! * An inode's records are committed in the order in which they were cut, so a slow earlier write never overwrites
 //!   a later one.
 //! * A commit takes effect only when every replica has its records on disk (`commit/prepared.rs` prepares one
@@ -35,6 +35,7 @@ pub mod errors;
 pub mod extents;
 mod fan_out;
 pub mod inode;
+pub(crate) mod outage;
 mod pack;
 mod running_clock;
 mod takeover;
@@ -126,7 +127,7 @@ pub struct Settings {
     pub memory: u64,
     /// How long an append may stall before its chunk is abandoned.
     pub append_progress: Duration,
-    /// How long data may stall before it is dropped and an error is recorded. Zero: forever.
+    /// How long data may stall before the callers that wait for it fail. Zero: forever.
     pub operation_timeout: Duration,
     /// The maximum age of uncommitted data before it is sent, synced and committed in the background.
     pub write_behind: Duration,

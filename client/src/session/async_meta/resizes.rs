@@ -60,12 +60,12 @@ impl Session {
             (tracker.refused_resizes.count(), tracker.last_resize(ino.get()))
         };
         if barrier != Barrier::Nothing {
-            self.shared.catch_up(|_| barrier, self.shared.deadline()).await?;
+            self.shared.catch_up(|_| barrier, None).await?;
         }
         if self.shared.state().async_meta.tracker.refused_resizes.bars(ino.get(), count, written) {
             return Err(FsError::new(
                 ErrorCode::ErrorConflict,
-                "the masters refused a resize of the file: later writes are lost",
+                "the masters refused a resize that the writes relied on",
             ));
         }
         Ok(())

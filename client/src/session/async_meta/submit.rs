@@ -528,6 +528,24 @@ mod tests {
         assert_eq!(refused(&mut answer), ErrorCode::ErrorTimedOut);
     }
 
+    #[test]
+    fn a_revoked_lease_keeps_its_operations_queued_but_not_its_commit() {
+        let mut state = connected();
+        let first = rename(&mut state, OTHER, true);
+        rename(&mut state, FILE, false);
+        let mut answer = commit(&mut state, 1);
+
+        let mut outcome = Outcome::default();
+        assert!(state.detach_from_lease(InodeNo(FILE), &mut outcome));
+        deliver(outcome);
+        assert_eq!(refused(&mut answer), ErrorCode::ErrorStaleEpoch);
+        assert!(state.async_meta.tracker.may_return(FILE) && !state.async_meta.tracker.may_return(DIR));
+
+        let _answer = last_commit(&mut state, OTHER, &[first]);
+        assert_eq!(sent(&mut state).len(), 3);
+        assert!(!state.detach_from_lease(InodeNo(OTHER), &mut Outcome::default()), "its commit is in flight");
+    }
+
     fn the_session_is_lost(state: &mut SessionState) {
         state.expired(8);
         state.hello("n", "h", Duration::ZERO);

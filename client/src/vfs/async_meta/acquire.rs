@@ -36,7 +36,7 @@ impl ClientState {
                 self.take_entries(dir).await;
             }
         }
-        self.settle_lost(ino).await;
+        self.settle_lost(ino).await?;
         self.take_write_lease(ino).await
     }
 

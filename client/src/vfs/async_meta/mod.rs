@@ -33,7 +33,7 @@ use crate::leases::LeaseTerm;
 use crate::session::{FailedOp, PendingOp, QueuePosition, Session};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{DIR_PAGE_MAX, LINK_MAX};
-use dfs_proto::v1::{self, Attr, Cred, Kind, Timestamp, answer, mutation, query};
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Kind, Timestamp, answer, mutation, query};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -496,7 +496,10 @@ impl ClientState {
             self.data.forget_layout(ino);
             self.session.leases().resized(ino, 0);
             self.cache.disown_attr(ino);
-            self.session.settle_refused_resize(ino, || self.data.fail(ino, error));
+            self.session.settle_refused_resize(ino, || match error.code {
+                ErrorCode::ErrorNoSpace | ErrorCode::ErrorQuota => self.data.fail(ino, error),
+                _ => self.data.reject(ino, error),
+            });
             if self.files.is_written(ino) {
                 self.data.keep_error(ino, error.clone());
             }

@@ -140,9 +140,13 @@ impl Client {
         let (inner, leases) = (&self.inner, self.inner.session.leases());
         let transfer = inner.transfer(file.ino, file.uid);
         for attempt in 0.. {
-            inner.settle_lost(file.ino).await;
+            inner.settle_lost(file.ino).await?;
             let tenure = leases.tenure(file.ino);
             let mut attr = inner.attr_now(file.ino).await?;
+            if leases.lost_at(file.ino).is_some() {
+                // The session ended during the wait, and these attributes lack the buffered data.
+                continue;
+            }
             if offset >= attr.size || len == 0 {
                 return Ok(Bytes::new());
             }
@@ -150,7 +154,7 @@ impl Client {
                 inner.accessed(&attr);
             }
             let left = usize::try_from(attr.size - offset).unwrap_or(usize::MAX);
-            if attempt == READ_ATTEMPTS {
+            if attempt >= READ_ATTEMPTS {
                 attr.version = ANY_VERSION;
             }
             match inner.data.read(file.ino, &file.read_state, &attr, offset, len.min(left)).await {
@@ -274,22 +278,24 @@ impl Client {
         let loses = inner.loses_privileges(file, privileges);
         inner.mark_written(file, privileges, loses);
         loop {
-            inner.settle_lost(ino).await;
+            inner.settle_lost(ino).await?;
             // No other client can move the end while this client holds the write lease.
             inner.take_write_lease(ino).await?;
             inner.check_mutable(ino, u64::MAX).await?;
-            let term = leases.term(ino);
+            // Recovery moves the end, so it must be over before the size is read.
+            let term = leases.term(ino).filter(|_| leases.lost_at(ino).is_none());
             let offset = inner.attr_now(ino).await?.size;
             check_end(offset, data.len() as u64)?;
             inner.take_credit(ino, offset + data.len() as u64).await?;
             let write = || {
                 let marked = mark();
-                inner.data.try_write(ino, offset, data).map(|result| result.map(|()| marked))
+                inner.data.try_append(ino, offset, data).map(|result| result.map(|()| marked))
             };
             match term.and_then(|_| leases.writing(ino, term, write)) {
                 Some(Some(result)) => {
                     let marked = result?;
-                    inner.settle_write(file, loses).await?;
+                    let settled = inner.settle_write(file, loses).await;
+                    settled.inspect_err(|error| inner.withdraw_append(ino, offset, data, error))?;
                     transfer.wrote(data.len());
                     return Ok((offset, marked));
                 }
@@ -350,6 +356,7 @@ impl Client {
                 }
                 Ok(false) => {}
                 Err(failure) => {
+                    inner.recovery.saves.wait_briefly().await;
                     failure.tell(|error| inner.deliver(file.ino, Err(error), report));
                     return;
                 }
@@ -373,9 +380,21 @@ impl Client {
     /// received it. If it did not, and no other caller waited, the next write, sync or close of the file reports the
     /// lost data.
     pub async fn fsync_for(&self, ino: InodeNo, report: impl FnOnce(FsResult<()>) -> bool) {
-        let stored = self.inner.sync(ino).await;
+        let stored = match self.inner.sync(ino).await {
+            // Operations that wait for the same data would add a second time-out.
+            Err(failure) if failure.has_timed_out() => {
+                report(Err(failure.heard()));
+                return;
+            }
+            stored => stored,
+        };
+
         let caught_up = self.inner.session.caught_up().await;
         let refused = caught_up.as_ref().ok().and_then(|()| self.inner.session.tell_sync(Some(ino)).err());
+        if stored.is_err() || refused.is_some() {
+            self.inner.recovery.saves.wait_briefly().await;
+        }
+
         let received = match stored {
             Ok(()) => self.inner.deliver(ino, caught_up.and(refused.clone().map_or(Ok(()), Err)), report),
             Err(failure) => failure.tell(|error| self.inner.deliver(ino, Err(error), report)),
@@ -410,6 +429,9 @@ impl Client {
             inner.abandon(ino);
         }
         if inner.data.dirty(ino).is_none() {
+            if remains != AfterClose::Open && file.state.written.load(Ordering::Relaxed) {
+                inner.recovery.baselines.forget(ino);
+            }
             match remains {
                 AfterClose::Nothing => surrender(&inner.session, &inner.data, ino),
                 AfterClose::Named if !inner.keeps_lease(&file.state) => {
@@ -421,16 +443,20 @@ impl Client {
         }
         let (data, session) = (Arc::clone(&inner.data), Arc::clone(&inner.session));
         let files = Arc::clone(&inner.files);
+        let baselines = Arc::clone(&inner.recovery.baselines);
         let keeps_lease = remains == AfterClose::Named && inner.keeps_lease(&file.state);
         inner.background.spawn(async move {
             // An error is kept for the next caller, because no caller waits here.
             for look in 0.. {
                 // An unanswered open does not keep the file open at the master, which accepts data only for open files.
                 let others_write = look >= LOOKS && files.is_opened(ino);
-                if data.dirty(ino).is_none() || others_write {
+                if data.dirty(ino).is_none() || others_write || session.fatal_error().is_some() {
                     break;
                 }
                 tokio::time::sleep(LOOK).await;
+            }
+            if !files.is_open(ino) && data.dirty(ino).is_none() {
+                baselines.forget(ino);
             }
             if remains == AfterClose::Nothing {
                 surrender(&session, &data, ino);
@@ -522,7 +548,13 @@ impl ClientState {
             if done == data.len() {
                 return Ok(());
             }
-            self.settle_lost(ino).await;
+            match self.settle_lost(ino).await {
+                // The kernel drops a page whose write-back fails.
+                Err(error) if matches!(under, Under::AnyLease(_)) && WriteBackError::is_timeout(&error) => {
+                    continue;
+                }
+                settled => settled?,
+            }
             // If any lease suffices and one is held, only the lost lease was in the way, and that is now settled.
             let enough = matches!(under, Under::AnyLease(leases) if leases.tenure(ino).is_some());
             if !enough {

@@ -50,7 +50,7 @@ impl Client {
         self.inner.create_async(cred, what).map(|attr| self.inner.overlaid(attr))
     }
 
-    async fn create_sync(&self, cred: &Cred, what: v1::Create) -> FsResult<Entry> {
+    pub(in crate::vfs) async fn create_sync(&self, cred: &Cred, what: v1::Create) -> FsResult<Entry> {
         let (parent, name) = (InodeNo(what.parent), what.name.clone());
         let anonymous = what.anonymous;
         let cache = &self.inner.cache;
@@ -421,6 +421,9 @@ impl ClientState {
     fn lost_name(&self, attr: &Attr) {
         self.removed.keep(attr);
         let ino = InodeNo(attr.ino);
+        if attr.nlink == 0 && self.session.leases().lost_at(ino).is_some() {
+            self.recovery.baselines.unlinked(ino);
+        }
         if attr.nlink > 0 || self.files.unlinked(ino) {
             return;
         }
@@ -436,8 +439,9 @@ impl ClientState {
     /// Drops the unstored data of a file that has no name and is not open here, unless other clients or the trash may need it.
     /// If there is no space for the data, it is dropped anyway, because removing files is how users free space.
     pub(in crate::vfs) fn abandon(&self, ino: InodeNo) {
-        let is_unshared = self.session.leases().is_ours_alone(ino) && !self.session.uses_trash();
-        if is_unshared || self.data.dirty(ino).is_none() || self.data.lacks_room(ino) {
+        let is_unneeded = self.session.leases().is_ours_alone(ino)
+            && (!self.session.uses_trash() || self.data.lacks_room(ino));
+        if is_unneeded || self.data.dirty(ino).is_none() || self.data.waits_for_space(ino) {
             self.data.abandon(ino);
         } else {
             self.data.forget_layout(ino);

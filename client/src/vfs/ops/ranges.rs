@@ -150,7 +150,7 @@ impl Client {
     ) -> FsResult<u64> {
         check_end(to_offset, length)?;
         let inner = &self.inner;
-        inner.settle_lost(from.ino).await;
+        inner.settle_lost(from.ino).await?;
         let left = inner.attr_now(from.ino).await?.size.saturating_sub(from_offset);
         if left == 0 {
             return Ok(0);

@@ -1,5 +1,6 @@
 //! Per-handle state that a close needs: deferred write-back errors and lock owners.
 
+use dfs_client::data::WriteBackError;
 use dfs_proto::v1::Failure;
 use dfs_proto::{FsError, FsResult};
 use fuser::LockOwner;
@@ -36,6 +37,10 @@ impl CloseError {
     }
 
     pub fn note(&self, error: &FsError) {
+        if WriteBackError::is_timeout(error) {
+            // Nothing is lost, and the next fsync waits for the same data.
+            return;
+        }
         let error = Some(error.clone());
         *self.deferred() = DeferredError { by_close: error.clone(), by_fsync: error };
     }

@@ -427,7 +427,11 @@ impl MountState {
         drop(until_it_is_gone);
         if to.open_flags & libc::O_DSYNC != 0 {
             // Of a mount with `sync`, too. After writes that it keeps the kernel asks for it by itself.
-            self.client.fsync(ino).await?;
+            if to.open_flags & libc::O_APPEND == 0 {
+                self.client.fsync(ino).await?;
+            } else {
+                self.client.sync_append(ino, offset, data).await?;
+            }
         }
         Ok(())
     }

@@ -680,31 +680,26 @@ fn uncommitted_bytes_are_committed_within_the_write_behind_time() {
 }
 
 #[test]
-fn without_daemons_the_error_comes_after_the_bound_and_once() {
+fn without_daemons_callers_time_out_and_the_data_stays() {
     let mut world = World::new(1000, 1 << 20);
     world.refuse = true;
     world.write(1, 0, 10);
-    world.flush(1);
-    for _ in 0..1300 {
-        world.deliver_alloc();
-        world.tick(50);
+    for seconds in [61, 10] {
+        let since = world.now;
+        world.flush(1);
+        for _ in 0..seconds {
+            assert!(world.time_out(since).is_empty());
+            world.deliver_alloc();
+            world.tick(1000);
+        }
+        assert_eq!(world.time_out(since)[0].code, ErrorCode::ErrorNoSpace);
     }
-    assert_eq!(world.lost.len(), 1);
-    assert_eq!(world.lost[0].code, ErrorCode::ErrorNoSpace);
     assert_eq!(world.core.full_error().code, ErrorCode::ErrorNoSpace, "who waits for memory hears the same");
-    assert_eq!(world.core.used(), 0);
-    // This write has no waiter, so the next call reports the error, once.
-    world.write(1, 0, 10);
-    for _ in 0..1300 {
-        world.deliver_alloc();
-        world.tick(50);
-    }
-    assert_eq!(world.lost.len(), 1);
-    world.flush(1);
-    assert_eq!(world.lost.len(), 2);
-    world.written.clear();
-    world.flush(1);
-    assert_eq!(world.lost.len(), 2);
+    assert_eq!(world.core.used(), 10);
+
+    world.refuse = false;
+    world.settle();
+    assert!(world.lost.is_empty() && world.committed == world.written);
 }
 
 #[test]
@@ -790,7 +785,7 @@ fn data_that_fits_an_open_chunk_is_stored_without_space_for_another_chunk() {
 }
 
 #[test]
-fn bytes_whose_turn_is_late_are_not_lost_while_slow_disks_take_others() {
+fn a_caller_whose_turn_is_late_keeps_waiting_while_slow_disks_take_others() {
     let mut world = World::new(1000, 1 << 20);
     world.refuse = true;
     world.write(1, 0, 10);
@@ -804,10 +799,11 @@ fn bytes_whose_turn_is_late_are_not_lost_while_slow_disks_take_others() {
             }
         }
     };
+    let since = world.now;
     wait(&mut world, true);
-    assert!(world.lost.is_empty(), "{:?}", world.lost);
+    assert!(world.time_out(since).is_empty());
     wait(&mut world, false);
-    assert_eq!(world.lost.len(), 1, "nothing moves any more");
+    assert_eq!(world.time_out(since).len(), 1, "nothing moves any more");
     world.refuse = false;
     world.write(2, 0, 10);
     world.flush(2);

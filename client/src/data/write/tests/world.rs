@@ -499,6 +499,18 @@ impl World {
         self.act();
     }
 
+    /// Ends the waits that began at `since` and have timed out. Returns their errors.
+    pub fn time_out(&mut self, since: Duration) -> Vec<FsError> {
+        let mut errors = Vec::new();
+        self.flushes.retain(|waiter, (ino, _)| {
+            self.core
+                .time_out((*ino, *waiter), since, false, self.now)
+                .map(|error| errors.push(error))
+                .is_none()
+        });
+        errors
+    }
+
     pub fn tick(&mut self, millis: u64) {
         self.now += Duration::from_millis(millis);
         self.core.tick(self.now);
