@@ -16,6 +16,7 @@ import hashlib
 import multiprocessing
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -138,6 +139,18 @@ def holder_of_dirty(top, phase):
         attempt(logs[name], os.fsync, fd)
         attempt(logs[name], os.close, fd)
     yield logs
+
+
+def logger(top, phase):
+    """Appends numbered lines to a log, to which the other client appends too."""
+    fd = os.open(f"{top}/log", os.O_WRONLY | os.O_APPEND)
+    log = []
+    yield
+    while not phase.stop.is_set():
+        attempt(log, os.write, fd, b"%d\n" % len(log))
+        time.sleep(0.1)
+    os.fsync(fd)
+    yield log
 
 
 def holder_of_clean(top, phase):
@@ -284,16 +297,18 @@ def rival(top, phase):
     fd = os.open(f"{top}/lost", os.O_RDWR)
     os.pwrite(fd, b"other", 0)
     os.fsync(fd)
+    with open(f"{top}/log", "ab") as log:
+        log.write(b"other\n")
     yield time.monotonic()
 
 
-OURS = [writer, holder_of_dirty, holder_of_clean, locker, reader, opener, sizer, lister, changer]
+OURS = [writer, holder_of_dirty, logger, holder_of_clean, locker, reader, opener, sizer, lister, changer]
 OTHERS = [bumper, taker, rival]
 
 
 def prepare(top):
     os.makedirs(f"{top}/names/0")
-    for name, data in (("version", b"%08d" % 0), ("size", b""), ("lock", b""), ("lost", b"zero."), ("kept", b"zero."), ("clean", b"zero.")):
+    for name, data in (("version", b"%08d" % 0), ("size", b""), ("lock", b""), ("log", b""), ("lost", b"zero."), ("kept", b"zero."), ("clean", b"zero.")):
         with open(f"{top}/{name}", "wb") as file:
             file.write(data)
 
@@ -334,11 +349,28 @@ def check_dirty(kind, logs, seen, long):
         assert second is None and last is None, f"{name} on the {kind} mount: told more than once"
         if name == "lost" and long:
             assert first == errno.EIO, f"fsync of what the other client changed, on the {kind} mount: {code(first)}"
-        elif not (kind == "soft" and long):
+        else:
             assert first is None, f"fsync of {name} on the {kind} mount: {code(first)}"
-        assert first in (None, errno.EIO), f"fsync of {name} on the {kind} mount: {code(first)}"
-        wanted = {b"other"} if name == "lost" else {b"later"} if first is None else {b"first", b"later"}
+        wanted = {b"other"} if name == "lost" else {b"later"}
         assert seen[name] in wanted, f"{name} of the {kind} mount: {seen[name]} after fsync said {code(first)}"
+
+
+def check_log(kind, top, log):
+    with open(f"{top}/log") as file:
+        lines = file.read().splitlines()
+    lines.remove("other")
+    acknowledged = [str(number) for number, (*_, error) in enumerate(log) if error is None]
+    assert lines == acknowledged, f"the log of the {kind} mount has {lines}, not {acknowledged}"
+
+
+def check_saved(kind, top):
+    """The mount's log names the file with the conflict, and a copy of what was written."""
+    path = top.removeprefix(PLACES["other"])
+    with open(f"{WORK}/log/{kind}.log") as log:
+        copies = re.findall(f'conflicting data was saved path="{path}/lost" copy="([^"]+)"', log.read())
+    assert len(copies) == 1, f"copies of {path}/lost: {copies}"
+    with open(PLACES["other"] + copies[0], "rb") as copy:
+        assert copy.read() == b"later", f"the content of {copies[0]}"
 
 
 def check_written(kind, top, log):
@@ -419,6 +451,9 @@ def judge(kind, programs, there, cut, mended, long):
             seen[name] = file.read()
     assert seen["clean"] == b"later", "what an open file wrote after the cut"
     check_dirty(kind, logs[holder_of_dirty], seen, long)
+    check_log(kind, there, logs[logger])
+    if long:
+        check_saved(kind, there)
     written, changes = check_written(kind, there, logs[writer]), check_changed(kind, there, logs[changer])
     slowest = max(back, key=back.get)
     told = sum(error is not None for function in (writer, reader, opener, sizer, lister, changer) for *_, error in logs[function])

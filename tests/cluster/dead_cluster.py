@@ -135,7 +135,7 @@ def append(top):
 
 
 def dirty_before(top):
-    """Bytes that were written while the cluster lived, and not committed when it died: told once, at the fsync."""
+    """Bytes that were written while the cluster lived, and not committed when it died."""
     fd = os.open(f"{top}/dirty", os.O_RDWR | os.O_CREAT)
 
     def act():
@@ -426,6 +426,11 @@ def after(top, file):
                 os.lstat(f"{top}/{MADE[name]}")
             if name in GONE:
                 assert not os.path.lexists(f"{top}/{GONE[name]}"), name
+    # These writes succeeded, whatever the fsync or close after them said.
+    for name in ("dirty", "synced", "closed", "mapped"):
+        with open(f"{top}/{name}", "rb") as kept:
+            os.fsync(kept.fileno())
+            assert kept.read() == block(name), f"{name}: acknowledged data is gone"
     # And everything works again.
     again = f"{top}/again"
     prepare(again)

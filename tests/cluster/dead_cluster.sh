@@ -117,6 +117,7 @@ step "a mount ends within a bound, whatever it holds"
 hold timeout=$TIMEOUT
 kill -TERM "$(second)"
 ended "soft, SIGTERM" 30
+grep -q 'could not be stored before the client ended path="/hold1/held"' "$WORK/second.log" || fail "the log does not name the lost file"
 wait_for 60 again || fail "the cluster does not come back"
 
 hold timeout=$TIMEOUT

@@ -370,11 +370,17 @@ class Takeover(unittest.TestCase):
         self.assertNotEqual(self.pid(), old)
 
     def test_deferred_error(self):
-        self.mount(options="timeout=1")
+        self.mount()
         file = self.open("file")
         with frozen("chunkd-*"):
-            file.write(b"lost")
-            wait_for(lambda: "data was lost" in (self.home / "log").read_text(), "write-back fails")
+            file.write(b"ours")
+            os.kill(self.pid(), signal.SIGSTOP)
+        try:
+            (self.other / "file").write_bytes(b"theirs")
+        finally:
+            os.kill(self.pid(), signal.SIGCONT)
+        wait_for(lambda: "conflicting data was saved" in (self.home / "log").read_text(), "write-back fails")
+        self.assertEqual([copy.read_bytes() for copy in self.place.glob(".dfs-conflicts-*/file.*")], [b"ours"])
         # A close reports the error, and leaves it on the open file for the next fsync.
         for call in (lambda: os.close(os.dup(file.fileno())), lambda: os.fsync(file.fileno())):
             self.take_over()

@@ -1,6 +1,9 @@
 //! A cluster of real masters and chunk daemons in this process, on ports and directories of its own.
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
+pub mod cable;
+
+use cable::Cable;
 use dfs_chunkd::Daemon;
 use dfs_client::{Client, ClientConfig, Cred, InodeNo, v1};
 use dfs_env::Env;
@@ -32,11 +35,22 @@ pub struct Shape {
     pub chunk_size: u64,
     /// Root is nobody (`root_squash`), and the root directory is that of user 1000.
     pub squash: bool,
+    pub session_ttl_ms: u64,
+    /// Clients reach each chunk daemon through a [`Cable`].
+    pub has_cables: bool,
 }
 
 impl Default for Shape {
     fn default() -> Self {
-        Self { masters: 1, chunkds: 0, replicas: 2, chunk_size: 1 << 20, squash: false }
+        Self {
+            masters: 1,
+            chunkds: 0,
+            replicas: 2,
+            chunk_size: 1 << 20,
+            squash: false,
+            session_ttl_ms: 20_000,
+            has_cables: false,
+        }
     }
 }
 
@@ -44,6 +58,7 @@ pub struct Cluster {
     pub dir: TempDir,
     pub masters: BTreeMap<u64, Option<dfs_master::Master>>,
     pub chunkds: Vec<Option<Daemon>>,
+    pub cables: Vec<Cable>,
     peers: BTreeMap<u64, String>,
     shape: Shape,
 }
@@ -56,7 +71,8 @@ impl Cluster {
         for id in 1..=shape.masters {
             peers.insert(id, loopback_address());
         }
-        let mut cluster = Self { dir, masters: BTreeMap::new(), chunkds: Vec::new(), peers, shape };
+        let mut cluster =
+            Self { dir, masters: BTreeMap::new(), chunkds: Vec::new(), cables: Vec::new(), peers, shape };
         for id in 1..=cluster.shape.masters {
             cluster.start_master(id).await;
         }
@@ -90,8 +106,8 @@ impl Cluster {
             reserve_bytes: 0,
             state_cache_bytes: 32 << 20,
             snapshot_every_entries: 10_000,
-            session_ttl_ms: 20_000,
             dormant: Duration::from_secs(86_400),
+            session_ttl_ms: self.shape.session_ttl_ms,
             root_squash: networks.map(|network| network.parse().expect("a network")).collect(),
             repair_bandwidth: 0,
             dead_after: Duration::from_secs(10),
@@ -115,12 +131,17 @@ impl Cluster {
         }
     }
 
-    async fn daemon(&self, at: usize) -> Daemon {
+    async fn daemon(&mut self, at: usize) -> Daemon {
         let dir = self.dir.path().join(format!("chunkd-{at}"));
         std::fs::create_dir_all(&dir).expect("data directory");
+        let mut listen = "127.0.0.1:0".to_owned();
+        if self.shape.has_cables {
+            listen = loopback_address();
+            self.cables.push(Cable::to(listen.clone()).await);
+        }
         let config = dfs_chunkd::Config {
-            listen: "127.0.0.1:0".to_owned(),
-            advertise: None,
+            listen,
+            advertise: self.cables.get(at).map(|cable| cable.address.clone()),
             masters: self.addresses(),
             data: vec![dir],
             cluster_key_file: self.dir.path().join("key"),

@@ -1,0 +1,325 @@
+//! Acknowledged data outlives an outage: it is committed, merged with other clients' changes, or saved (I19).
+
+mod support;
+
+use dfs_client::data::WriteBackError;
+use dfs_client::v1::Kind;
+use dfs_client::{Client, Cred, ErrorCode, InodeNo, OpenFile, OpenFlags, Privileges, v1};
+use std::sync::Arc;
+use std::time::Duration;
+use support::cable::{Cable, Passes};
+use support::{Cluster, ROOT, Shape, new, root, user};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A client whose network fails, and another one.
+struct Outage {
+    cluster: Cluster,
+    cable: Cable,
+    ours: Client,
+    other: Client,
+    cred: Cred,
+    dir: InodeNo,
+}
+
+fn flags() -> OpenFlags {
+    OpenFlags { read: true, write: true, ..OpenFlags::default() }
+}
+
+async fn write(client: &Client, file: &OpenFile, offset: u64, text: &str) {
+    client.write(file, offset, text.as_bytes(), &Privileges::Keep).await.unwrap();
+}
+
+async fn append(client: &Client, file: &OpenFile, text: &str) -> u64 {
+    client.append(file, text.as_bytes(), &Privileges::Keep).await.unwrap()
+}
+
+async fn eventually<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
+    let attempts = async {
+        loop {
+            if let Some(result) = attempt().await {
+                return result;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), attempts).await.expect("it happens in time")
+}
+
+impl Outage {
+    /// User 7 works in `/home/work`, and owns both directories.
+    async fn start(squash: bool) -> Self {
+        let shape = Shape {
+            chunkds: 1,
+            replicas: 1,
+            session_ttl_ms: 6000,
+            has_cables: true,
+            squash,
+            ..Shape::default()
+        };
+        let cluster = Cluster::start(shape).await;
+        let other = cluster.client_with(|config| config.operation_timeout = Some(20 * TIMEOUT)).await;
+        let admin = if squash { user(1000) } else { root() };
+        let chmod = |mode| v1::SetAttr { ino: ROOT.get(), mode: Some(mode), ..v1::SetAttr::default() };
+
+        let cred = user(7);
+        let mut dir = ROOT;
+        other.setattr(&admin, chmod(0o777)).await.unwrap();
+        for name in ["home", "work"] {
+            dir = InodeNo(other.create(&cred, new(dir, name, Kind::Dir)).await.unwrap().attr.ino);
+        }
+        other.setattr(&admin, chmod(0o755)).await.unwrap();
+
+        let cable = Cable::to(cluster.addresses().remove(0)).await;
+        let through_cable = |config: &mut dfs_client::ClientConfig| {
+            config.masters = vec![cable.address.clone()];
+            config.operation_timeout = Some(TIMEOUT);
+        };
+        let ours = cluster.client_with(through_cable).await;
+        let home = ours.lookup(&cred, ROOT, b"home").await.unwrap();
+        ours.lookup(&cred, InodeNo(home.ino), b"work").await.unwrap();
+        Self { cluster, cable, ours, other, cred, dir }
+    }
+
+    async fn create(&self, client: &Client, name: &str) -> Arc<OpenFile> {
+        client.create_open(&self.cred, new(self.dir, name, Kind::File), flags()).await.unwrap().1
+    }
+
+    /// An open file with the committed content `old.`.
+    async fn file(&self, name: &str) -> Arc<OpenFile> {
+        let file = self.create(&self.ours, name).await;
+        write(&self.ours, &file, 0, "old.").await;
+        self.fsync(&file).await.unwrap();
+        self.ours.write_back_all().await;
+        file
+    }
+
+    /// Changes a file through the other client, which waits until ours has lost its lease.
+    async fn elsewhere(&self, file: &OpenFile, offset: Option<u64>, text: &str) {
+        let theirs = self.other.open(&self.cred, file.ino, flags()).await.unwrap();
+        match offset {
+            Some(offset) => write(&self.other, &theirs, offset, text).await,
+            None => drop(append(&self.other, &theirs, text).await),
+        }
+        self.other.fsync(file.ino).await.unwrap();
+        self.other.release(theirs).await.unwrap();
+    }
+
+    fn daemon(&self, passes: Passes) {
+        self.cluster.cables[0].set(passes);
+    }
+
+    async fn times_out(&self, file: &OpenFile) {
+        let error = self.ours.fsync(file.ino).await.unwrap_err();
+        assert!(WriteBackError::is_timeout(&error), "{error}");
+    }
+
+    /// The first result of fsync that is not a time-out.
+    async fn fsync(&self, file: &OpenFile) -> Result<(), ErrorCode> {
+        eventually(async || match self.ours.fsync(file.ino).await {
+            Err(error) if WriteBackError::is_timeout(&error) || error.code == ErrorCode::ErrorTimedOut => {
+                None
+            }
+            synced => Some(synced.map_err(|error| error.code)),
+        })
+        .await
+    }
+
+    async fn read(&self, client: &Client, ino: InodeNo) -> String {
+        let file = client.open(&self.cred, ino, OpenFlags { write: false, ..flags() }).await.unwrap();
+        let bytes = client.read(&file, 0, 100).await.unwrap();
+        client.release(file).await.unwrap();
+        String::from_utf8(bytes.to_vec()).unwrap()
+    }
+
+    async fn expect(&self, file: &OpenFile, content: &str) {
+        assert_eq!(self.fsync(file).await, Ok(()));
+        assert_eq!(self.read(&self.ours, file.ino).await, content);
+        assert_eq!(self.read(&self.other, file.ino).await, content);
+    }
+
+    /// The content of the saved copy of `name`, in the conflict directory below `place`.
+    async fn saved(&self, place: &str, name: &str) -> String {
+        let fs = dfs_client::FileSystem::from_client(self.other.clone(), self.cred.clone());
+        let dir = format!("{place}/.dfs-conflicts-7");
+        let copy = eventually(async || {
+            let entries = fs.list(&dir, None, 100).await.ok()?.entries;
+            let copy = entries.into_iter().find(|entry| entry.name.starts_with(name.as_bytes()))?;
+            Some(self.read(&self.other, InodeNo(copy.attr?.ino)).await).filter(|content| !content.is_empty())
+        })
+        .await;
+
+        let dir = self.other.resolve_as(&self.cred, dir.as_bytes()).await.unwrap();
+        assert_eq!((dir.uid, dir.mode), (7, 0o700));
+        copy
+    }
+
+    /// Makes sure that the next operations are acknowledged early: that needs leases, and recent responses.
+    async fn warm_up(&self) {
+        for round in 0..4 {
+            self.file(&format!("warm-{round}")).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn closed_and_renamed_files_are_stored_when_the_daemons_return() {
+    let outage = Outage::start(false).await;
+    let Outage { ours, cred, dir, .. } = &outage;
+    outage.warm_up().await;
+    outage.daemon(Passes::Nothing);
+    let file = outage.create(ours, "new").await;
+    write(ours, &file, 0, "data").await;
+    ours.close(&file).await.unwrap();
+    ours.release(Arc::clone(&file)).await.unwrap();
+    ours.rename(cred, *dir, b"new", *dir, b"final", false, false).await.unwrap();
+
+    outage.times_out(&file).await;
+    outage.times_out(&file).await;
+    outage.daemon(Passes::All);
+
+    outage.expect(&file, "data").await;
+    assert_eq!(outage.other.lookup(cred, *dir, b"final").await.unwrap().ino, file.ino.get());
+}
+
+#[tokio::test]
+async fn a_recall_outlasts_the_timeout() {
+    let outage = Outage::start(false).await;
+    let file = outage.file("log").await;
+    outage.daemon(Passes::Nothing);
+    append(&outage.ours, &file, "ours.").await;
+
+    let returns = async {
+        outage.times_out(&file).await;
+        outage.daemon(Passes::All);
+    };
+    tokio::join!(outage.read(&outage.other, file.ino), returns);
+    outage.expect(&file, "old.ours.").await;
+}
+
+#[tokio::test]
+async fn changes_that_do_not_conflict_cost_no_data() {
+    let outage = Outage::start(false).await;
+    let Outage { ours, other, cred, dir, .. } = &outage;
+    let log = outage.file("log").await;
+    let touched = outage.file("touched").await;
+    let shared = outage.file("shared").await;
+    outage.cable.set(Passes::Nothing);
+    append(ours, &log, "one.").await;
+    append(ours, &log, "two.").await;
+    write(ours, &touched, 0, "newer").await;
+    write(ours, &shared, 0, "A").await;
+    outage.times_out(&log).await;
+
+    outage.elsewhere(&log, None, "theirs.").await;
+    outage.elsewhere(&shared, Some(2), "B").await;
+    let touch =
+        v1::SetAttr { ino: touched.ino.get(), mode: Some(0o400), mtime_now: true, ..v1::SetAttr::default() };
+    other.setattr(cred, touch).await.unwrap();
+    other.link(cred, touched.ino, *dir, b"link").await.unwrap();
+    other.rename(cred, *dir, b"touched", *dir, b"moved", false, false).await.unwrap();
+    outage.cable.set(Passes::All);
+
+    outage.expect(&log, "old.theirs.one.two.").await;
+    outage.expect(&touched, "newer").await;
+    outage.expect(&shared, "AlB.").await;
+}
+
+/// The first append takes effect, but its responses are lost.
+async fn append_once(daemon: Passes, first_commit: impl AsyncFn(&Outage, &OpenFile)) {
+    let outage = Outage::start(false).await;
+    let log = outage.file("log").await;
+    append(&outage.ours, &log, "one.").await;
+    outage.cable.set(Passes::Requests);
+    outage.daemon(daemon);
+    let committed = tokio::time::timeout(Duration::from_secs(1), first_commit(&outage, &log)).await;
+    assert!(committed.is_err());
+    append(&outage.ours, &log, "two.").await;
+    outage.cable.set(Passes::Nothing);
+    outage.daemon(Passes::All);
+
+    outage.elsewhere(&log, None, "theirs.").await;
+    outage.cable.set(Passes::All);
+    outage.expect(&log, "old.one.theirs.two.").await;
+}
+
+#[tokio::test]
+async fn an_append_whose_commit_was_not_answered_is_not_repeated() {
+    append_once(Passes::All, async |outage, _| outage.ours.write_back_all().await).await;
+}
+
+#[tokio::test]
+async fn an_append_whose_prepared_commit_was_not_answered_is_not_repeated() {
+    append_once(Passes::All, Outage::times_out).await;
+}
+
+#[tokio::test]
+async fn an_append_that_only_sealing_applied_is_not_repeated() {
+    append_once(Passes::Requests, Outage::times_out).await;
+}
+
+#[tokio::test]
+async fn a_synchronous_append_that_timed_out_can_be_repeated() {
+    let outage = Outage::start(false).await;
+    let log = outage.file("log").await;
+    outage.daemon(Passes::Nothing);
+    append(&outage.ours, &log, "one.").await;
+    let offset = append(&outage.ours, &log, "two.").await;
+    outage.ours.sync_append(log.ino, offset, b"two.").await.unwrap_err();
+
+    outage.daemon(Passes::All);
+    eventually(async || outage.ours.append(&log, b"two.", &Privileges::Keep).await.ok()).await;
+    outage.expect(&log, "old.one.two.").await;
+}
+
+async fn save_conflicts(squash: bool, place: &str) {
+    let outage = Outage::start(squash).await;
+    let Outage { ours, other, cred, dir, .. } = &outage;
+    let overwritten = outage.file("overwritten").await;
+    let removed = outage.file("removed").await;
+    outage.file("temporary").await;
+    outage.warm_up().await;
+    outage.cable.set(Passes::Nothing);
+    let created = outage.create(ours, "created").await;
+    ours.rename(cred, *dir, b"temporary", *dir, b"renamed", false, false).await.unwrap();
+    for file in [&overwritten, &removed, &created] {
+        write(ours, file, 1, "ours").await;
+    }
+    ours.release(removed).await.unwrap();
+
+    outage.elsewhere(&overwritten, Some(0), "theirs").await;
+    other.unlink(cred, *dir, b"removed").await.unwrap();
+    outage.create(other, "created").await;
+    outage.create(other, "renamed").await;
+    other.sync().await.unwrap();
+    outage.cable.set(Passes::All);
+
+    assert_eq!(outage.fsync(&overwritten).await, Err(ErrorCode::ErrorIo));
+    assert_eq!(outage.fsync(&created).await, Err(ErrorCode::ErrorIo));
+    outage.expect(&overwritten, "theirs").await;
+    for name in ["overwritten", "removed", "created"] {
+        assert_eq!(outage.saved(place, name).await, "\0ours", "{name}");
+    }
+    assert_eq!(outage.saved(place, "renamed").await, "old.");
+}
+
+#[tokio::test]
+async fn conflicting_data_is_saved_in_the_root() {
+    save_conflicts(false, "").await;
+}
+
+#[tokio::test]
+async fn with_root_squash_it_is_saved_in_the_topmost_writable_directory() {
+    save_conflicts(true, "/home").await;
+}
+
+#[tokio::test]
+async fn shutdown_is_bounded_and_names_the_file() {
+    let outage = Outage::start(false).await;
+    let file = outage.file("report").await;
+    outage.daemon(Passes::Nothing);
+    write(&outage.ours, &file, 0, "new").await;
+
+    let error = tokio::time::timeout(4 * TIMEOUT, outage.ours.shutdown()).await.unwrap().unwrap_err();
+    assert!(error.message.contains("/home/work/report"), "{error}");
+}
