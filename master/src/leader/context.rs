@@ -190,6 +190,13 @@ impl MasterContext {
         }
     }
 
+    /// As [`Self::confirm`], but it holds even if this machine was paused with its clock stopped. It takes
+    /// 10 ms longer.
+    pub async fn confirm_by_quorum(&self) -> Result<(), NotLeading> {
+        self.node.outlast_lease().await;
+        self.confirm().await
+    }
+
     /// Proposes a system command and waits until it is applied. A refusal becomes the inner error.
     pub async fn system(&self, op: v1::system::Op) -> Result<FsResult<system_answer::Body>, NotLeading> {
         use v1::command::Body;

@@ -2,12 +2,22 @@
 //!
 //! A follower that has answered a heartbeat neither votes nor campaigns for its election timeout, also across a restart. So no other
 //! leader can exist until then, unless this master helps: by its own vote, or by a leadership transfer. Both revoke the lease first.
+//!
+//! Some hypervisors stop the boot clock of a paused machine. A deposed leader then uses the rest of its
+//! lease when it resumes. So a response that extends a session must not rely on a lease that is older than
+//! its request: see [`outlast`].
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Half of the shortest `raft_election_ms` that any release accepts, so it does not depend on the followers' settings.
 const LENGTH: Duration = Duration::from_millis(10);
+
+/// Waits until every round that has begun so far is too old for a lease. A lease that is valid afterwards
+/// comes from a later round, however long the clock stood still.
+pub async fn outlast() {
+    tokio::time::sleep(LENGTH).await;
+}
 
 #[derive(Default)]
 struct State {
@@ -40,7 +50,8 @@ impl LeaderLease {
 
     pub fn is_valid(&self, term: u64, now: Duration) -> bool {
         let state = self.state();
-        state.term == term && term > state.revoked && now < state.until
+        let is_in_time = now < state.until;
+        state.term == term && term > state.revoked && is_in_time
     }
 }
 

@@ -277,6 +277,13 @@ impl Node {
         confirmed.await.unwrap_or_else(|_| Err(self.not_leader(false)))
     }
 
+    /// After this, [`Node::confirm`] succeeds only if a majority has confirmed this leader since the call.
+    pub async fn outlast_lease(&self) {
+        if !self.sole_voter.load(Ordering::Acquire) {
+            super::leader_lease::outlast().await;
+        }
+    }
+
     /// Waits for entries whose callers got "outcome unknown". Those callers no longer block other requests, which might otherwise
     /// cache the state from before these entries.
     async fn catch_up(&self) -> Result<(), NotLeader> {

@@ -252,7 +252,7 @@ async fn open(namespace: &Namespace, hello: &Hello) -> Result<SessionId, Refusal
 
 /// Checks that the session exists and that the client knows its nonce.
 async fn resume(namespace: &Namespace, session: SessionId, nonce: u64) -> Result<(), Refusal> {
-    namespace.leader.master.confirm().await?;
+    namespace.leader.master.confirm_by_quorum().await?;
     let row = state::session(&*namespace.kv(), session)
         .map_err(|error| store_failed("reading a session", &error))?;
     match row {

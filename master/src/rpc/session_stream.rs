@@ -395,7 +395,7 @@ fn recall_of(recall: table::Recall) -> Recall {
 
 /// A keep-alive counts only if a quorum confirmed this leader after it arrived.
 async fn alive(link: Arc<SessionLink>, number: u64) -> Result<Done, NotLeading> {
-    link.namespace.leader.master.confirm().await?;
+    link.namespace.leader.master.confirm_by_quorum().await?;
     let supported = link.namespace.tables().sessions.get(&link.session).and_then(|session| session.max_level);
     if let (Some(supported), Ok(cluster)) = (supported, link.namespace.leader.master.cluster()) {
         // A feature that the client lacks has come into use. The client reconnects, and its hello is refused with the reason.
