@@ -7,11 +7,12 @@ use crate::env::Clocks;
 use crate::linear::{self, Event, Object};
 use crate::seeds::Report;
 use crate::strikes;
-use crate::unsynced::Unsynced;
+use crate::unsynced::{self, Unsynced};
 use crate::workload::Violation;
 use crate::world;
 use bytes::Bytes;
 use dfs_client::{Client, ClientConfig, OpenFile, OpenFlags, Privileges};
+use dfs_master::storage::SimStorage;
 use dfs_proto::v1::{Attr, Create, Cred, ErrorCode, Kind, Lock, SetAttr, lock};
 use dfs_proto::{FsResult, InodeNo};
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
@@ -255,6 +256,15 @@ struct Histories {
     finished: u64,
     /// Numbers that were handed out: every value is written once.
     next: u64,
+    masters: Vec<Arc<SimStorage>>,
+}
+
+impl Histories {
+    fn observe_sessions(&mut self, now: Duration) {
+        for changes in &mut self.unsynced {
+            changes.observe(now, |session| unsynced::has_ended(&self.masters, session));
+        }
+    }
 }
 
 struct Worker {
@@ -417,7 +427,8 @@ impl Worker {
             10 => FileOp::Stat,
             _ => FileOp::Xattr,
         };
-        let (called, session) = (now(), self.client.session().get());
+        let called = now();
+        self.histories.lock().expect("one thread").observe_sessions(called);
         let reads = op.reads();
         let patience = if reads { READ_PATIENCE } else { PATIENCE };
         let ended = tokio::time::timeout(patience, self.file_op(which, &op)).await;
@@ -427,9 +438,6 @@ impl Worker {
         histories.done += u64::from(result.is_some());
         let returned = result.map(|result| (now(), result));
         let event = Event { client: self.number, called, returned, op };
-        if self.flush.is_some() {
-            histories.unsynced[which].record(&event, (session, self.client.session().get()), now());
-        }
         if event.returned.is_some() || !reads {
             histories.files[which].push(event);
         }
@@ -509,16 +517,25 @@ impl Worker {
 
     async fn file_op(&self, which: usize, op: &FileOp) -> FsResult<FileResult> {
         let Some(flush) = &self.flush else { return self.file_op_now(which, op).await };
-        let (client, file) = (&self.client, &self.files[which]);
         let mut left = flush[which].lock().await;
         if *left {
-            client.fsync(file.ino).await?;
+            self.fsync(which).await?;
         }
         *left = !op.reads();
         let result = self.file_op_now(which, op).await?;
-        client.fsync(file.ino).await?;
+        if !op.reads() {
+            let unsynced = &mut self.histories.lock().expect("one thread").unsynced[which];
+            unsynced.buffered(self.number, self.client.session(), op.clone(), now());
+        }
+        self.fsync(which).await?;
         *left = false;
         Ok(result)
+    }
+
+    async fn fsync(&self, which: usize) -> FsResult<()> {
+        self.client.fsync(self.files[which].ino).await?;
+        self.histories.lock().expect("one thread").unsynced[which].synced(self.client.session());
+        Ok(())
     }
 
     async fn file_op_now(&self, which: usize, op: &FileOp) -> FsResult<FileResult> {
@@ -574,7 +591,8 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
     let mut sim = world::network(seed);
     let mut cluster =
         world::start_cluster(&mut sim, seed, if loses_sessions(seed) { SHORT_TTL } else { LONG_TTL });
-    let histories = Arc::new(StdMutex::new(Histories::default()));
+    let histories =
+        Arc::new(StdMutex::new(Histories { masters: cluster.storages(), ..Histories::default() }));
     let clients: Vec<String> = (1..=3 + seed % 3).map(|id| format!("client-{id}")).collect();
     for (id, host) in (1..).zip(&clients) {
         let clocks = start_client(&mut sim, id, host, clients.len() as u64, seed, Arc::clone(&histories));
@@ -583,7 +601,8 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
     let mut plan = faults(seed, &world::masters(), &cluster.chunkds(), &clients);
     let mut watch = Watch::new(cluster.storages(), cluster.disks());
     strikes::drive(&mut sim, &mut plan, &cluster, &mut watch, seed)?;
-    let histories = histories.lock().expect("one thread");
+    let mut histories = histories.lock().expect("one thread");
+    histories.observe_sessions(sim.elapsed());
     linear::check(histories.dir.clone()).map_err(|why| format!("the directory's history: {why}"))?;
     for (which, history) in histories.files.iter().enumerate() {
         linear::check(histories.unsynced[which].annotate(history.clone()))
