@@ -323,3 +323,28 @@ async fn shutdown_is_bounded_and_names_the_file() {
     let error = tokio::time::timeout(4 * TIMEOUT, outage.ours.shutdown()).await.unwrap().unwrap_err();
     assert!(error.message.contains("/home/work/report"), "{error}");
 }
+
+#[tokio::test]
+async fn revoked_leases_cost_neither_the_session_nor_data_nor_queued_operations() {
+    let outage = Outage::start(false).await;
+    let Outage { ours, other, cred, dir, .. } = &outage;
+    let session = ours.session();
+    let log = outage.file("log").await;
+    outage.warm_up().await;
+    outage.daemon(Passes::Nothing);
+    let file = outage.create(ours, "new").await;
+    write(ours, &file, 0, "data").await;
+    ours.rename(cred, *dir, b"new", *dir, b"final", false, false).await.unwrap();
+    append(ours, &log, "ours.").await;
+    outage.times_out(&log).await;
+
+    let truncate = v1::SetAttr { ino: log.ino.get(), size: Some(2), ..v1::SetAttr::default() };
+    let (truncated, _) = tokio::join!(other.setattr(cred, truncate), outage.create(other, "theirs"));
+    truncated.unwrap();
+    outage.daemon(Passes::All);
+
+    outage.expect(&log, "olours.").await;
+    outage.expect(&file, "data").await;
+    assert_eq!(other.lookup(cred, *dir, b"final").await.unwrap().ino, file.ino.get());
+    assert_eq!(ours.session(), session);
+}
