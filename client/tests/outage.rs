@@ -6,8 +6,8 @@ use dfs_client::data::WriteBackError;
 use dfs_client::v1::Kind;
 use dfs_client::{Client, Cred, ErrorCode, InodeNo, OpenFile, OpenFlags, Privileges, v1};
 use std::sync::Arc;
-use std::time::Duration;
-use support::cable::{Cable, Passes};
+use std::time::{Duration, Instant};
+use support::cable::Passes;
 use support::{Cluster, ROOT, Shape, new, root, user};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -15,7 +15,6 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// A client whose network fails, and another one.
 struct Outage {
     cluster: Cluster,
-    cable: Cable,
     ours: Client,
     other: Client,
     cred: Cred,
@@ -70,15 +69,14 @@ impl Outage {
         }
         other.setattr(&admin, chmod(0o755)).await.unwrap();
 
-        let cable = Cable::to(cluster.addresses().remove(0)).await;
         let through_cable = |config: &mut dfs_client::ClientConfig| {
-            config.masters = vec![cable.address.clone()];
+            config.masters = vec![cluster.master_cables[&1].address.clone()];
             config.operation_timeout = Some(TIMEOUT);
         };
         let ours = cluster.client_with(through_cable).await;
         let home = ours.lookup(&cred, ROOT, b"home").await.unwrap();
         ours.lookup(&cred, InodeNo(home.ino), b"work").await.unwrap();
-        Self { cluster, cable, ours, other, cred, dir }
+        Self { cluster, ours, other, cred, dir }
     }
 
     async fn create(&self, client: &Client, name: &str) -> Arc<OpenFile> {
@@ -103,6 +101,10 @@ impl Outage {
         }
         self.other.fsync(file.ino).await.unwrap();
         self.other.release(theirs).await.unwrap();
+    }
+
+    fn master(&self, passes: Passes) {
+        self.cluster.master_cables[&1].set(passes);
     }
 
     fn daemon(&self, passes: Passes) {
@@ -156,8 +158,12 @@ impl Outage {
 
     /// Makes sure that the next operations are acknowledged early: that needs leases, and recent responses.
     async fn warm_up(&self) {
-        for round in 0..4 {
+        for round in 0..200 {
+            let began = Instant::now();
             self.file(&format!("warm-{round}")).await;
+            if round >= 3 && began.elapsed() < Duration::from_millis(100) {
+                return;
+            }
         }
     }
 }
@@ -204,7 +210,7 @@ async fn changes_that_do_not_conflict_cost_no_data() {
     let log = outage.file("log").await;
     let touched = outage.file("touched").await;
     let shared = outage.file("shared").await;
-    outage.cable.set(Passes::Nothing);
+    outage.master(Passes::Nothing);
     append(ours, &log, "one.").await;
     append(ours, &log, "two.").await;
     write(ours, &touched, 0, "newer").await;
@@ -218,7 +224,7 @@ async fn changes_that_do_not_conflict_cost_no_data() {
     other.setattr(cred, touch).await.unwrap();
     other.link(cred, touched.ino, *dir, b"link").await.unwrap();
     other.rename(cred, *dir, b"touched", *dir, b"moved", false, false).await.unwrap();
-    outage.cable.set(Passes::All);
+    outage.master(Passes::All);
 
     outage.expect(&log, "old.theirs.one.two.").await;
     outage.expect(&touched, "newer").await;
@@ -230,16 +236,16 @@ async fn append_once(daemon: Passes, first_commit: impl AsyncFn(&Outage, &OpenFi
     let outage = Outage::start(false).await;
     let log = outage.file("log").await;
     append(&outage.ours, &log, "one.").await;
-    outage.cable.set(Passes::Requests);
+    outage.master(Passes::Requests);
     outage.daemon(daemon);
     let committed = tokio::time::timeout(Duration::from_secs(1), first_commit(&outage, &log)).await;
     assert!(committed.is_err());
     append(&outage.ours, &log, "two.").await;
-    outage.cable.set(Passes::Nothing);
+    outage.master(Passes::Nothing);
     outage.daemon(Passes::All);
 
     outage.elsewhere(&log, None, "theirs.").await;
-    outage.cable.set(Passes::All);
+    outage.master(Passes::All);
     outage.expect(&log, "old.one.theirs.two.").await;
 }
 
@@ -279,7 +285,7 @@ async fn save_conflicts(squash: bool, place: &str) {
     let removed = outage.file("removed").await;
     outage.file("temporary").await;
     outage.warm_up().await;
-    outage.cable.set(Passes::Nothing);
+    outage.master(Passes::Nothing);
     let created = outage.create(ours, "created").await;
     ours.rename(cred, *dir, b"temporary", *dir, b"renamed", false, false).await.unwrap();
     for file in [&overwritten, &removed, &created] {
@@ -292,7 +298,7 @@ async fn save_conflicts(squash: bool, place: &str) {
     outage.create(other, "created").await;
     outage.create(other, "renamed").await;
     other.sync().await.unwrap();
-    outage.cable.set(Passes::All);
+    outage.master(Passes::All);
 
     assert_eq!(outage.fsync(&overwritten).await, Err(ErrorCode::ErrorIo));
     assert_eq!(outage.fsync(&created).await, Err(ErrorCode::ErrorIo));

@@ -36,7 +36,7 @@ pub struct Shape {
     /// Root is nobody (`root_squash`), and the root directory is that of user 1000.
     pub squash: bool,
     pub session_ttl_ms: u64,
-    /// Clients reach each chunk daemon through a [`Cable`].
+    /// Each server advertises the address of a [`Cable`] that leads to it.
     pub has_cables: bool,
 }
 
@@ -59,6 +59,7 @@ pub struct Cluster {
     pub masters: BTreeMap<u64, Option<dfs_master::Master>>,
     pub chunkds: Vec<Option<Daemon>>,
     pub cables: Vec<Cable>,
+    pub master_cables: BTreeMap<u64, Cable>,
     peers: BTreeMap<u64, String>,
     shape: Shape,
 }
@@ -71,8 +72,19 @@ impl Cluster {
         for id in 1..=shape.masters {
             peers.insert(id, loopback_address());
         }
-        let mut cluster =
-            Self { dir, masters: BTreeMap::new(), chunkds: Vec::new(), cables: Vec::new(), peers, shape };
+        let mut master_cables = BTreeMap::new();
+        for (id, address) in peers.iter().filter(|_| shape.has_cables) {
+            master_cables.insert(*id, Cable::to(address.clone()).await);
+        }
+        let mut cluster = Self {
+            dir,
+            masters: BTreeMap::new(),
+            chunkds: Vec::new(),
+            cables: Vec::new(),
+            master_cables,
+            peers,
+            shape,
+        };
         for id in 1..=cluster.shape.masters {
             cluster.start_master(id).await;
         }
@@ -85,19 +97,21 @@ impl Cluster {
 
     pub async fn start_master(&mut self, id: u64) {
         let networks = ["127.0.0.0/8", "::1/128"].into_iter().filter(|_| self.shape.squash);
+        let mut peers = self.peers.clone();
+        peers.extend(self.master_cables.iter().map(|(id, cable)| (*id, cable.address.clone())));
         let config = dfs_master::Config {
             audit: Default::default(),
             telemetry: Default::default(),
             encryption: dfs_master::encryption::EncryptionConfig::default(),
             id,
             listen: self.peers[&id].clone(),
-            advertise: String::new(),
+            advertise: peers[&id].clone(),
             data: self.dir.path().join(format!("master-{id}")),
             key: ClusterKey::new(KEY).expect("long enough"),
             tls: false,
             authentication: dfs_proto::access::Authentication::Off,
             certificate_lifetime: Duration::from_secs(3600),
-            peers: self.peers.clone(),
+            peers,
             join: false,
             replicas: self.shape.replicas,
             chunk_size: self.shape.chunk_size,
