@@ -107,7 +107,8 @@ impl Cache {
         Some((None, self.left(parent, Some(term))?))
     }
 
-    /// A directory and a name that an inode had, even if the entry is no longer valid. It may scan the whole cache.
+    /// A directory and a name that an inode had, even if the entry is no longer valid. It may scan the whole
+    /// cache.
     pub(crate) fn last_name(&self, ino: InodeNo) -> Option<(InodeNo, Bytes)> {
         let search = |depth: usize| {
             self.names.iter().find_map(|shard| {

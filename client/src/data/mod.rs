@@ -315,7 +315,8 @@ impl DataPlane {
         self.reader.read(InodeNo(attr.ino), &ReadState::default(), attr, offset, len).await
     }
 
-    /// The cached slices and the range that they cover, even without a lease, unless they are newer than `version`.
+    /// The cached slices and the range that they cover, even without a lease, unless they are newer than
+    /// `version`.
     pub(crate) fn layout_up_to(
         &self,
         ino: InodeNo,

@@ -12,8 +12,9 @@ impl HeldLease {
 }
 
 impl Leases {
-    /// The leader no longer lets the recall of this lease wait for the flush. The recall returns the whole lease,
-    /// and the buffered data is treated as after a lost session. Does nothing unless a recall is in progress.
+    /// The leader no longer lets the recall of this lease wait for the flush. The recall returns the whole
+    /// lease, and the buffered data is treated as after a lost session. Does nothing unless a recall is in
+    /// progress.
     #[cfg_attr(not(test), allow(dead_code, reason = "no frame revokes leases yet"))]
     pub(crate) fn revoke(&self, ino: InodeNo) {
         let mut shard = self.shard(ino);
@@ -42,8 +43,9 @@ impl Leases {
         self.shard(ino).peek(&ino).filter(|held| held.protects_writes()).map(|held| held.term)
     }
 
-    /// Puts the data of a lost lease under the write lease of `term`, in which the inode has `version`. `adapt` runs
-    /// first, and must not access the lease table. False: that lease has ended too, or nothing is lost any more.
+    /// Puts the data of a lost lease under the write lease of `term`, in which the inode has `version`.
+    /// `adapt` runs first, and must not access the lease table. False: that lease has ended too, or nothing
+    /// is lost any more.
     pub(crate) fn regain(&self, ino: InodeNo, term: LeaseTerm, version: u64, adapt: impl FnOnce()) -> bool {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino).filter(|held| held.term == term && held.protects_writes());

@@ -168,8 +168,8 @@ pub struct Leases {
     next_term: AtomicU64,
     /// Until when the leases are valid, in milliseconds since boot.
     deadline: AtomicU64,
-    /// Leases that were lost and may have buffered data, with the inode's version at that time. That data is not
-    /// visible to any program until it is recovered (`vfs/recovery/`).
+    /// Leases that were lost and may have buffered data, with the inode's version at that time. That data is
+    /// not visible to any program until it is recovered (`vfs/recovery/`).
     lost: Mutex<HashMap<InodeNo, u64>>,
     lost_count: AtomicUsize,
     /// A reserved lease was used.

@@ -45,8 +45,9 @@ impl CommitObserver {
         }
     }
 
-    /// Has the write path send the data again if a commit that began in `session` may have failed only because it
-    /// came late: its chunks may be deleted by now, and recovery decides whether the file can still be written.
+    /// Has the write path send the data again if a commit that began in `session` may have failed only
+    /// because it came late: its chunks may be deleted by now, and recovery decides whether the file can
+    /// still be written.
     fn retry_if_late(&self, error: FsError, is_lost: bool, session: SessionId) -> FsError {
         let is_late = is_lost || error.code == ErrorCode::ErrorNoChunk;
         if !is_late || self.session.fatal_error().is_some() {

@@ -200,8 +200,8 @@ impl ClientState {
 
             // Data that awaits recovery does not rely on a read lease.
             let is_independent = !self.settle_if_clean(ino) && held == Kind::Read;
-            // Remaining writes of shared mappings are committed later, as if they were written then. But no client may
-            // see the file before the masters know the outcome of a prepared commit.
+            // Remaining writes of shared mappings are committed later, as if they were written then. But no
+            // client may see the file before the masters know the outcome of a prepared commit.
             let may_remain = || round >= flushes && !self.data.is_undecided(ino);
             let is_clean = || is_independent || self.data.dirty(ino).is_none() || may_remain();
             if self.session.give_back(ino, term, keep, is_clean).is_ok()

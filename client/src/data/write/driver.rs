@@ -474,8 +474,8 @@ impl Writer {
             match (self.comes_free(freed, began).await, under) {
                 (Ok(true), _) => {}
                 (Ok(false), _) => tracing::debug!(%ino, "a write waits for memory"),
-                // The kernel drops a page whose write-back fails. It has only a few such requests in flight, so the
-                // buffer exceeds its limit by that much for each time-out.
+                // The kernel drops a page whose write-back fails. It has only a few such requests in flight,
+                // so the buffer exceeds its limit by that much for each time-out.
                 (Err(_), Under::AnyLease(leases)) => {
                     let mtime = self.master.now();
                     let buffer = || self.with(|core, now| core.buffer(ino, offset, data, mtime, now));

@@ -51,8 +51,8 @@ impl WriteBackError {
         Self(Arc::new(Source { ino, error, received: AtomicBool::new(false), back: back.clone() }))
     }
 
-    /// Whether an error only means that a wait for write-back timed out. The data is still stored when the cluster
-    /// returns, so no later call reports this error.
+    /// Whether an error only means that a wait for write-back timed out. The data is still stored when the
+    /// cluster returns, so no later call reports this error.
     #[must_use]
     pub fn is_timeout(error: &FsError) -> bool {
         error.message.ends_with(STAYS_BUFFERED)

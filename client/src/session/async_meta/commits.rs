@@ -1,5 +1,5 @@
-//! Commits of buffered data. They have no deadline, so the write path always learns their outcome, and none is
-//! submitted while its file's lease is lost.
+//! Commits of buffered data. They have no deadline, so the write path always learns their outcome, and none
+//! is submitted while its file's lease is lost.
 
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
@@ -90,7 +90,8 @@ impl Session {
         self.try_call(&Cred::default(), op, |_, _| Barrier::Nothing).await?.result.map(drop)
     }
 
-    /// Detaches the queued operations from a revoked lease, and fails its queued commit. False: a commit is in flight.
+    /// Detaches the queued operations from a revoked lease, and fails its queued commit. False: a commit is
+    /// in flight.
     pub(crate) fn detach_from_lease(&self, ino: InodeNo) -> bool {
         let mut outcome = Outcome::default();
         let is_detached = self.shared.state().detach_from_lease(ino, &mut outcome);
@@ -116,7 +117,10 @@ impl Session {
 
 impl SessionState {
     pub(super) fn detach_from_lease(&mut self, ino: InodeNo, outcome: &mut Outcome) -> bool {
-        let is_commit = |pending: &PendingRequest| matches!(change_in(&pending.request), Some(mutation::Op::Commit(commit)) if commit.ino == ino.get());
+        let is_commit = |pending: &PendingRequest| match change_in(&pending.request) {
+            Some(mutation::Op::Commit(commit)) => commit.ino == ino.get(),
+            _ => false,
+        };
         self.async_meta.tracker.revoke(ino.get());
 
         let queued = self.async_meta.queue.take(is_commit);

@@ -7,8 +7,8 @@
 //!                                                                       └─ conflict ───────▶ save a copy, EIO
 //! ```
 //!
-//! Recovery runs inside the file's next commit. So no other commit of the file is in flight, and a client that
-//! cannot reach the chunk daemons takes no lease from others. `plan.rs` decides.
+//! Recovery runs inside the file's next commit. So no other commit of the file is in flight, and a client
+//! that cannot reach the chunk daemons takes no lease from others. `plan.rs` decides.
 
 mod baselines;
 mod paths;
@@ -61,8 +61,8 @@ pub(super) enum Recovered {
 }
 
 impl Client {
-    /// Completes an append with O_SYNC or O_DSYNC that has buffered `data` at `offset`. After a time-out the data is
-    /// withdrawn, unless its commit was already sent, so that the program can repeat the append.
+    /// Completes an append with O_SYNC or O_DSYNC that has buffered `data` at `offset`. After a time-out the
+    /// data is withdrawn, unless its commit was already sent, so that the program can repeat the append.
     ///
     /// # Errors
     /// As [`Client::fsync`].
@@ -72,7 +72,8 @@ impl Client {
 }
 
 impl ClientState {
-    /// Records what the caches know of a file whose lease was just lost, before they learn of others' changes.
+    /// Records what the caches know of a file whose lease was just lost, before they learn of others'
+    /// changes.
     pub(super) fn record_baseline(&self, ino: InodeNo) {
         let Some(version) = self.session.leases().lost_at(ino) else { return };
         if self.data.dirty(ino).is_none() {
@@ -90,7 +91,8 @@ impl ClientState {
         }
     }
 
-    /// Has recovery remove an append whose call timed out. Only recovery can tell whether it is already in the file.
+    /// Has recovery remove an append whose call timed out. Only recovery can tell whether it is already in
+    /// the file.
     pub(super) fn withdraw_append(&self, ino: InodeNo, offset: u64, data: &[u8], error: &FsError) {
         if WriteBackError::is_timeout(error) {
             let append = (offset, Bytes::copy_from_slice(data));
@@ -132,8 +134,8 @@ impl ClientState {
         is_clean
     }
 
-    /// Brings a file's buffered data under a new write lease, however long that takes. `prepared`: the outcome of its
-    /// prepared commit. After `ErrorConflict` the write path saves the data and reports EIO.
+    /// Brings a file's buffered data under a new write lease, however long that takes. `prepared`: the
+    /// outcome of its prepared commit. After `ErrorConflict` the write path saves the data and reports EIO.
     pub(super) async fn recover(&self, ino: InodeNo, prepared: Option<v1::Confirmed>) -> FsResult<Recovered> {
         let recovered = self.retry(|| self.try_recover(ino, prepared)).await;
         recovered.map_err(|error| match self.session.fatal_error() {
@@ -250,8 +252,8 @@ impl ClientState {
         Ok(slices)
     }
 
-    /// Finds uncertain commits that took effect, but whose chunk the file no longer uses, by comparing the data.
-    /// Returns their present slices.
+    /// Finds uncertain commits that took effect, but whose chunk the file no longer uses, by comparing the
+    /// data. Returns their present slices.
     async fn moved_by_compaction(
         &self,
         baseline: &Baseline,

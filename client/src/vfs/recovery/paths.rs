@@ -1,5 +1,5 @@
-//! The last known paths of inodes, for log lines and saved copies. They come from the name cache, so they need no
-//! master, and may be stale or incomplete.
+//! The last known paths of inodes, for log lines and saved copies. They come from the name cache, so they
+//! need no master, and may be stale or incomplete.
 
 use crate::vfs::{Client, ClientState};
 use bytes::Bytes;
@@ -34,8 +34,8 @@ impl Paths {
 }
 
 impl Client {
-    /// Sets the directory that programs see as the root, once. Logged paths start there, and conflicting data is
-    /// saved below it.
+    /// Sets the directory that programs see as the root, once. Logged paths start there, and conflicting data
+    /// is saved below it.
     pub fn set_root(&self, root: InodeNo) {
         self.inner.recovery.paths.root.get_or_init(|| root);
     }

@@ -99,8 +99,9 @@ pub(super) fn contains(pieces: &[(u64, Bytes)], wanted: &(u64, Bytes)) -> bool {
 }
 
 impl Baseline {
-    /// Whether the data can be committed as it is: no other client has changed the inode since version `lost_at`.
-    /// Each uncertain commit accounts for at most one version, and the last change must be one of them.
+    /// Whether the data can be committed as it is: no other client has changed the inode since version
+    /// `lost_at`. Each uncertain commit accounts for at most one version, and the last change must be one of
+    /// them.
     pub fn is_current(&self, lost_at: u64, now: &Attr) -> bool {
         let is_last = |commit: &UncertainCommit| commit.ctime == now.ctime && commit.mtime == now.mtime;
         let is_untouched = match now.version.checked_sub(lost_at) {
@@ -149,7 +150,8 @@ impl Baseline {
         })
     }
 
-    /// Where the appended data begins that is not in the file, and that no committed data of this client follows.
+    /// Where the appended data begins that is not in the file, and that no committed data of this client
+    /// follows.
     fn movable_from(&self, buffered: &Buffered, layout: &[Slice]) -> u64 {
         let Some(appended_from) = buffered.appended_from else { return u64::MAX };
         let last_run = buffered.pieces.chunk_by(|before, piece| span(before).end == piece.0).next_back();

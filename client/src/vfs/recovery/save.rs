@@ -1,7 +1,8 @@
 //! Saves conflicting data as a file in `.dfs-conflicts-UID`, a directory that only that user can enter.
 //!
-//! The directory lies in the mount's root. If the client may not create it there, it lies in the topmost directory on
-//! the file's path that allows it. The file's own directory, which a program may scan, is thus the last choice.
+//! The directory lies in the mount's root. If the client may not create it there, it lies in the topmost
+//! directory on the file's path that allows it. The file's own directory, which a program may scan, is thus
+//! the last choice.
 
 use super::plan::span;
 use crate::data::write::outage::{OutageHooks, Pieces};
@@ -125,8 +126,8 @@ impl ClientState {
         let _gone = self.begin_save(ino, cause).send(pieces);
     }
 
-    /// Saves the data that depends on a refused operation, unless it was refused for lack of space. Call this before
-    /// the caches forget the operation.
+    /// Saves the data that depends on a refused operation, unless it was refused for lack of space. Call this
+    /// before the caches forget the operation.
     pub(in crate::vfs) fn save_refused(&self, FailedOp { change, made, error, .. }: &FailedOp) {
         if matches!(error.code, ErrorCode::ErrorNoSpace | ErrorCode::ErrorQuota) {
             return;
@@ -158,7 +159,7 @@ impl ClientState {
         self.recovery.saves.tasks.spawn(async move {
             let client = Client { inner };
             if let Err(error) = client.save_committed(ino, old_name, &origin).await {
-                tracing::warn!(path = origin.path, %error, "no copy was made of a file that did not get its name");
+                tracing::warn!(path = origin.path, %error, "cannot copy a file that did not get its name");
             }
         });
     }
@@ -211,7 +212,8 @@ impl Client {
         self.release(file).await
     }
 
-    /// Saves and reports conflicting data. While no directory accepts it, it stays in memory, up to `write_memory`.
+    /// Saves and reports conflicting data. While no directory accepts it, it stays in memory, up to
+    /// `write_memory`.
     async fn save(&self, origin: &Origin, content: &Content) {
         let Origin { path, cause, .. } = origin;
         let saves = &self.inner.recovery.saves;

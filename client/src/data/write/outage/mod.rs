@@ -1,7 +1,7 @@
 //! Buffered data during and after an outage (I19): callers time out, and the data stays.
 //!
-//! `timeouts.rs` and `rewrite.rs` extend the state machine. This file is the interface to the VFS layer, which
-//! decides what becomes of data whose lease was lost (`vfs/recovery/`).
+//! `timeouts.rs` and `rewrite.rs` extend the state machine. This file is the interface to the VFS layer,
+//! which decides what becomes of data whose lease was lost (`vfs/recovery/`).
 
 mod rewrite;
 mod timeouts;
@@ -48,8 +48,8 @@ impl DataPlane {
         self.writer.try_append(ino, offset, data)
     }
 
-    /// Waits until the data written so far is committed or has failed. A write-back error stays pending for the
-    /// writer, so the only error is a time-out.
+    /// Waits until the data written so far is committed or has failed. A write-back error stays pending for
+    /// the writer, so the only error is a time-out.
     pub(crate) async fn drain(&self, ino: InodeNo, wait: Wait) -> FsResult<()> {
         self.writer.drain(ino, wait).await
     }
