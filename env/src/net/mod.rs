@@ -1,5 +1,7 @@
 //! Network abstraction: byte streams between processes, and their TCP implementation.
 
+mod time_slice;
+
 use crate::bucket::ObjectStore;
 use crate::tls::{MutualTls, PeerIdentity};
 use async_trait::async_trait;
@@ -10,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
+use time_slice::time_sliced;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -67,7 +70,7 @@ impl Net for Tcp {
         let addresses: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
         let stream = first_of(addresses, TcpStream::connect::<SocketAddr>).await?;
         stream.set_nodelay(true)?;
-        Ok(Box::new(stream))
+        Ok(time_sliced(stream))
     }
 
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
@@ -103,7 +106,7 @@ impl Listener for TcpListener {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, peer) = TcpListener::accept(self).await?;
         stream.set_nodelay(true)?;
-        Ok((Box::new(stream), peer.to_string()))
+        Ok((time_sliced(stream), peer.to_string()))
     }
 
     fn address(&self) -> io::Result<String> {
