@@ -8,21 +8,23 @@ use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{ClientFrame, ErrorCode, MasterFrame};
 use dfs_proto::{FsError, Versions, limits};
-use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, MissedTickBehavior, timeout};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
 /// How long a master may take to welcome a session. A new session goes through the Raft log.
 const WELCOME: Duration = Duration::from_secs(5);
-/// The client drops a master that sends nothing, not even keep-alives, for this long.
+/// The client drops a master that sends nothing, not even keep-alives, for this long. It is counted in
+/// ticks: while the client does not run, it asks nothing and reads nothing.
 const SILENCE: Duration = Duration::from_millis(2 * limits::KEEP_ALIVE_MS + 1_000);
 /// How often the connection task checks for silence and due keep-alives.
 const TICK: Duration = Duration::from_millis(500);
@@ -31,6 +33,34 @@ const TICK: Duration = Duration::from_millis(500);
 const STAGGER: Duration = Duration::from_millis(250);
 /// A stream that ended sooner is not replaced at once.
 const SHORT: Duration = Duration::from_secs(1);
+
+/// A dial counts as failed after `DIAL`, so that a new one soon finds a network that is back. But it goes on
+/// until `SLOW_DIAL`: on a saturated link or processor, no handshake is quicker.
+const DIAL: Duration = Duration::from_millis(limits::CONNECT_MS);
+const SLOW_DIAL: Duration = Duration::from_secs(10);
+
+/// Dials that have taken longer than [`DIAL`].
+#[derive(Default)]
+struct SlowDials(FuturesUnordered<BoxFuture<'static, (String, std::io::Result<Channel>)>>);
+
+impl SlowDials {
+    /// Takes over a dial, and returns the failure to report meanwhile.
+    fn keep(&self, address: String, dial: BoxFuture<'static, std::io::Result<Channel>>) -> std::io::Error {
+        let text = format!("{address}: no answer within {DIAL:?}");
+        self.0.push(dial.map(|dialled| (address, dialled)).boxed());
+        std::io::Error::new(std::io::ErrorKind::TimedOut, text)
+    }
+
+    /// Waits until one succeeds. Their failures have been reported already.
+    async fn connected(&mut self) -> (String, Channel) {
+        while let Some((address, dialled)) = self.0.next().await {
+            if let Ok(channel) = dialled {
+                return (address, channel);
+            }
+        }
+        std::future::pending().await
+    }
+}
 
 /// How an attempt or a stream ended.
 enum End {
@@ -56,8 +86,10 @@ impl fmt::Display for End {
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut route = LeaderDiscovery::new(shared.masters.clone());
     let (mut closed, mut suspended) = (shared.closed.subscribe(), shared.suspended.subscribe());
+    let mut slow_dials = SlowDials::default();
     loop {
         if *suspended.borrow() {
+            slow_dials.0.clear();
             route.prefer(&shared.state().connection.leader);
         }
         tokio::select! {
@@ -67,9 +99,13 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         let (address, pause) = route.next(shared.env.random());
         let attempt = async {
-            tokio::time::sleep(pause).await;
-            match dial(&shared, address, &mut route).await {
+            let dialled = match timeout(pause, slow_dials.connected()).await {
+                Ok(connected) => Ok(connected),
+                Err(_) => dial(&shared, address, &mut route, &mut slow_dials).await,
+            };
+            match dialled {
                 Ok((address, channel)) => {
+                    slow_dials.0.clear();
                     let end = attempt(&shared, &address, channel, &mut route).await;
                     (address, end)
                 }
@@ -115,19 +151,31 @@ async fn dial(
     shared: &Arc<Shared>,
     first: String,
     route: &mut LeaderDiscovery,
+    slow_dials: &mut SlowDials,
 ) -> Result<(String, Channel), (String, End)> {
     let connect = |address: String| async move {
-        let connected = rpc::connect_master(&shared.env, &address, Tuning::default()).await;
-        (address, connected)
+        let env = shared.env.clone();
+        let target = address.clone();
+        let tuning = Tuning { connect: SLOW_DIAL, ..Tuning::default() };
+        let mut dial = async move { rpc::connect_master(&env, &target, tuning).await }.boxed();
+        (address, timeout(DIAL, &mut dial).await.map_err(|_| dial))
     };
+
     let mut others = route.others(&first).into_iter();
     let mut dials = FuturesUnordered::from_iter([connect(first)]);
     loop {
         let ended = tokio::select! {
             biased;
             ended = dials.next() => ended,
+            connected = slow_dials.connected() => return Ok(connected),
             () = tokio::time::sleep(STAGGER), if others.len() > 0 => None,
         };
+        let ended = ended.map(|(address, in_time)| {
+            let dialled =
+                in_time.unwrap_or_else(|unfinished| Err(slow_dials.keep(address.clone(), unfinished)));
+            (address, dialled)
+        });
+
         match ended {
             Some((address, Ok(channel))) => return Ok((address, channel)),
             Some((address, Err(cause))) if dials.is_empty() && others.len() == 0 => {
@@ -236,12 +284,15 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
     let mut last_frame_at = Instant::now();
     let mut last_request_at = last_frame_at;
     let mut tick = tokio::time::interval(TICK);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut silent_ticks = 0;
     let lost = |cause: String| End::Failed(cause);
     loop {
         tokio::select! {
             frame = stream.message() => match frame {
                 Ok(Some(frame)) => {
                     last_frame_at = Instant::now();
+                    silent_ticks = 0;
                     route.learn(&frame.masters);
                     shared.level.fetch_max(frame.level, Ordering::Relaxed);
                     shared.uses_trash.fetch_or(frame.uses_trash, Ordering::Relaxed);
@@ -257,7 +308,8 @@ async fn serve(shared: &Arc<Shared>, mut stream: Streaming<MasterFrame>, route: 
                 Err(status) => return lost(rpc::root_cause(&status)),
             },
             _ = tick.tick() => {
-                if last_frame_at.elapsed() > SILENCE {
+                silent_ticks += 1;
+                if TICK * silent_ticks > SILENCE {
                     return lost(format!("the master was silent for {:?}", last_frame_at.elapsed()));
                 }
                 if last_request_at.elapsed() >= shared.keep_alive_interval() || shared.monitoring.has_report() {

@@ -280,6 +280,31 @@ fn waiting_lock() -> hold::Op {
     hold::Op::Lock(v1::Lock { ino: 1, owner: 2, end: 9, r#type: 1, wait: true, pid: 3, start: 0 })
 }
 
+/// A network on which each handshake takes three times as long as a dial may.
+struct Saturated(Arc<dyn Net>);
+
+#[async_trait]
+impl Net for Saturated {
+    async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+        tokio::time::sleep(Duration::from_millis(3 * limits::CONNECT_MS)).await;
+        self.0.dial(address).await
+    }
+
+    async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
+        self.0.listen(address).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_handshake_still_connects() {
+    let mut test = test();
+    test.env.net = Arc::new(Saturated(test.env.net));
+    test.master("a:1", obedient).await;
+
+    let session = test.connect(&["nobody:1", "a:1"]).await.expect("connected");
+    assert_eq!(unlink(&session, "x").await, Ok("x".to_owned()));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_redirect_is_followed_and_the_welcome_is_kept() {
     let test = test();
