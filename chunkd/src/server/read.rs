@@ -1,5 +1,6 @@
 //! Read RPC: runs a stream's reads concurrently and responds in order of completion.
 
+use super::busy_time::BusyTime;
 use super::read_backpressure::ReplyPermit;
 use super::read_backpressure::{Answer, StreamBudget};
 use super::{Context, RequestValidator, beyond_token};
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::{Semaphore, mpsc};
+use tokio::time::Instant;
 
 /// How long a read waits for a bucket. It is below the client's time-out, so that the client does not take this daemon for hung.
 const TIER_WAIT: Duration = Duration::from_secs(4);
@@ -59,6 +61,7 @@ pub(super) async fn serve(
     let mut stopping = context.stopping.clone();
     let mut requests =
         pin!(requests.take_until(async move { drop(stopping.wait_for(|stopping| *stopping).await) }));
+    let mut busy = BusyTime::default();
     while let Some(request) = requests.next().await {
         let Ok(request) = request.inspect_err(|status| tracing::debug!(%status, "a read stream ended"))
         else {
@@ -68,6 +71,7 @@ pub(super) async fn serve(
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
         let (context, gate) = (Arc::clone(&context), Arc::clone(&gate));
         let (share, replies, tier_slots) = (Arc::clone(&share), replies.clone(), Arc::clone(&tier_slots));
+        let began = Instant::now();
         dfs_env::spawn_eager(Operation::begin("read", request.trace).finish_with(async move {
             let id = request.id;
             // Before the disk is read: a client that takes nothing gets nothing more.
@@ -91,6 +95,7 @@ pub(super) async fn serve(
             }
             drop(held.slot);
         }));
+        busy.charge(began).await;
     }
 }
 
