@@ -886,7 +886,7 @@ impl<P: PoolKey> Core<P> {
     #[must_use]
     pub fn full_error(&self) -> FsError {
         let cause = self.pools.values().find_map(|pool| pool.error.as_ref());
-        timed_out(&not_stored(cause, "timed out waiting for write buffer memory"))
+        timed_out(&not_stored(cause, "no write buffer memory came free"))
     }
 
     /// Checks the invariants. Recounts the memory in use, which must equal [`Core::used`].

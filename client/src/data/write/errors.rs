@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Ends the message of a wait that timed out. The code cannot mark it, because it names the cause.
-const STAYS_BUFFERED: &str = "; written data stays buffered";
+const TIMEOUT_SUFFIX: &str = "; the wait for write-back timed out";
 
 /// The error for a caller that stops waiting for write-back.
 pub(super) fn timed_out(cause: &FsError) -> FsError {
-    FsError::new(cause.code, format!("{}{STAYS_BUFFERED}", cause.message))
+    FsError::new(cause.code, format!("{}{TIMEOUT_SUFFIX}", cause.message))
 }
 
 /// Errors that no waiter received. Its lock is taken after all others, and nothing is called under it.
@@ -55,7 +55,7 @@ impl WriteBackError {
     /// cluster returns, so no later call reports this error.
     #[must_use]
     pub fn is_timeout(error: &FsError) -> bool {
-        error.message.ends_with(STAYS_BUFFERED)
+        error.message.ends_with(TIMEOUT_SUFFIX)
     }
 
     pub(crate) fn has_timed_out(&self) -> bool {
