@@ -49,8 +49,8 @@ impl Outage {
     /// User 7 works in `/home/work`, and owns both directories.
     async fn start(squash: bool) -> Self {
         let shape = Shape {
-            chunkds: 1,
-            replicas: 1,
+            chunkds: 2,
+            replicas: 2,
             session_ttl_ms: 6000,
             has_cables: true,
             squash,
@@ -107,8 +107,8 @@ impl Outage {
         self.cluster.master_cables[&1].set(passes);
     }
 
-    fn daemon(&self, passes: Passes) {
-        self.cluster.cables[0].set(passes);
+    fn daemons(&self, passes: Passes) {
+        self.cluster.cables.iter().for_each(|cable| cable.set(passes));
     }
 
     async fn times_out(&self, file: &OpenFile) {
@@ -173,7 +173,7 @@ async fn closed_and_renamed_files_are_stored_when_the_daemons_return() {
     let outage = Outage::start(false).await;
     let Outage { ours, cred, dir, .. } = &outage;
     outage.warm_up().await;
-    outage.daemon(Passes::Nothing);
+    outage.daemons(Passes::Nothing);
     let file = outage.create(ours, "new").await;
     write(ours, &file, 0, "data").await;
     ours.close(&file).await.unwrap();
@@ -182,7 +182,7 @@ async fn closed_and_renamed_files_are_stored_when_the_daemons_return() {
 
     outage.times_out(&file).await;
     outage.times_out(&file).await;
-    outage.daemon(Passes::All);
+    outage.daemons(Passes::All);
 
     outage.expect(&file, "data").await;
     assert_eq!(outage.other.lookup(cred, *dir, b"final").await.unwrap().ino, file.ino.get());
@@ -192,12 +192,12 @@ async fn closed_and_renamed_files_are_stored_when_the_daemons_return() {
 async fn a_recall_outlasts_the_timeout() {
     let outage = Outage::start(false).await;
     let file = outage.file("log").await;
-    outage.daemon(Passes::Nothing);
+    outage.daemons(Passes::Nothing);
     append(&outage.ours, &file, "ours.").await;
 
     let returns = async {
         outage.times_out(&file).await;
-        outage.daemon(Passes::All);
+        outage.daemons(Passes::All);
     };
     tokio::join!(outage.read(&outage.other, file.ino), returns);
     outage.expect(&file, "old.ours.").await;
@@ -235,14 +235,15 @@ async fn changes_that_do_not_conflict_cost_no_data() {
 async fn append_once(daemon: Passes, first_commit: impl AsyncFn(&Outage, &OpenFile)) {
     let outage = Outage::start(false).await;
     let log = outage.file("log").await;
+    assert!(outage.ours.noted() > 0, "fsync prepares its commit");
     append(&outage.ours, &log, "one.").await;
     outage.master(Passes::Requests);
-    outage.daemon(daemon);
+    outage.daemons(daemon);
     let committed = tokio::time::timeout(Duration::from_secs(1), first_commit(&outage, &log)).await;
     assert!(committed.is_err());
     append(&outage.ours, &log, "two.").await;
     outage.master(Passes::Nothing);
-    outage.daemon(Passes::All);
+    outage.daemons(Passes::All);
 
     outage.elsewhere(&log, None, "theirs.").await;
     outage.master(Passes::All);
@@ -268,12 +269,12 @@ async fn an_append_that_only_sealing_applied_is_not_repeated() {
 async fn a_synchronous_append_that_timed_out_can_be_repeated() {
     let outage = Outage::start(false).await;
     let log = outage.file("log").await;
-    outage.daemon(Passes::Nothing);
+    outage.daemons(Passes::Nothing);
     append(&outage.ours, &log, "one.").await;
     let offset = append(&outage.ours, &log, "two.").await;
     outage.ours.sync_append(log.ino, offset, b"two.").await.unwrap_err();
 
-    outage.daemon(Passes::All);
+    outage.daemons(Passes::All);
     eventually(async || outage.ours.append(&log, b"two.", &Privileges::Keep).await.ok()).await;
     outage.expect(&log, "old.one.two.").await;
 }
@@ -323,7 +324,7 @@ async fn with_root_squash_it_is_saved_in_the_topmost_writable_directory() {
 async fn shutdown_is_bounded_and_names_the_file() {
     let outage = Outage::start(false).await;
     let file = outage.file("report").await;
-    outage.daemon(Passes::Nothing);
+    outage.daemons(Passes::Nothing);
     write(&outage.ours, &file, 0, "new").await;
 
     let error = tokio::time::timeout(4 * TIMEOUT, outage.ours.shutdown()).await.unwrap().unwrap_err();
@@ -337,7 +338,7 @@ async fn revoked_leases_cost_neither_the_session_nor_data_nor_queued_operations(
     let session = ours.session();
     let log = outage.file("log").await;
     outage.warm_up().await;
-    outage.daemon(Passes::Nothing);
+    outage.daemons(Passes::Nothing);
     let file = outage.create(ours, "new").await;
     write(ours, &file, 0, "data").await;
     ours.rename(cred, *dir, b"new", *dir, b"final", false, false).await.unwrap();
@@ -347,7 +348,7 @@ async fn revoked_leases_cost_neither_the_session_nor_data_nor_queued_operations(
     let truncate = v1::SetAttr { ino: log.ino.get(), size: Some(2), ..v1::SetAttr::default() };
     let (truncated, _) = tokio::join!(other.setattr(cred, truncate), outage.create(other, "theirs"));
     truncated.unwrap();
-    outage.daemon(Passes::All);
+    outage.daemons(Passes::All);
 
     outage.expect(&log, "olours.").await;
     outage.expect(&file, "data").await;

@@ -37,6 +37,12 @@ def write(path, data):
         file.write(data)
 
 
+def write_and_record(fd, name):
+    """Records beside FILE that the write has succeeded."""
+    os.pwrite(fd, block(name), 0)
+    write(f"{sys.argv[3]}.{name}", b"")
+
+
 def check(result):
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
@@ -103,7 +109,7 @@ def write_sync(top):
     fd = os.open(f"{top}/synced", os.O_RDWR | os.O_CREAT)
 
     def act():
-        os.pwrite(fd, block("synced"), 0)
+        write_and_record(fd, "synced")
         os.fsync(fd)
 
     return act
@@ -113,7 +119,7 @@ def write_close(top):
     fd = os.open(f"{top}/closed", os.O_RDWR | os.O_CREAT)
 
     def act():
-        os.pwrite(fd, block("closed"), 0)
+        write_and_record(fd, "closed")
         os.close(fd)
 
     return act
@@ -427,7 +433,8 @@ def after(top, file):
             if name in GONE:
                 assert not os.path.lexists(f"{top}/{GONE[name]}"), name
     # These writes succeeded, whatever the fsync or close after them said.
-    for name in ("dirty", "synced", "closed", "mapped"):
+    recorded = [name for name in ("synced", "closed") if os.path.exists(f"{file}.{name}")]
+    for name in ("dirty", "mapped", *recorded):
         with open(f"{top}/{name}", "rb") as kept:
             os.fsync(kept.fileno())
             assert kept.read() == block(name), f"{name}: acknowledged data is gone"
