@@ -57,7 +57,8 @@ pub use facade::{
 pub use cache::Edition;
 pub use data::read::ShortCircuitReads;
 pub use master::{Defaults, Master};
-pub use vfs::{Client, Closing, Entry, Kernel, OpenFile, OpenFlags, Privileges, SeekKind};
+pub use session::Fence;
+pub use vfs::{Client, Closing, Entry, Journal, Kernel, OpenFile, OpenFlags, Privileges, SeekKind};
 
 #[doc(hidden)]
 pub use compat::{ReadsHere, read, write};

@@ -42,7 +42,7 @@ impl Inode {
 }
 
 impl FileLock {
-    /// Whether it is held on this inode. A lock is lost with its session.
+    /// Whether it is held on this inode. A silent client loses a lock that another one asks for.
     #[must_use]
     pub fn holds(&self, inode: &Inode) -> bool {
         self.file.as_ref().is_some_and(|file| file.fs.client.may_have_locks(inode.ino(), self.owner))

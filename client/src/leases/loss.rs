@@ -2,7 +2,9 @@
 
 use super::{HeldLease, Kind, LeaseTerm, Leases};
 use dfs_proto::InodeNo;
+use std::collections::HashSet;
 use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
 
 impl HeldLease {
     /// Whether the client keeps other clients out until its buffered data is committed.
@@ -15,7 +17,6 @@ impl Leases {
     /// The leader no longer lets the recall of this lease wait for the flush. The recall returns the whole
     /// lease, and the buffered data is treated as after a lost session. Does nothing unless a recall is in
     /// progress.
-    #[cfg_attr(not(test), allow(dead_code, reason = "no frame revokes leases yet"))]
     pub(crate) fn revoke(&self, ino: InodeNo) {
         let mut shard = self.shard(ino);
         if let Some(held) = shard.peek_mut(&ino).filter(|held| held.returning_to.is_some()) {
@@ -38,6 +39,22 @@ impl Leases {
         }
     }
 
+    /// What is buffered under the inode's lost lease must not be committed, because its lock is lost too.
+    pub(crate) fn mark_lock_lost(&self, ino: InodeNo) {
+        let lost = self.lost();
+        if lost.contains_key(&ino) {
+            self.lost_with_lock().insert(ino);
+        }
+    }
+
+    pub(crate) fn is_lock_lost(&self, ino: InodeNo) -> bool {
+        self.lost_with_lock().contains(&ino)
+    }
+
+    pub(super) fn lost_with_lock(&self) -> MutexGuard<'_, HashSet<InodeNo>> {
+        self.lost_with_lock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The term of a write lease that is not revoked. It may be recalled.
     pub(crate) fn write_tenure(&self, ino: InodeNo) -> Option<LeaseTerm> {
         self.shard(ino).peek(&ino).filter(|held| held.protects_writes()).map(|held| held.term)
@@ -56,6 +73,7 @@ impl Leases {
 
         let mut lost = self.lost();
         lost.remove(&ino);
+        self.lost_with_lock().remove(&ino);
         self.lost_count.store(lost.len(), Ordering::SeqCst);
         true
     }

@@ -23,7 +23,7 @@ use dfs_env::Clock;
 use dfs_proto::v1::LeaseKind;
 use dfs_proto::{InodeNo, limits};
 use lru::LruCache;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -172,6 +172,8 @@ pub struct Leases {
     /// not visible to any program until it is recovered (`vfs/recovery/`).
     lost: Mutex<HashMap<InodeNo, u64>>,
     lost_count: AtomicUsize,
+    /// Those of `lost` whose data was written under a lock that is lost too. It is locked after `lost`.
+    lost_with_lock: Mutex<HashSet<InodeNo>>,
     /// A reserved lease was used.
     used: Notify,
 }
@@ -187,6 +189,7 @@ impl Leases {
             next_term: AtomicU64::new(1),
             deadline: AtomicU64::new(0),
             lost: Mutex::default(),
+            lost_with_lock: Mutex::default(),
             lost_count: AtomicUsize::new(0),
             used: Notify::new(),
         }
@@ -313,6 +316,7 @@ impl Leases {
         let mut lost = self.lost();
         if lost.get(&ino) == Some(&version) {
             lost.remove(&ino);
+            self.lost_with_lock().remove(&ino);
         }
         self.lost_count.store(lost.len(), Ordering::SeqCst);
     }

@@ -5,7 +5,7 @@
 //! leader or a restarted cluster only pauses a call: the session resends its request until the operation time-out.
 //!
 //! If the master expires the session because it was silent for too long, the client opens a new one and signals
-//! [`Master::session_changed`]. Locks are then lost, with a warning in the log, and files stay open. An unanswered
+//! [`Master::session_changed`]. Files stay open, and uncontested locks stay held (`fencing/`). An unanswered
 //! mutation is resent with the old session's identity: the master returns the recorded answer or applies it now.
 //! Commits are fenced, and the data plane repeats them.
 
@@ -13,6 +13,7 @@ mod async_meta;
 mod classify;
 mod connection;
 mod delegation;
+mod fencing;
 mod leader_discovery;
 mod master_clock;
 mod monitoring;
@@ -35,6 +36,8 @@ use dfs_env::{Env, runtime};
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp, answer, hold, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId, limits};
 use dfs_telemetry::trace;
+pub use fencing::Fence;
+pub(crate) use fencing::{Fences, lock_was_lost};
 use requests::Outcome;
 pub use requests::{LeaseRecall, Response, SessionEvent};
 use shared::Shared;

@@ -1,6 +1,6 @@
 //! Reclaim: the open files and locks that a session asserts again after it reconnects.
 
-use dfs_proto::v1::{Cred, HeldLock, Lock, LockState, OpenFile, lock::Type};
+use dfs_proto::v1::{Cred, HeldLock, Lock, LockState, OpenFile, hold, lock::Type};
 use std::collections::BTreeMap;
 
 /// The open files and locks that the master has confirmed.
@@ -68,8 +68,7 @@ impl ReclaimSet {
             if open.count == 0 {
                 self.opens.remove(&ino);
                 // As the master does: nothing can release these locks any more.
-                self.locks.retain(|(locked, _), _| *locked != ino);
-                self.handed.retain(|_, (lock, _)| lock.ino != ino);
+                self.drop_locks_on(ino);
             }
         }
     }
@@ -174,10 +173,26 @@ impl ReclaimSet {
         self.on_file(ino).map(|(owner, range)| range.to_held_lock(ino, owner)).collect()
     }
 
-    /// Drops all locks. Returns how many owners had some.
-    pub fn drop_locks(&mut self) -> usize {
-        self.handed.clear();
-        std::mem::take(&mut self.locks).len()
+    pub fn drop_locks_on(&mut self, ino: u64) {
+        self.locks.retain(|(locked, _), _| *locked != ino);
+        self.handed.retain(|_, (lock, _)| lock.ino != ino);
+    }
+
+    /// Records a request that gives up locks.
+    pub fn apply_unlock(&mut self, unlock: &hold::Op) {
+        match unlock {
+            hold::Op::Lock(lock) => self.set_lock(lock),
+            hold::Op::ReleaseLocks(release) => self.release_locks(release.ino, release.owner),
+            _ => {}
+        }
+    }
+
+    pub fn has_any_locks(&self) -> bool {
+        !self.locks.is_empty()
+    }
+
+    pub fn is_open(&self, ino: u64) -> bool {
+        self.opens.contains_key(&ino)
     }
 
     /// After a hello, the master knows only the locks that the hello lists.

@@ -1,7 +1,7 @@
 //! Reconnect and expiry: how a session survives lost streams, elections and silence, and how it ends.
 //!
 //! On a new stream the client reclaims what the session holds and resends every unanswered request. A session that
-//! was silent for too long expires with its locks and leases; its requests continue in the next session.
+//! was silent for too long expires with its leases; its requests and uncontested locks continue in the next session.
 
 use super::async_meta::replay::Replay;
 use super::classify::{
@@ -126,6 +126,7 @@ impl SessionState {
         self.handles.delegated_locks.news.clear();
         self.handles.reclaim.forget_unwanted();
         let held = self.leasing.leases.assert(Seen { stream: self.connection.stream, clock: 0 });
+        let (locks, predecessor) = self.locks_for_hello();
         Hello {
             version: Versions::SUPPORTED.min,
             max_version: Versions::SUPPORTED.max,
@@ -136,17 +137,20 @@ impl SessionState {
             client: name.to_owned(),
             host: host.to_owned(),
             opens: self.handles.reclaim.opens(),
-            locks: self.handles.reclaim.locks(),
+            locks,
             cluster_id: self.identity.cluster_id.clone(),
             takes_leases: true,
             read_leases: held.read,
             write_leases: held.write,
-            predecessor: None,
+            predecessor,
         }
     }
 
     /// The stream may be used: everything unanswered is sent, in its order.
     pub fn welcome(&mut self, welcome: &v1::Welcome, freed: &mut usize) {
+        if self.identity.session == 0 {
+            self.inherit_locks(&welcome.kept_locks);
+        }
         self.identity.session = welcome.session;
         self.identity.cluster_id.clone_from(&welcome.cluster_id);
         self.identity.replicas = welcome.replicas;
@@ -174,7 +178,7 @@ impl SessionState {
     /// been applied. The client resends it in the new session with the old session's identity; the master has kept that
     /// session's answers and applies it at most once. A commit without data fails: it sets attributes that were
     /// acknowledged long ago under a lease that is now lost, so the client must first check whether they may still be
-    /// set. Locks are lost. Files stay open: the next hello reclaims them for the new session.
+    /// set. The next hello reclaims the open files for the new session, and asks for the locks.
     pub fn expired(&mut self, nonce: u64) -> Outcome {
         let ended = EarlierSession { session: self.identity.session, nonce: self.identity.nonce };
         self.identity.session = 0;
@@ -184,10 +188,7 @@ impl SessionState {
         self.keep_alive.alive_at.clear();
         self.handles.delegated_locks.end();
         self.async_meta.tracker.session_ended(QueuePosition(self.async_meta.next_place));
-        let lost = self.handles.reclaim.drop_locks();
-        if lost > 0 {
-            tracing::warn!(owners = lost, "the session expired: its locks are lost");
-        }
+        self.doubt_locks(ended);
         self.commits_are_forgotten();
         let (mut unknown, mut unmade) = (Vec::new(), Vec::new());
         for (seq, pending) in &mut self.requests.pending {

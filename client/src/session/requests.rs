@@ -17,6 +17,7 @@
 use super::async_meta::submit::{FailedOp, PendingOp};
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
 use super::delegation::opens::Opens;
+use super::fencing::{Fence, fence_of};
 use super::reclaim::{overlap, parts_outside};
 use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
@@ -129,6 +130,8 @@ pub(super) struct PendingRequest {
     pub awaits: Option<u64>,
     /// It is a commit, and the operations that follow it may be sent with it.
     pub leads: bool,
+    /// It must not take effect once this is raised.
+    pub fence: Option<Fence>,
 }
 
 impl PendingRequest {
@@ -144,6 +147,7 @@ impl PendingRequest {
         let (sent, cancelled, counted) = (false, false, false);
         let (birth, awaits, leads) = (Barrier::Nothing, None, false);
         Self {
+            fence: fence_of(&request),
             request,
             reply,
             deadline,
@@ -215,6 +219,7 @@ impl SessionState {
                 break;
             }
             if let Some(pending) = self.requests.pending.get_mut(&seq) {
+                pending.apply_fence();
                 let size = pending.request.encoded_len();
                 if !frame.requests.is_empty() && bytes + size > limits::FRAME_BYTES_MAX {
                     break;
@@ -328,6 +333,10 @@ impl SessionState {
                 }
                 Err(None) => {}
             }
+        }
+        for ino in frame.revoked_leases {
+            self.leasing.leases.revoke(InodeNo(ino));
+            self.async_meta.tracker.revoke(ino);
         }
         let shed = self.leasing.leases.shed(usize::try_from(frame.return_leases).unwrap_or(usize::MAX));
         outcome.recalls.extend(shed.into_iter().map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
@@ -548,7 +557,12 @@ impl SessionState {
                     return Some(open.ino);
                 }
                 // Even if the close failed: the open no longer exists in this client.
-                hold::Op::Close(close) => self.handles.reclaim.closed(close.ino),
+                hold::Op::Close(close) => {
+                    self.handles.reclaim.closed(close.ino);
+                    if !self.handles.reclaim.is_open(close.ino) {
+                        self.fencing.closed(close.ino);
+                    }
+                }
                 hold::Op::Lock(lock) => {
                     let Ok(body) = result else { return None };
                     self.handles.reclaim.set_lock(lock);

@@ -5,6 +5,7 @@ use super::async_meta::submit::FailedOp;
 use super::classify::change_in;
 use super::delegation::locks::DelegatedLocks;
 use super::delegation::opens::DelegatedOpens;
+use super::fencing::Fencing;
 use super::reclaim::ReclaimSet;
 use super::requests::{LeaseRecall, Outcome, PendingRequest};
 use crate::async_meta::ordered_queue::{OrderedQueue, QueuePosition};
@@ -41,10 +42,12 @@ const CONTESTED_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// | `reconnect.rs` | hello, welcome, time-outs, expiry, permanent failure |
 /// | `async_meta/` | submit and replay asynchronous metadata operations |
 /// | `delegation/locks.rs` | decide locks locally |
+/// | `fencing/` | inherit locks after an expiry, and fence the lost ones |
 pub(super) struct SessionState {
     pub requests: RequestTable,
     pub async_meta: AsyncOps,
     pub handles: OpensAndLocks,
+    pub fencing: Fencing,
     pub leasing: LeaseTraffic,
     pub connection: Connection,
     pub keep_alive: KeepAlive,
@@ -74,6 +77,7 @@ impl SessionState {
                 refused_opens: DelegatedOpens::default(),
                 delegated_locks: DelegatedLocks::default(),
             },
+            fencing: Fencing::default(),
             leasing: LeaseTraffic {
                 leases,
                 returned: Vec::new(),
@@ -174,7 +178,9 @@ impl AsyncOps {
             && !matches!(change, mutation::Op::Commit(_))
         {
             let (touched, born) = tracker::touched(change, &made);
-            self.tracker.refused(&touched, born, error, Instant::now());
+            // The former holder learns it from its fence. Other users of the directory are not concerned.
+            let concerned = if request.fenced { &[] } else { &touched[..] };
+            self.tracker.refused(concerned, born, error, Instant::now());
 
             if let Some(ino) =
                 tracker::resized(change).filter(|_| tracker::empties(change) || !request.earlier.is_empty())

@@ -41,11 +41,12 @@ impl SessionState {
             || self.requests.pending.values().any(|pending| change_in(&pending.request).is_some())
         {
             Err("metadata operations are in flight")
-        } else if self
-            .requests
-            .pending
-            .values()
-            .any(|pending| pending.request.op.as_ref().is_some_and(gives_up_locks))
+        } else if self.fencing.defers_unlocks()
+            || self
+                .requests
+                .pending
+                .values()
+                .any(|pending| pending.request.op.as_ref().is_some_and(gives_up_locks))
         {
             Err("locks are being released")
         } else {

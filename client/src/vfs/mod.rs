@@ -24,6 +24,7 @@ mod task_tracker;
 
 pub use lease_recall::Kernel;
 pub use open_files::{OpenFile, OpenFlags, Privileges};
+pub use ops::journals::Journal;
 pub use ops::locks::Closing;
 pub use ops::namespace::Entry;
 pub use ops::ranges::SeekKind;
@@ -32,7 +33,7 @@ pub(crate) use ops::resolve::process_cred;
 use crate::async_meta::xattrs::KnownXattrs;
 use crate::cache::Cache;
 use crate::data::{DataConfig, DataPlane, WriteBackError};
-use crate::session::{Session, SessionEvent};
+use crate::session::{Fences, Session, SessionEvent};
 use crate::{ClientConfig, Master, settings};
 use async_meta::AsyncMeta;
 use atime::Atimes;
@@ -83,6 +84,8 @@ struct ClientState {
     pub statahead: Statahead,
     pub removed: RemovedInodes,
     pub closings: Arc<Closings>,
+    pub fences: Arc<Fences>,
+    pub databases: ops::journals::Databases,
     pub recovery: Recovery,
     /// The cache above this client, if any.
     pub kernel: OnceLock<Arc<dyn Kernel>>,
@@ -117,6 +120,10 @@ impl Client {
         }
         let client = Self { inner: Arc::new_cyclic(|this| ClientState::new(env, config, session, this)) };
         tokio::spawn(lease_recall::run(Arc::downgrade(&client.inner), events));
+        tokio::spawn(ops::lost_locks::attend(
+            Arc::downgrade(&client.inner),
+            Arc::clone(&client.inner.fences),
+        ));
         client.start_touching();
         client
     }
@@ -321,6 +328,8 @@ impl ClientState {
 
         Self {
             config,
+            fences: session.fences(),
+            databases: ops::journals::Databases::default(),
             session,
             master,
             data,

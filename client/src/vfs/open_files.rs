@@ -1,6 +1,7 @@
 //! Open file table: one [`OpenFile`] for each open, one [`FileState`] for each open inode.
 
 use crate::data::read::ReadState;
+use crate::session::{Fence, Fences};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Cred;
 use std::collections::HashMap;
@@ -53,13 +54,15 @@ pub struct OpenFile {
     pub(super) state: Arc<FileState>,
     /// Where the last reads were, for readahead.
     pub(super) read_state: ReadState,
+    fence: Fence,
 }
 
 impl OpenFile {
-    pub(super) fn new(state: Arc<FileState>, flags: OpenFlags, uid: u32) -> Arc<Self> {
+    pub(super) fn new(state: Arc<FileState>, flags: OpenFlags, uid: u32, fences: &Arc<Fences>) -> Arc<Self> {
         state.written.fetch_or(flags.write || flags.append, Ordering::Relaxed);
         Arc::new(Self {
             ino: state.ino,
+            fence: fences.watch(state.ino),
             flags,
             uid,
             dropped: AtomicBool::new(false),
@@ -67,6 +70,13 @@ impl OpenFile {
             state,
             read_state: ReadState::default(),
         })
+    }
+
+    /// It is raised if this client loses a lock on the file while this is open. Reads, writes and flushes then
+    /// fail. Calls that take only an inode must be run under it.
+    #[must_use]
+    pub fn fence(&self) -> &Fence {
+        &self.fence
     }
 
     /// From now on reading through it does not update the access time (O_NOATIME).

@@ -107,7 +107,7 @@ impl Client {
         let (inner, ino) = (&self.inner, InodeNo(saved.ino));
         let takeover::OpenFile { read, write, append, exec, sync, .. } = *saved;
         let flags = OpenFlags { read, write, append, exec, sync, truncate: false };
-        let file = OpenFile::new(inner.files.opened(ino), flags, 0);
+        let file = OpenFile::new(inner.files.opened(ino), flags, 0, &inner.fences);
         inner.reset_credit(ino, saved.needs_credit.then_some(0));
         file.state.modified.store(saved.modified, Ordering::Relaxed);
         file.state.keeps_versions.store(saved.attr.is_some_and(|attr| attr.versions > 0), Ordering::Relaxed);

@@ -29,7 +29,7 @@ pub(in crate::session) struct DelegatedLocks {
 }
 
 impl DelegatedLocks {
-    /// The session is over, and with it all locks.
+    /// The session is over, and with it all delegations.
     pub fn end(&mut self) {
         self.files.clear();
         self.news.clear();

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{self, Cred, ErrorCode, answer, hold};
 use dfs_proto::{FsError, FsResult, InodeNo};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,7 +68,7 @@ impl Client {
             && let Some(state) = inner.open_unasked(cred, ino)
         {
             inner.session.report_open(cred, ino).await;
-            return Ok(OpenFile::new(state, flags, cred.uid));
+            return Ok(OpenFile::new(state, flags, cred.uid, &inner.fences));
         }
         let opening = Opening::begin(inner, ino);
         inner.settle_attrs(ino).await?;
@@ -90,7 +91,7 @@ impl Client {
                 other => return Err(unexpected(&other)),
             }
         };
-        let file = OpenFile::new(opening.done(), flags, cred.uid);
+        let file = OpenFile::new(opening.done(), flags, cred.uid, &inner.fences);
         let attr = match attr_of(opened.attr) {
             Ok(attr) => attr,
             Err(error) => {
@@ -137,6 +138,10 @@ impl Client {
     /// # Errors
     /// ErrorIo when no replica has the bytes, ErrorStale, ErrorTimedOut, and the session's.
     pub async fn read(&self, file: &OpenFile, offset: u64, len: usize) -> FsResult<Bytes> {
+        file.fence().cancel(pin!(self.read_current(file, offset, len))).await
+    }
+
+    async fn read_current(&self, file: &OpenFile, offset: u64, len: usize) -> FsResult<Bytes> {
         let (inner, leases) = (&self.inner, self.inner.session.leases());
         let transfer = inner.transfer(file.ino, file.uid);
         for attempt in 0.. {
@@ -207,7 +212,8 @@ impl Client {
         privileges: &Privileges,
     ) -> FsResult<()> {
         let transfer = self.inner.transfer(file.ino, file.uid);
-        self.inner.write_at(file, offset, data, privileges).await.map(|()| transfer.wrote(data.len()))
+        let write = pin!(self.inner.write_at(file, offset, data, privileges));
+        file.fence().cancel(write).await.map(|()| transfer.wrote(data.len()))
     }
 
     /// Takes what the kernel writes back of a shared mapping, without waiting, if that is possible; `None`: call
@@ -269,6 +275,16 @@ impl Client {
         privileges: &Privileges,
         mark: impl Fn() -> M,
     ) -> FsResult<(u64, M)> {
+        file.fence().cancel(pin!(self.append_at_end(file, data, privileges, mark))).await
+    }
+
+    async fn append_at_end<M>(
+        &self,
+        file: &OpenFile,
+        data: &[u8],
+        privileges: &Privileges,
+        mark: impl Fn() -> M,
+    ) -> FsResult<(u64, M)> {
         let transfer = self.inner.transfer(file.ino, file.uid);
         let _one_at_a_time = file.state.append.lock().await;
         let (inner, ino) = (&self.inner, file.ino);
@@ -314,7 +330,7 @@ impl Client {
         if file.flags.write || file.flags.append {
             self.fsync(file.ino).await?;
         }
-        Ok(())
+        file.fence().check()
     }
 
     /// Implements close(2): reports a write-back error and starts the flush. Waits until the data is durable, unless it
@@ -623,7 +639,7 @@ fn store_result(outcome: &mut FsResult<()>, result: FsResult<()>) -> bool {
 
 fn check_writable(file: &OpenFile) -> FsResult<()> {
     if file.flags.write || file.flags.append {
-        return Ok(());
+        return file.fence().check();
     }
     Err(FsError::new(ErrorCode::ErrorAccess, "the file is not open for writing"))
 }

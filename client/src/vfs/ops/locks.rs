@@ -5,6 +5,7 @@ use crate::vfs::{Client, ClientState, own_cred, unexpected};
 use dfs_proto::v1::{self, ErrorCode, answer, hold};
 use dfs_proto::{FsResult, InodeNo};
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -110,14 +111,24 @@ impl Client {
     /// Acquires or releases a lock. With `wait` it blocks indefinitely; dropping the future cancels the wait.
     ///
     /// # Errors
-    /// ErrorWouldBlock, ErrorDeadlock, ErrorNoLocks, and the session's.
+    /// ErrorWouldBlock, ErrorDeadlock, ErrorNoLocks, ErrorIo for an owner that has lost a lock on the file, and
+    /// the session's.
     pub async fn setlk(&self, ino: InodeNo, lock: v1::Lock) -> FsResult<()> {
         let lock = v1::Lock { ino: ino.get(), ..lock };
+        if lock.r#type() == v1::lock::Type::Unlock {
+            let is_deferred = self.inner.defers_unlock(&lock, hold::Op::Lock(lock));
+            return if is_deferred { Ok(()) } else { self.inner.lock(lock).await };
+        }
+        self.fence(ino).guard(pin!(self.acquire(ino, lock))).await
+    }
+
+    async fn acquire(&self, ino: InodeNo, lock: v1::Lock) -> FsResult<()> {
         for _ in 1..ATTEMPTS {
+            self.admit_lock(&lock).await?;
             let ended = self.inner.closings.ended();
             match self.inner.lock(lock).await {
                 Err(error) if error.code == ErrorCode::ErrorWouldBlock => {
-                    if !self.inner.has_freed(ino, ended).await {
+                    if !self.inner.session.defers_unlocks(ino) && !self.inner.has_freed(ino, ended).await {
                         return Err(error);
                     }
                 }
@@ -149,11 +160,21 @@ impl Client {
     /// The session's.
     pub async fn release_locks(&self, ino: InodeNo, owner: u64) -> FsResult<()> {
         let session = &self.inner.session;
-        if !session.has_locks(ino, owner) || session.release_alone(ino, owner) {
+        let has_locks = session.has_locks(ino, owner);
+        if self.has_lost_locks_on(ino) {
+            session.forget_former_holder(ino, owner);
+        }
+        if !has_locks {
             return Ok(());
         }
-        let release = v1::ReleaseLocks { ino: ino.get(), owner };
-        self.inner.master.hold(&own_cred(), hold::Op::ReleaseLocks(release)).await.map(drop)
+
+        let r#type = v1::lock::Type::Unlock.into();
+        let all = v1::Lock { ino: ino.get(), owner, end: u64::MAX, r#type, ..v1::Lock::default() };
+        let release = || hold::Op::ReleaseLocks(v1::ReleaseLocks { ino: ino.get(), owner });
+        if self.inner.defers_unlock(&all, release()) || session.release_alone(ino, owner) {
+            return Ok(());
+        }
+        self.inner.master.hold(&own_cred(), release()).await.map(drop)
     }
 }
 

@@ -3,7 +3,9 @@
 pub(super) mod attr;
 pub(super) mod dir;
 pub(super) mod file;
+pub(super) mod journals;
 pub(super) mod locks;
+pub(super) mod lost_locks;
 pub(super) mod namespace;
 pub(super) mod ranges;
 pub(super) mod resolve;

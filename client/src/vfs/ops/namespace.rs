@@ -118,7 +118,7 @@ impl Client {
                 self.inner.data.learn_layout(ino, &layout, self.inner.data.asking());
             }
             self.inner.follow_policy(&made.attr);
-            return Ok((made, OpenFile::new(state, flags, cred.uid)));
+            return Ok((made, OpenFile::new(state, flags, cred.uid, &self.inner.fences)));
         }
         // The file existed, and the create did not check the permission to open it. The open that the create counted is
         // closed only after the checked open is counted, so that the file cannot vanish in between.
@@ -350,7 +350,13 @@ impl ClientState {
         }
     }
 
-    async fn remove_sync(&self, cred: &Cred, parent: InodeNo, name: &[u8], directory: bool) -> FsResult<()> {
+    pub(super) async fn remove_sync(
+        &self,
+        cred: &Cred,
+        parent: InodeNo,
+        name: &[u8],
+        directory: bool,
+    ) -> FsResult<()> {
         self.settle_owner(cred, parent, name).await;
         let change = v1::Unlink { parent: parent.get(), name: Bytes::copy_from_slice(name), directory };
         let known = self.cache.name(parent, name).and_then(|(ino, _)| ino);

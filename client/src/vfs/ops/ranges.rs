@@ -43,6 +43,7 @@ impl Client {
         punch_hole: bool,
         zero_range: bool,
     ) -> FsResult<()> {
+        file.fence().check()?;
         if length == 0 {
             return Err(FsError::new(ErrorCode::ErrorInvalid, "an empty range"));
         }
@@ -148,6 +149,7 @@ impl Client {
         to_offset: u64,
         length: u64,
     ) -> FsResult<u64> {
+        from.fence().check().and(to.fence().check())?;
         check_end(to_offset, length)?;
         let inner = &self.inner;
         inner.settle_lost(from.ino).await?;

@@ -186,6 +186,9 @@ impl ClientState {
 
     /// Why none of a file's buffered data may be committed, whatever its ranges are.
     fn standing_conflict(&self, ino: InodeNo, was_removed: bool) -> Option<Conflict> {
+        if self.session.leases().is_lock_lost(ino) && !self.data.is_durable(ino) {
+            return Some(Conflict::LockLost);
+        }
         (was_removed && !self.files.is_open(ino)).then_some(Conflict::Removed)
     }
 

@@ -28,6 +28,8 @@ pub(in crate::vfs) enum Conflict {
     Protected,
     #[error("another client has changed the file")]
     Changed,
+    #[error("it was written under a lock that has been lost")]
+    LockLost,
 }
 
 impl From<Conflict> for FsError {

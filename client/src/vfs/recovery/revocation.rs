@@ -32,6 +32,8 @@ impl ClientState {
             if self.session.detach_from_lease(ino) && self.decide_prepared(ino).await {
                 tracing::warn!(path = self.path_of(ino), "a lease was revoked; its changes stay buffered");
                 self.data.forget_layout(ino);
+                self.session.forget_released(|ino| self.buffers(ino));
+                self.session.fence_released(ino);
                 let _always_clean = self.session.give_back(ino, Some(term), None, || true);
                 self.settle_if_clean(ino);
                 return;

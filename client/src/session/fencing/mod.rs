@@ -1,0 +1,287 @@
+//! Lock fencing (I18): nothing that was done under a lock takes effect after the lock has gone to another client.
+//!
+//! ```text
+//!  held ──the session expires──▶ in doubt ──the welcome lists the file──▶ held
+//!                                    └──────────── it does not ──────────▶ lost: the file's fences are raised
+//! ```
+//!
+//! While locks are in doubt the client has no leases and sends nothing, so every call on the file waits.
+//!
+//! A lock can be released while its writes are still buffered, because the write lease makes the next holder wait
+//! for them. If that lease is lost, the lock must protect them again. So the session remembers such *released*
+//! ranges, holds them under an owner of its own after an expiry, and *defers* unlocks until the lease is back.
+
+mod fence;
+#[cfg(test)]
+mod tests;
+
+pub use fence::Fence;
+pub(crate) use fence::{Fences, lock_was_lost};
+
+use super::Session;
+use super::classify::{change_in, gives_up_locks, lock_in};
+use super::requests::PendingRequest;
+use super::state::SessionState;
+use dfs_proto::InodeNo;
+use dfs_proto::v1::lock::Type;
+use dfs_proto::v1::{self, EarlierSession, Lock, Predecessor, Request, hold, mutation, request};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The owner of released ranges.
+const BUFFERED_WRITES: u64 = u64::MAX - 1;
+/// Beyond this many released ranges of a file, one range covers them all.
+const RELEASED_MAX: usize = 16;
+
+/// The session's state for lock fencing, by inode.
+#[derive(Debug, Default)]
+pub(super) struct Fencing {
+    pub fences: Arc<Fences>,
+    /// The last session that expired.
+    predecessor: Option<EarlierSession>,
+    released: BTreeMap<u64, Vec<Lock>>,
+    deferred_unlocks: BTreeMap<u64, Vec<hold::Op>>,
+    /// The owners that have lost locks and have not closed the file, each with its process.
+    former_holders: BTreeMap<u64, BTreeMap<u64, u32>>,
+    /// The files that are fenced together with a database, by the suffix of their names.
+    journals: BTreeMap<u64, BTreeMap<&'static str, InodeNo>>,
+}
+
+impl Fencing {
+    pub fn defers_unlocks(&self) -> bool {
+        !self.deferred_unlocks.is_empty()
+    }
+
+    /// This client no longer has a file open.
+    pub fn closed(&mut self, ino: u64) {
+        self.former_holders.remove(&ino);
+        self.journals.remove(&ino);
+    }
+}
+
+/// The fence of a request that a guarded call makes on its program's behalf. The write path has its own check.
+pub(super) fn fence_of(request: &Request) -> Option<Fence> {
+    use mutation::Op::{AllocChunks, Commit, ReserveInos, Touch};
+    let is_housekeeping =
+        |op: &mutation::Op| matches!(op, AllocChunks(_) | Commit(_) | ReserveInos(_) | Touch(_));
+    let changes = change_in(request).is_some_and(|op| !is_housekeeping(op));
+    let locks = lock_in(request).is_some_and(|lock| lock.r#type() != Type::Unlock);
+    (changes || locks).then(Fence::current).flatten()
+}
+
+impl PendingRequest {
+    /// Marks the request for the master's refusal if its fence is raised.
+    pub fn apply_fence(&mut self) {
+        self.request.fenced |= self.fence.as_ref().is_some_and(Fence::is_raised);
+    }
+}
+
+impl SessionState {
+    /// The session has expired. The next one asks for the locks that programs or buffered writes rely on.
+    pub fn doubt_locks(&mut self, ended: EarlierSession) {
+        if ended.session != 0 {
+            self.fencing.predecessor = Some(ended);
+        }
+
+        // The master may have applied these, and granted the ranges to others with good right.
+        let pending = self.requests.pending.values().filter_map(|pending| pending.request.op.as_ref());
+        for op in pending.filter(|op| gives_up_locks(op)) {
+            if let request::Op::Hold(v1::Hold { op: Some(unlock) }) = op {
+                self.handles.reclaim.apply_unlock(unlock);
+            }
+        }
+
+        for (ino, ranges) in &mut self.fencing.released {
+            // A later range replaces an earlier one, so the exclusive ones come last.
+            ranges.sort_by_key(|range| range.r#type() == Type::Write);
+            ranges.iter().for_each(|range| self.handles.reclaim.set_lock(range));
+            let release = v1::ReleaseLocks { ino: *ino, owner: BUFFERED_WRITES };
+            self.fencing.deferred_unlocks.entry(*ino).or_default().push(hold::Op::ReleaseLocks(release));
+        }
+    }
+
+    /// The locks that a hello reclaims, and its predecessor. Locks in doubt go with the latter, because a master
+    /// below level 7 would accept them unchecked.
+    pub fn locks_for_hello(&self) -> (Vec<v1::HeldLock>, Option<Predecessor>) {
+        let mut held = self.handles.reclaim.locks();
+        let locks = if self.identity.session == 0 { std::mem::take(&mut held) } else { Vec::new() };
+        let predecessor = self.fencing.predecessor.map(|ended| Predecessor {
+            session: ended.session,
+            nonce: ended.nonce,
+            locks,
+        });
+        (held, predecessor)
+    }
+
+    /// A new session has inherited the locks of the `kept` files, and no others.
+    pub fn inherit_locks(&mut self, kept: &[u64]) {
+        if self.fencing.predecessor.is_none() {
+            return;
+        }
+        self.fencing.fences.retain(|ino| self.handles.reclaim.is_open(ino.get()));
+
+        let locked: BTreeSet<u64> = self.handles.reclaim.locks().iter().map(|lock| lock.ino).collect();
+        for ino in locked.difference(&kept.iter().copied().collect()) {
+            self.fence_file(*ino);
+            self.handles.reclaim.drop_locks_on(*ino);
+            self.fencing.deferred_unlocks.remove(ino);
+        }
+
+        self.fencing.fences.attention.notify_one();
+        // It lets the master release the dormant session.
+        self.keep_alive.request();
+    }
+
+    fn fence_file(&mut self, ino: u64) {
+        let fencing = &mut self.fencing;
+        fencing.released.remove(&ino);
+
+        // An owner whose unlock is waiting may have closed the file already.
+        let deferred = fencing.deferred_unlocks.get(&ino).into_iter().flatten();
+        let pending = self.requests.pending.values().filter_map(|pending| match &pending.request.op {
+            Some(request::Op::Hold(hold)) => hold.op.as_ref(),
+            _ => None,
+        });
+        let closers = deferred.chain(pending).filter_map(|op| match op {
+            hold::Op::ReleaseLocks(release) if release.ino == ino => Some(release.owner),
+            _ => None,
+        });
+        let closers: BTreeSet<u64> = closers.collect();
+        for held in self.handles.reclaim.locks_on(ino).iter().filter(|held| !closers.contains(&held.owner)) {
+            fencing.former_holders.entry(ino).or_default().insert(held.owner, held.pid);
+        }
+
+        let journals = fencing.journals.remove(&ino).unwrap_or_default();
+        let is_in_use = |journal: &InodeNo| {
+            self.handles.reclaim.is_open(journal.get()) || self.async_meta.tracker.touches(journal.get())
+        };
+        for file in journals.into_values().filter(is_in_use).chain([InodeNo(ino)]) {
+            self.leasing.leases.mark_lock_lost(file);
+            fencing.fences.raise(file);
+        }
+
+        self.requests.pending.values_mut().for_each(|pending| pending.apply_fence());
+        self.async_meta.queue.iter_mut().for_each(PendingRequest::apply_fence);
+    }
+
+    /// Remembers the parts of an owner's locks that a request is about to release or downgrade.
+    fn remember_released(&mut self, request: &Lock) {
+        for held in self.handles.reclaim.restore(request) {
+            let range = Lock { owner: BUFFERED_WRITES, pid: 0, ..held };
+            if range.r#type() == Type::Unlock || range.r#type == request.r#type {
+                continue;
+            }
+
+            let ranges = self.fencing.released.entry(request.ino).or_default();
+            if ranges.contains(&range) {
+                continue;
+            }
+            let range = if ranges.len() < RELEASED_MAX { range } else { ranges.drain(..).fold(range, hull) };
+            ranges.push(range);
+        }
+    }
+
+    fn send_deferred_unlocks(&mut self, ino: u64) {
+        for unlock in self.fencing.deferred_unlocks.remove(&ino).unwrap_or_default() {
+            self.submit_hold(unlock);
+        }
+    }
+}
+
+fn hull(one: Lock, other: Lock) -> Lock {
+    let stronger = if one.r#type() == Type::Write { one } else { other };
+    Lock { start: one.start.min(other.start), end: one.end.max(other.end), ..stronger }
+}
+
+impl Session {
+    pub(crate) fn fences(&self) -> Arc<Fences> {
+        Arc::clone(&self.shared.state().fencing.fences)
+    }
+
+    /// Call this before a lock is released or downgraded. `buffers`: the file has data that is not durable.
+    pub(crate) fn before_release(&self, request: &Lock, buffers: bool) {
+        let mut state = self.shared.state();
+        if buffers || state.async_meta.tracker.touches(request.ino) {
+            state.remember_released(request);
+        } else {
+            state.fencing.released.remove(&request.ino);
+        }
+    }
+
+    /// Forgets the released ranges of files whose changes have become durable.
+    pub(crate) fn forget_released(&self, buffers: impl Fn(InodeNo) -> bool) {
+        let state = &mut *self.shared.state();
+        state
+            .fencing
+            .released
+            .retain(|ino, _| buffers(InodeNo(*ino)) || state.async_meta.tracker.touches(*ino));
+    }
+
+    /// A revoked lease is about to be returned. Another client can then take a released range without waiting.
+    pub(crate) fn fence_released(&self, ino: InodeNo) {
+        let mut state = self.shared.state();
+        let is_still_held = state.fencing.deferred_unlocks.contains_key(&ino.get());
+        if state.fencing.released.contains_key(&ino.get()) && !is_still_held {
+            state.fence_file(ino.get());
+        }
+    }
+
+    pub(crate) fn defer_unlock(&self, ino: InodeNo, unlock: hold::Op) {
+        let fencing = &mut self.shared.state().fencing;
+        let deferred = fencing.deferred_unlocks.entry(ino.get()).or_default();
+        if !deferred.contains(&unlock) {
+            deferred.push(unlock);
+        }
+        fencing.fences.attention.notify_one();
+    }
+
+    pub(crate) fn defers_unlocks(&self, ino: InodeNo) -> bool {
+        self.shared.state().fencing.deferred_unlocks.contains_key(&ino.get())
+    }
+
+    /// Sends the deferred unlocks that nothing relies on any more. Returns whether others remain.
+    pub(crate) fn send_deferred_unlocks(&self, must_wait: impl Fn(InodeNo) -> bool) -> bool {
+        let mut state = self.shared.state();
+        let files: Vec<u64> = state.fencing.deferred_unlocks.keys().copied().collect();
+        if files.is_empty() {
+            return false;
+        }
+
+        for ino in files {
+            let is_replaying = state.identity.session == 0 || state.async_meta.tracker.touches(ino);
+            if !is_replaying && !must_wait(InodeNo(ino)) {
+                state.send_deferred_unlocks(ino);
+            }
+        }
+        let remain = state.fencing.defers_unlocks();
+        drop(state);
+        self.shared.wake();
+        remain
+    }
+
+    /// The owners that have lost locks on a file and have not closed it, each with its process.
+    pub(crate) fn former_holders(&self, ino: InodeNo) -> BTreeMap<u64, u32> {
+        self.shared.state().fencing.former_holders.get(&ino.get()).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn forget_former_holder(&self, ino: InodeNo, owner: u64) {
+        if let Some(holders) = self.shared.state().fencing.former_holders.get_mut(&ino.get()) {
+            holders.remove(&owner);
+        }
+    }
+
+    /// Whether a program holds locks on this file, or on any, or thinks that it does.
+    pub(crate) fn relies_on_locks(&self, ino: Option<InodeNo>) -> bool {
+        let state = self.shared.state();
+        let former = &state.fencing.former_holders;
+        match ino.map(InodeNo::get) {
+            Some(ino) => state.handles.has_locks_on(ino) || former.contains_key(&ino),
+            None => state.handles.reclaim.has_any_locks() || !former.is_empty(),
+        }
+    }
+
+    /// From now on a journal is fenced together with its database.
+    pub(crate) fn attach_journal(&self, database: InodeNo, suffix: &'static str, journal: InodeNo) {
+        self.shared.state().fencing.journals.entry(database.get()).or_default().insert(suffix, journal);
+    }
+}
