@@ -41,14 +41,12 @@ impl Filesystem for Dfs {
         self.0.inodes.forget(self.inode(node), lookups);
     }
 
-    fn getattr(
-        &self,
-        request: &Request,
-        node: fuser::INodeNo,
-        _handle: Option<FileHandle>,
-        reply: ReplyAttr,
-    ) {
+    fn getattr(&self, request: &Request, node: fuser::INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
         let _measured = measure("getattr");
+        // A read at the end of the file asks only for the size.
+        if handle.is_some_and(|handle| self.0.is_fenced(handle)) {
+            return reply.error(Errno::EIO);
+        }
         self.serve_getattr(request, node, reply);
     }
 
@@ -107,7 +105,11 @@ impl Filesystem for Dfs {
         };
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            match fs.setattr(caller, change, file.as_deref()).await {
+            let fence = match &file {
+                Some(file) => file.open.fence().clone(),
+                None => fs.fence_for(caller, fs.inodes.inode(node)),
+            };
+            match fence.guard(std::pin::pin!(fs.setattr(caller, change, file.as_deref()))).await {
                 Ok(attr) => answer.attr_set(&fs, &attr),
                 Err(error) => answer.fail(&error),
             }
@@ -359,11 +361,12 @@ impl Filesystem for Dfs {
         reply: ReplyEmpty,
     ) {
         let _measured = measure("flush");
+        let thread = request.pid();
         if let Some(file) = self.0.files.get(handle) {
             file.lockers.closed_by(owner);
         }
         self.0.serve(request, reply, InterruptPolicy::KilledOrDying, move |fs, answer| async move {
-            fs.flush(handle, owner.0, answer).await;
+            fs.flush(thread, handle, owner.0, answer).await;
         });
     }
 
@@ -548,7 +551,7 @@ impl Filesystem for Dfs {
         &self,
         request: &Request,
         node: fuser::INodeNo,
-        _handle: FileHandle,
+        handle: FileHandle,
         owner: LockOwner,
         start: u64,
         end: u64,
@@ -557,6 +560,9 @@ impl Filesystem for Dfs {
         reply: ReplyLock,
     ) {
         let _measured = measure("getlk");
+        if self.0.is_fenced(handle) {
+            return reply.error(Errno::EIO);
+        }
         let ino = self.inode(node);
         let Some(lock) = file_lock(owner, (start, end), typ, pid) else {
             return reply.error(Errno::EINVAL);

@@ -7,6 +7,7 @@ mod atime;
 mod caller;
 mod convert;
 pub mod errno;
+mod fencing;
 mod file_growth;
 mod filesystem;
 mod handles;

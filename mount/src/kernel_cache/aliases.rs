@@ -162,6 +162,11 @@ impl AliasTable {
         }
     }
 
+    /// An inode's latest alias whose name is `wanted`.
+    pub fn latest(&self, ino: InodeNo, wanted: impl Fn(&[u8]) -> bool) -> Option<Alias> {
+        self.lock().by_inode.get(&ino)?.iter().rev().find(|alias| wanted(&alias.name)).cloned()
+    }
+
     /// The kernel has forgotten an inode.
     pub fn forget(&self, ino: InodeNo) {
         let mut state = self.lock();

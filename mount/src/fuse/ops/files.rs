@@ -22,6 +22,7 @@ use fuser::{
 };
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ const READS: usize = 4;
 /// An open file.
 pub struct File {
     pub open: Arc<OpenFile>,
-    /// Opened with O_APPEND: what programs write goes to the end of the file as it is then.
+    /// Opened with O_APPEND: what programs write goes to the end of the file as it is then. Also set if it was
+    /// opened beside a fenced descriptor, and so must bypass the page cache in the same way.
     pub append: bool,
     /// Opened with O_APPEND or O_DIRECT.
     pub writes_directly: bool,
@@ -112,7 +114,7 @@ impl MountState {
             self.bring_mapped(ino).await;
         }
         let ends_privileges = flags & libc::O_TRUNC != 0 && self.may_end_privileges(caller, ino);
-        match self.client.open(&cred, ino, wanted).await {
+        match self.open_unless_fenced(caller, &cred, ino, wanted).await {
             Ok(open) => {
                 if ends_privileges {
                     self.invalidate_privileges(ino);
@@ -134,7 +136,7 @@ impl MountState {
     async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
         let (parent, name, anonymous) = (InodeNo(what.parent), what.name.clone(), what.anonymous);
         let _locked = self.inodes.names.request_in(parent);
-        let made = self.client.create_open(&caller.cred(self), what, open_flags(flags)).await;
+        let made = self.create_unless_fenced(caller, what, open_flags(flags)).await;
         self.changed_by(caller.thread, [parent]);
         let (made, open) = match made {
             Ok(made) => made,
@@ -169,7 +171,8 @@ impl MountState {
     }
 
     fn opened(&self, open: Arc<OpenFile>, flags: i32) -> (FileHandle, FopenFlags) {
-        let append = flags & libc::O_APPEND != 0;
+        let append =
+            flags & libc::O_APPEND != 0 || open.fence().is_raised() || self.has_fenced_descriptors(open.ino);
         if flags & libc::O_NOATIME != 0 {
             open.leave_atime();
         }
@@ -224,7 +227,9 @@ impl MountState {
             // Which groups the writer is in is asked for when it counts.
             let privileges = ended_by(&|| caller.without_groups());
             let now = AssertUnwindSafe(|| {
-                if write_back {
+                if let Err(error) = file.open.fence().check() {
+                    Some(Err(error))
+                } else if write_back {
                     self.client.try_write_back(ino, to.offset, data)
                 } else {
                     self.client.try_write(&file.open, to.offset, data, &privileges)
@@ -272,7 +277,7 @@ impl MountState {
                 if direct {
                     fs.write_directly(&file, to, &data, &privileges).await
                 } else if write_back {
-                    fs.client.write_back(ino, to.offset, &data).await
+                    file.open.fence().cancel(pin!(fs.client.write_back(ino, to.offset, &data))).await
                 } else {
                     fs.client.write(&file.open, to.offset, &data, &privileges).await
                 }
@@ -438,12 +443,15 @@ impl MountState {
 
     /// What close(2) waits for: locks of the closing process are given up, what it wrote is on its way, and durable unless it is
     /// little and all goes well.
-    pub async fn flush(&self, handle: FileHandle, owner: u64, answer: Responder<ReplyEmpty>) {
+    pub async fn flush(&self, thread: u32, handle: FileHandle, owner: u64, answer: Responder<ReplyEmpty>) {
         let Ok(file) = self.file(handle) else {
             return answer.refuse(Errno::EBADF);
         };
         let ino = file.open.ino;
-        let unlocked = self.client.release_locks(ino, owner).await;
+        let mut unlocked = self.client.release_locks(ino, owner).await;
+        if file.open.fence().is_raised() {
+            unlocked = unlocked.and(Box::pin(self.close_fenced(thread, ino)).await);
+        }
         if file.open.flags.write {
             let respond = |flushed: FsResult<()>| {
                 if let Err(error) = &flushed {
@@ -469,7 +477,9 @@ impl MountState {
     pub async fn fsync(&self, ino: InodeNo, handle: FileHandle, answer: Responder<ReplyEmpty>) {
         let file = self.files.get(handle);
         let respond = |synced: FsResult<()>| match &file {
-            Some(file) => file.closed_with.fsync(synced, |synced| answer.deliver(synced)),
+            Some(file) => {
+                file.closed_with.fsync(synced, |synced| answer.deliver(synced.and(file.open.fence().check())))
+            }
             None => answer.deliver(synced),
         };
         self.client.fsync_for(ino, respond).await;
@@ -505,8 +515,9 @@ impl MountState {
         }
         let keep = has(libc::FALLOC_FL_KEEP_SIZE);
         let ends_privileges = self.may_end_privileges(caller, file.open.ino);
-        let done =
-            self.client.fallocate(&caller.cred(self), &file.open, offset, length, keep, punch, zero).await;
+        let cred = caller.cred(self);
+        let allocate = pin!(self.client.fallocate(&cred, &file.open, offset, length, keep, punch, zero));
+        let done = file.open.fence().guard(allocate).await;
         if ends_privileges {
             self.invalidate_privileges(file.open.ino);
         }
@@ -571,10 +582,9 @@ impl MountState {
             let (source, target) = (self.file(from.0)?, self.file(to.0)?);
             let length = length.min(COPY_MAX);
             let ends_privileges = self.may_end_privileges(caller, target.open.ino);
-            let copied = self
-                .client
-                .copy_range(&caller.cred(self), &source.open, from.1, &target.open, to.1, length)
-                .await;
+            let cred = caller.cred(self);
+            let copy = pin!(self.client.copy_range(&cred, &source.open, from.1, &target.open, to.1, length));
+            let copied = target.open.fence().guard(copy).await;
             if ends_privileges {
                 self.invalidate_privileges(target.open.ino);
             }

@@ -39,6 +39,9 @@ impl Dfs {
         reply: ReplyEmpty,
     ) {
         let (ino, acquires) = (self.inode(node), lock.r#type() != lock::Type::Unlock);
+        if acquires && self.0.is_fenced(handle) {
+            return reply.error(fuser::Errno::EIO);
+        }
         if acquires && let Some(file) = self.0.files.get(handle) {
             file.lockers.add(LockOwner(lock.owner));
         }

@@ -6,7 +6,7 @@ use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::Dfs;
 use bytes::Bytes;
-use dfs_client::Client;
+use dfs_client::{Client, Journal};
 use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{Errno, Owner, RenameFlags, ReplyEmpty, ReplyEntry, Request};
@@ -43,6 +43,9 @@ impl Dfs {
         reply: ReplyEmpty,
     ) {
         let remove = |client: &Client, cred: &Cred| {
+            if Journal::is_name(name) {
+                return None;
+            }
             client.remove_at_once(cred, parent, name, directory)?;
             self.0.inodes.name_removed(parent, name);
             Some(())
@@ -58,7 +61,7 @@ impl Dfs {
                 let removed = if directory {
                     fs.client.rmdir(&caller.cred(&fs), parent, &name).await
                 } else {
-                    fs.client.unlink(&caller.cred(&fs), parent, &name).await
+                    fs.unlink_unless_fenced(caller, parent, &name).await
                 };
                 fs.changed_by(caller.thread, [parent]);
                 removed

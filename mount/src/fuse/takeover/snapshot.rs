@@ -45,6 +45,8 @@ impl MountState {
     fn check_idle(self: &Arc<Self>, lock_waits: usize) -> Result<(), &'static str> {
         if self.is_invalidating() {
             Err("names are being invalidated")
+        } else if self.files.any(|file| file.open.fence().is_raised()) {
+            Err("a program has not closed a file whose lock was lost")
         } else if Arc::strong_count(self) > IDLE_REFERENCES + lock_waits {
             Err("requests are in progress")
         } else {

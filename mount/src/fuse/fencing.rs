@@ -1,0 +1,150 @@
+//! Lock fencing for processes. The client fences the descriptors that were open when a lock was lost. This module
+//! also stops what the former holder does by name: changing the file again, or its SQLite journal.
+
+use super::caller::Caller;
+use super::state::MountState;
+use dfs_client::{Entry, Fence, Journal, OpenFile, OpenFlags};
+use dfs_proto::v1::{self, Cred};
+use dfs_proto::{FsResult, InodeNo};
+use nix::errno::Errno;
+use std::sync::Arc;
+
+/// The number that the kernel sends for every process outside this mount's pid namespace.
+const FOREIGN: u32 = 0;
+
+/// Whether a thread belongs to a process. It needs neither `/proc` nor the right to signal the process.
+fn is_thread_of(thread: u32, process: u32) -> bool {
+    // SAFETY: tgkill takes no pointers, and signal 0 is never delivered.
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
+    matches!(Errno::result(result), Ok(_) | Err(Errno::EPERM | Errno::EACCES))
+}
+
+impl MountState {
+    /// The owners in a thread's process that have lost locks on a file, and have not closed it.
+    fn former_holders_in(&self, thread: u32, ino: InodeNo) -> impl Iterator<Item = u64> {
+        let holders = self.client.former_holders(ino).into_iter();
+        holders.filter(move |(_, process)| is_thread_of(thread, *process)).map(|(owner, _)| owner)
+    }
+
+    fn is_former_holder(&self, caller: Caller, ino: InodeNo) -> bool {
+        self.former_holders_in(caller.thread, ino).next().is_some()
+    }
+
+    /// The fence for a call that changes a file by name.
+    pub fn fence_for(&self, caller: Caller, ino: InodeNo) -> Fence {
+        let fence = self.client.fence(ino);
+        if self.is_former_holder(caller, ino) {
+            fence.backdate();
+        }
+        fence
+    }
+
+    /// A process closes a fenced descriptor. The kernel releases an flock only later, and does not wait for that.
+    pub async fn close_fenced(&self, thread: u32, ino: InodeNo) -> FsResult<()> {
+        for owner in self.former_holders_in(thread, ino) {
+            self.client.release_locks(ino, owner).await?;
+        }
+        Ok(())
+    }
+
+    pub fn is_fenced(&self, handle: fuser::FileHandle) -> bool {
+        self.files.get(handle).is_some_and(|file| file.open.fence().is_raised())
+    }
+
+    /// Whether a file has fenced descriptors, which must find nothing in the page cache.
+    pub fn has_fenced_descriptors(&self, ino: InodeNo) -> bool {
+        self.client.has_lost_locks_on(ino)
+            && self.files.any(|file| file.open.ino == ino && file.open.fence().is_raised())
+    }
+
+    /// The journal that a name stands for. Its fence is raised for a former holder of the database's lock.
+    async fn journal(
+        &self,
+        caller: Caller,
+        cred: &Cred,
+        dir: InodeNo,
+        name: &[u8],
+    ) -> FsResult<Option<Journal>> {
+        if !Journal::is_name(name) {
+            return Ok(None);
+        }
+        let Some(journal) = Box::pin(self.client.journal(cred, dir, name)).await? else { return Ok(None) };
+
+        let may_be_caller = |process: u32| match process {
+            FOREIGN => caller.thread == FOREIGN,
+            _ => is_thread_of(caller.thread, process),
+        };
+        if self.client.former_holders(journal.fence.ino()).into_values().any(may_be_caller) {
+            journal.fence.backdate();
+        }
+        Ok(Some(journal))
+    }
+
+    pub async fn open_unless_fenced(
+        &self,
+        caller: Caller,
+        cred: &Cred,
+        ino: InodeNo,
+        flags: OpenFlags,
+    ) -> FsResult<Arc<OpenFile>> {
+        let open = || self.client.open(cred, ino, flags);
+        if !flags.write && !flags.truncate {
+            return open().await;
+        }
+
+        if let Some(alias) = self.inodes.aliases.latest(ino, Journal::is_name)
+            && let Some(journal) = self.journal(caller, cred, alias.dir, &alias.name).await?
+        {
+            let opened = self.client.open_journal(&journal, async { Ok(((), open().await?)) });
+            return Box::pin(opened).await.map(|((), file)| file);
+        }
+        if flags.truncate {
+            return self.fence_for(caller, ino).guard(Box::pin(open())).await;
+        }
+
+        let file = open().await?;
+        if self.is_former_holder(caller, ino) {
+            file.fence().backdate();
+        }
+        Ok(file)
+    }
+
+    pub async fn create_unless_fenced(
+        &self,
+        caller: Caller,
+        what: v1::Create,
+        flags: OpenFlags,
+    ) -> FsResult<(Entry, Arc<OpenFile>)> {
+        let cred = caller.cred(self);
+        match self.journal(caller, &cred, InodeNo(what.parent), &what.name).await? {
+            Some(journal) => {
+                Box::pin(self.client.open_journal(&journal, self.client.create_open(&cred, what, flags)))
+                    .await
+            }
+            None => self.client.create_open(&cred, what, flags).await,
+        }
+    }
+
+    pub async fn unlink_unless_fenced(&self, caller: Caller, dir: InodeNo, name: &[u8]) -> FsResult<()> {
+        let cred = caller.cred(self);
+        match self.journal(caller, &cred, dir, name).await? {
+            Some(journal) => Box::pin(self.client.remove_journal(&journal, &cred, dir, name)).await,
+            None => self.client.unlink(&cred, dir, name).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_belongs_to_its_own_process_only() {
+        let check = || {
+            let thread = nix::unistd::gettid().as_raw().cast_unsigned();
+            let processes = [std::process::id(), std::os::unix::process::parent_id(), FOREIGN];
+            processes.map(|process| is_thread_of(thread, process))
+        };
+        assert_eq!(std::thread::spawn(check).join().expect("no panic"), [true, false, false]);
+    }
+}
