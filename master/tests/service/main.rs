@@ -6,6 +6,7 @@ mod admission;
 mod async_metadata;
 mod chunks;
 mod daemon;
+mod dormancy;
 mod fsck;
 mod group;
 mod harness;
