@@ -136,6 +136,12 @@ pub async fn mutate(
     {
         return Ok(Done::Reply(reply(seq, failed(error))));
     }
+    let is_replayed = !earlier.is_empty();
+    let lost_lease = behind.as_ref().filter(|_| !repeated && (is_replayed || !holds_leases));
+    if lost_lease.is_some_and(|behind| is_overtaken(&link, op, behind, is_replayed)) {
+        let text = "another client has changed the file since its lease was lost";
+        return Ok(Done::Reply(reply(seq, failed(FsError::new(ErrorCode::ErrorConflict, text)))));
+    }
     let mut appends = Appends::None;
     let (mut creating, mut committing) = (None, None);
     match &mut mutation.op {
@@ -152,15 +158,6 @@ pub async fn mutate(
             if let Err(error) = write_quorum::check_copy(&link.namespace.chunks, copy) {
                 return Ok(Done::Reply(reply(seq, failed(error))));
             }
-        }
-        Some(mutation::Op::Fallocate(allocate))
-            if !repeated && !earlier.is_empty() && changed_since(&link, allocate.ino, behind) =>
-        {
-            let error = FsError::new(
-                ErrorCode::ErrorConflict,
-                "another client has changed the file since the session was lost",
-            );
-            return Ok(Done::Reply(reply(seq, failed(error))));
         }
         Some(mutation::Op::Commit(commit)) => committing = Some(commit.ino),
         Some(
@@ -221,12 +218,20 @@ pub async fn mutate(
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
 }
 
-/// Whether an inode changed after an asynchronous operation was acknowledged. The state machine checks this for all but `Fallocate`.
-fn changed_since(link: &SessionLink, ino: u64, behind: Option<v1::Behind>) -> bool {
-    let changed = state::attr(&*link.namespace.kv(), InodeNo(ino)).ok().flatten().and_then(|attr| attr.ctime);
-    changed
-        .zip(behind.and_then(|behind| behind.made))
-        .is_some_and(|(changed, made)| changed.key() > made.key())
+/// Whether an asynchronous operation would overwrite or remove an inode that has changed since it was acknowledged.
+/// After a lost session (`is_replayed`) the state machine checks this for all but `Fallocate`.
+fn is_overtaken(link: &SessionLink, op: &mutation::Op, behind: &v1::Behind, is_replayed: bool) -> bool {
+    let target = match op {
+        mutation::Op::Fallocate(allocate) => Some(InodeNo(allocate.ino)),
+        _ if is_replayed => None,
+        mutation::Op::SetAttr(v1::SetAttr { ino, .. })
+        | mutation::Op::SetXattr(v1::SetXattr { ino, .. })
+        | mutation::Op::RemoveXattr(v1::RemoveXattr { ino, .. }) => Some(InodeNo(*ino)),
+        _ => op.describe().unlinked_inode(behind),
+    };
+
+    let changed = target.and_then(|ino| state::attr(&*link.namespace.kv(), ino).ok()??.ctime);
+    changed.zip(behind.made).is_some_and(|(changed, made)| changed.key() > made.key())
 }
 
 /// Refuses a mutation that must not reach the lease table.
