@@ -60,7 +60,8 @@ function members(state) {
   ]).sort((/** @type {string[]} */ a, /** @type {string[]} */ b) => a[0].localeCompare(b[0]));
   const masters = state.masters.map((/** @type {any} */ { id, address, leader, voter, silent }) =>
     [id, address, silent ? badge("bad", "down") : badge(leader ? "good" : "", leader ? "leader" : voter ? "follower" : "learner")]);
-  const clients = state.clients.map((/** @type {any} */ client) => [client.name, client.host, client.identity, client.requests.toLocaleString()]);
+  const clients = state.clients.map((/** @type {any} */ client) =>
+    [client.name, client.host, client.identity, client.dormant ? badge("", "dormant") : client.requests.toLocaleString()]);
   return [
     storageForms(state),
     card("Chunk daemons", table(["Host", ["Address", "optional"], "State", ["Chunks", "right.optional"], ["Used", "right.optional"], ["Free", "right"], ["Actions", "right"]], nodes, "None has joined yet.")),

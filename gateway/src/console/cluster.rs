@@ -20,7 +20,7 @@ impl Call<'_> {
             json!({"id": format!("{:016x}", node.node), "address": node.address, "host": node.host, "state": node.state, "draining": node.draining,
                 "chunks": node.chunks, "used": node.used_bytes, "free": node.free_bytes})
         };
-        let client = |client: &SessionStatus| json!({"name": client.client, "host": client.host, "identity": client.identity, "opens": client.opens, "requests": client.requests});
+        let client = |client: &SessionStatus| json!({"name": client.client, "host": client.host, "identity": client.identity, "opens": client.opens, "requests": client.requests, "dormant": client.dormant});
         let alert = |alert: &Alert| {
             let actor = alert.actor.clone().unwrap_or_default();
             json!({"id": alert.id, "rule": alert.rule().name(), "identity": actor.identity, "address": actor.address, "time": alert.raised_ms, "path": text(&alert.path)})
