@@ -113,6 +113,8 @@ struct HeldLease {
     has_kernel_writes: bool,
     /// This client created the inode under this lease, and no other client has accessed it since. An open counts as an access.
     is_unshared: bool,
+    /// This client has renamed the inode under this lease.
+    was_renamed: bool,
     /// It must be returned without waiting for the flush.
     is_revoked: bool,
 }
@@ -134,6 +136,7 @@ impl HeldLease {
             has_kernel_writes,
             is_unshared,
             is_revoked: false,
+            was_renamed: false,
         }
     }
 
@@ -372,6 +375,17 @@ impl Leases {
     pub fn is_ours_alone(&self, ino: InodeNo) -> bool {
         let held = self.shard(ino).peek(&ino).copied();
         held.is_some_and(|held| held.is_unshared && held.returning_to.is_none()) && !self.left().is_zero()
+    }
+
+    /// Whether an inode is [ours alone](Self::is_ours_alone), and still has the name under which it was created.
+    pub(crate) fn is_unpublished(&self, ino: InodeNo) -> bool {
+        self.is_ours_alone(ino) && self.shard(ino).peek(&ino).is_some_and(|held| !held.was_renamed)
+    }
+
+    pub(crate) fn renamed(&self, ino: InodeNo) {
+        if let Some(held) = self.shard(ino).peek_mut(&ino) {
+            held.was_renamed = true;
+        }
     }
 
     /// Whether this client may change an inode without asking the master.

@@ -288,7 +288,12 @@ impl ClientState {
         let same = replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
         // The master decides which versions a file has after it replaces another, or moves in.
         let adopts_versions = moved.versions < replaced.map_or(0, |old| old.versions).max(to.versions);
-        if moves_dir
+        // Workers claim jobs by rename. If the network failed now, another client could win the same name. So
+        // only the rename that publishes a new file may return early.
+        let publishes =
+            self.session.leases().is_unpublished(InodeNo(moved.ino)) && (parent == new_parent || bytes);
+        if !publishes
+            || moves_dir
             || same
             || adopts_versions
             || (parent != new_parent && !self.may_move(moved))
@@ -314,6 +319,7 @@ impl ClientState {
             needs: 0,
         };
         let place = self.submit_async(cred, mutation::Op::Rename(change), made, &moved, bytes)?;
+        self.session.leases().renamed(InodeNo(moved.ino));
         if parent == new_parent {
             from.size -= u64::from(replaced.is_some());
             from.modified(now);

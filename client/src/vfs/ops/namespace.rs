@@ -183,12 +183,9 @@ impl Client {
         if try_async().is_some() {
             return Ok(());
         }
-        if !exchange
-            && inner.lacks_entry(parent, name)
-            && inner.take_entries(parent).await
-            && try_async().is_some()
-        {
-            return Ok(());
+        if !exchange && inner.lacks_entry(parent, name) {
+            // One recall for a page of files, instead of one for each rename.
+            inner.take_entries(parent).await;
         }
         let mut flushed = inner.flush_named(cred, parent, name).await?;
         if exchange {
@@ -387,6 +384,9 @@ impl ClientState {
         let [old, new] = ends_of(change);
         let ino = |attr: &Option<Attr>| attr.as_ref().map(|attr| InodeNo(attr.ino));
         let (moved, replaced) = (ino(&renamed.moved), ino(&renamed.replaced));
+        if let Some(moved) = moved {
+            self.session.leases().renamed(moved);
+        }
         // Renaming one link onto another of the same inode leaves both names, and the master answers as if nothing had
         // been replaced. With several links, the client cannot tell the two cases apart.
         let links = |attr: &Attr| !is_dir(attr) && attr.nlink > 1;
