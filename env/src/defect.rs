@@ -47,11 +47,19 @@ pub enum Defect {
     FragmentsUnverified,
     /// The same for the objects in a bucket.
     ObjectsUnverified,
+    /// The leader lease does not end with its time.
+    LeaderLeaseEndless,
+    /// A leader answers hellos and keep-alives under a leader lease from before they arrived.
+    LeaderLeaseExtendsSessions,
+    /// A client that returns from an outage goes on as if it had lost no lock.
+    LostLockUnfenced,
+    /// A client drops a file's buffered data when a call that waits for it times out.
+    TimedOutDataDropped,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 25] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -73,6 +81,10 @@ impl Defect {
         Self::NoWriteBarrier,
         Self::FragmentsUnverified,
         Self::ObjectsUnverified,
+        Self::LeaderLeaseEndless,
+        Self::LeaderLeaseExtendsSessions,
+        Self::LostLockUnfenced,
+        Self::TimedOutDataDropped,
     ];
 }
 

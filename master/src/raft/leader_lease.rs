@@ -7,6 +7,7 @@
 //! lease when it resumes. So a response that extends a session must not rely on a lease that is older than
 //! its request: see [`outlast`].
 
+use dfs_env::defect::{self, Defect};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,7 +17,9 @@ const LENGTH: Duration = Duration::from_millis(10);
 /// Waits until every round that has begun so far is too old for a lease. A lease that is valid afterwards
 /// comes from a later round, however long the clock stood still.
 pub async fn outlast() {
-    tokio::time::sleep(LENGTH).await;
+    if !defect::has(Defect::LeaderLeaseExtendsSessions) {
+        tokio::time::sleep(LENGTH).await;
+    }
 }
 
 #[derive(Default)]
@@ -50,7 +53,7 @@ impl LeaderLease {
 
     pub fn is_valid(&self, term: u64, now: Duration) -> bool {
         let state = self.state();
-        let is_in_time = now < state.until;
+        let is_in_time = now < state.until || defect::has(Defect::LeaderLeaseEndless);
         state.term == term && term > state.revoked && is_in_time
     }
 }

@@ -22,6 +22,7 @@ use super::Session;
 use super::classify::{change_in, gives_up_locks, lock_in};
 use super::requests::PendingRequest;
 use super::state::SessionState;
+use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::lock::Type;
 use dfs_proto::v1::{self, EarlierSession, Lock, Predecessor, Request, hold, mutation, request};
@@ -122,7 +123,9 @@ impl SessionState {
 
         let locked: BTreeSet<u64> = self.handles.reclaim.locks().iter().map(|lock| lock.ino).collect();
         for ino in locked.difference(&kept.iter().copied().collect()) {
-            self.fence_file(*ino);
+            if !defect::has(Defect::LostLockUnfenced) {
+                self.fence_file(*ino);
+            }
             self.handles.reclaim.drop_locks_on(*ino);
             self.fencing.deferred_unlocks.remove(ino);
         }

@@ -4,6 +4,7 @@ use crate::data::write::core::{Core, not_stored};
 use crate::data::write::errors::timed_out;
 use crate::data::write::inode::Inode;
 use crate::data::write::{PoolKey, Waiter};
+use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::time::Duration;
@@ -39,6 +40,9 @@ impl<P: PoolKey> Core<P> {
         let waiters = &mut self.inodes.get_mut(&ino)?.waiters;
         let position = waiters.iter().position(|(_, waiting)| *waiting == waiter)?;
         waiters.remove(position);
+        if defect::has(Defect::TimedOutDataDropped) {
+            self.discard(ino, now);
+        }
         Some(timed_out(&error))
     }
 
