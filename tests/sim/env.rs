@@ -1,6 +1,7 @@
 //! The simulated world's side of [`dfs_env::Env`]: turmoil's network and clock, a forgetful disk, seeded randomness.
 
 use crate::disk::SimDisk;
+use crate::vm;
 use async_trait::async_trait;
 use dfs_env::{Clock, Env, Listener, Net, Stream};
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
@@ -18,6 +19,8 @@ pub struct Clocks {
     wall_ms: AtomicI64,
     /// How long the machine had been up when the world began.
     up: Duration,
+    /// How long both clocks have stood still.
+    stopped: Mutex<Duration>,
 }
 
 impl Clocks {
@@ -25,7 +28,17 @@ impl Clocks {
     pub fn new(seed: u64) -> Arc<Self> {
         let mut random = SmallRng::seed_from_u64(seed ^ CLOCKS);
         let wall_ms = AtomicI64::new(random.random_range(-10_000..10_000));
-        Arc::new(Self { wall_ms, up: Duration::from_secs(random.random_range(0..864_000)) })
+        let up = Duration::from_secs(random.random_range(0..864_000));
+        Arc::new(Self { wall_ms, up, stopped: Mutex::default() })
+    }
+
+    /// Both clocks miss this much of the world's time.
+    pub fn stop_for(&self, time: Duration) {
+        *self.stopped.lock().expect("one thread") += time;
+    }
+
+    pub fn stopped(&self) -> Duration {
+        *self.stopped.lock().expect("one thread")
     }
 
     /// Somebody sets the wall clock: it jumps, back too.
@@ -49,12 +62,19 @@ pub fn env(disk: &SimDisk, clocks: &Arc<Clocks>, seed: u64) -> Env {
     }
 }
 
+/// The world's time, on any machine.
+pub fn now() -> Duration {
+    vm::world_time().or_else(turmoil::sim_elapsed).unwrap_or_default()
+}
+
 struct SimClock(Arc<Clocks>);
 
 // When a world has ended its machines are dropped, and what they drop may still ask for the time: then there is none.
 impl Clock for SimClock {
     fn system(&self) -> SystemTime {
-        let world = SystemTime::UNIX_EPOCH + turmoil::since_epoch().unwrap_or_default();
+        let since_epoch =
+            vm::world_time().map(|time| crate::world::EPOCH + time).or_else(turmoil::since_epoch);
+        let world = SystemTime::UNIX_EPOCH + since_epoch.unwrap_or_default().saturating_sub(self.0.stopped());
         let wall_ms = self.0.wall_ms.load(Ordering::Relaxed);
         let off = Duration::from_millis(wall_ms.unsigned_abs());
         // When the world has ended, the time is 1970: there is nothing before that.
@@ -62,11 +82,11 @@ impl Clock for SimClock {
     }
 
     fn boot(&self) -> Duration {
-        self.0.up + turmoil::sim_elapsed().unwrap_or_default()
+        self.0.up + now().saturating_sub(self.0.stopped())
     }
 }
 
-struct SimNet;
+pub struct SimNet;
 
 #[async_trait]
 impl Net for SimNet {

@@ -4,7 +4,8 @@
 //!
 //! `DFS_SIM_SEED=N` repeats one seed (with `RUST_LOG=debug` it says what happened); `DFS_SIM_SEEDS=N` runs that many, from
 //! `DFS_SIM_FIRST_SEED=N` on. `DFS_TEST_SIZE=short` runs the gate's smaller, fixed number. Every run but the repetition of one
-//! seed fails if one of its faults never fired.
+//! seed fails if one of its faults never fired. `DFS_SIM_DEFECT=NAME` limits `defects_are_noticed` to one
+//! defect, except in the gate.
 
 mod amnesia;
 mod authentication;
@@ -23,6 +24,7 @@ mod group;
 mod history;
 mod linear;
 mod mishaps;
+mod outages;
 mod pages;
 mod power;
 mod random;
@@ -34,6 +36,7 @@ mod shared;
 mod slow_link;
 mod strikes;
 mod unsynced;
+mod vm;
 mod workload;
 mod world;
 
@@ -67,6 +70,8 @@ const SLOW_LINK_SEEDS: Count = Count { full: 48, short: 8 };
 const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
 /// In seed 5 a file is due for defragmentation while one daemon is left.
 const MISHAP_FIRST_SEED: u64 = 4;
+const OUTAGE_SEEDS: Count = Count { full: 500, short: 8 };
+const PAUSED_LEADER_SEEDS: Count = Count { full: 100, short: 3 };
 /// Too rare for the gate's seeds of `World`, so the gate requires it of the power cuts.
 const LOST_NAME: &str = "crash lost a name";
 /// How many seeds a deliberate defect may take to be noticed.
@@ -107,10 +112,14 @@ enum Scenario {
     Contention,
     /// Asynchronous truncation and growth.
     Resizes,
+    /// Locks and unsynced data under outages of up to two minutes, with the default timeouts.
+    Outages,
+    /// The same programs with short sessions, while leaders are paused under their lease.
+    PausedLeaders,
 }
 
 impl Scenario {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 18] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -127,6 +136,8 @@ impl Scenario {
         Self::Forms,
         Self::Contention,
         Self::Resizes,
+        Self::Outages,
+        Self::PausedLeaders,
     ];
 
     fn run(self, seed: u64) -> Result<Report, Violation> {
@@ -147,6 +158,8 @@ impl Scenario {
             Self::Forms => forms::run(seed),
             Self::Contention => contention::run(seed),
             Self::Resizes => resizes::run(seed),
+            Self::Outages => outages::run(seed, outages::Schedule::outages(seed)),
+            Self::PausedLeaders => outages::run(seed, outages::Schedule::paused_leaders(seed)),
         }
     }
 
@@ -163,6 +176,8 @@ impl Scenario {
             Self::Rollbacks => "a_master_that_went_back_in_time_loses_nothing",
             Self::Contention => "competing_clients_take_turns",
             Self::Resizes => "resizes_are_asynchronous_and_safe",
+            Self::Outages => "outages_lose_no_data_and_give_no_lock_two_holders",
+            Self::PausedLeaders => "a_paused_leader_loses_no_write_and_extends_no_session",
             Self::SlowLink => "a_follower_catches_up_over_a_slow_link",
             Self::EmptyMaster | Self::LostQuorum | Self::StrictQuorum | Self::Backup => {
                 "the_mishaps_of_an_operator_lose_nothing"
@@ -176,7 +191,7 @@ struct SimTime;
 
 impl FormatTime for SimTime {
     fn format_time(&self, to: &mut Writer<'_>) -> std::fmt::Result {
-        write!(to, "{:.3}", turmoil::sim_elapsed().unwrap_or_default().as_secs_f64())
+        write!(to, "{:.3}", env::now().as_secs_f64())
     }
 }
 
@@ -188,8 +203,6 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    let report = seeds::all(Scenario::World, seeds::chosen_from(FIRST_SEED, SEEDS));
-    println!("{report:?}");
     let must = faults::everything().chain(strikes::MUST).chain([
         world::OLD_LEADER,
         world::COMPARED,
@@ -202,16 +215,22 @@ fn no_seed_breaks_an_invariant() {
     ]);
     // A few seeds hit these only by chance. In the gate, the power cuts cover them.
     let is_rare = |what| [LOST_NAME, "crash lost a log entry"].contains(&what);
-    seeds::assert_fired(&report, must.filter(|what| !is_rare(*what) || !seeds::is_short()));
+    seeds::covering(
+        Scenario::World,
+        seeds::chosen_from(FIRST_SEED, SEEDS),
+        must.filter(|what| !is_rare(*what) || !seeds::is_short()),
+    );
 }
 
 #[test]
 fn what_was_synced_survives_power_cuts() {
-    let report = seeds::all(Scenario::Power, seeds::chosen_from(POWER_FIRST_SEED, POWER_SEEDS));
-    println!("{report:?}");
-    println!("{} power cuts were survived", report["power cuts survived"]);
     let must = ["crash lost a log entry", "crash lost a state", "crash lost a write", "crash tore a write"];
-    seeds::assert_fired(&report, must.into_iter().chain([LOST_NAME, world::SENT_AGAIN, world::NOTED]));
+    let report = seeds::covering(
+        Scenario::Power,
+        seeds::chosen_from(POWER_FIRST_SEED, POWER_SEEDS),
+        must.into_iter().chain([LOST_NAME, world::SENT_AGAIN, world::NOTED]),
+    );
+    println!("{} power cuts were survived", report["power cuts survived"]);
 }
 
 #[test]
@@ -240,52 +259,71 @@ fn snapshots_show_one_instant_and_give_their_space_back() {
 
 #[test]
 fn data_keeps_its_protection_in_every_form() {
-    let report = seeds::all(Scenario::Forms, seeds::chosen(FORM_SEEDS));
-    println!("{report:?}");
-    seeds::assert_fired(&report, forms::must().chain(faults::everything().filter(|_| !seeds::is_short())));
+    seeds::covering(
+        Scenario::Forms,
+        seeds::chosen(FORM_SEEDS),
+        forms::must().chain(faults::everything().filter(|_| !seeds::is_short())),
+    );
 }
 
 #[test]
 fn encrypted_data_changes_form_during_key_rotations() {
-    let report =
-        seeds::all(Scenario::Forms, seeds::chosen_from(encryption::FIRST_SEED, ENCRYPTED_FORM_SEEDS));
-    println!("{report:?}");
-    seeds::assert_fired(&report, forms::FORMS.into_iter().take(2));
+    seeds::covering(
+        Scenario::Forms,
+        seeds::chosen_from(encryption::FIRST_SEED, ENCRYPTED_FORM_SEEDS),
+        forms::FORMS.into_iter().take(2),
+    );
 }
 
 #[test]
 fn histories_of_shared_names_and_files_are_linearizable() {
-    let report = seeds::all(Scenario::Shared, seeds::chosen_from(HISTORIES_FIRST_SEED, HISTORIES));
-    println!("{report:?}");
-    seeds::assert_fired(&report, [world::ASYNC_OPERATIONS, world::NOTED, shared::DELEGATED_LOCKS]);
+    seeds::covering(
+        Scenario::Shared,
+        seeds::chosen_from(HISTORIES_FIRST_SEED, HISTORIES),
+        [world::ASYNC_OPERATIONS, world::NOTED, shared::DELEGATED_LOCKS],
+    );
 }
 
 #[test]
 fn files_survive_wiped_and_throttled_masters() {
-    let report = seeds::all(Scenario::Masters, seeds::chosen(MASTER_SEEDS));
-    println!("{report:?}");
-    seeds::assert_fired(&report, [strikes::MASTER_WIPED, strikes::THROTTLED]);
+    seeds::covering(
+        Scenario::Masters,
+        seeds::chosen(MASTER_SEEDS),
+        [strikes::MASTER_WIPED, strikes::THROTTLED],
+    );
 }
 
 #[test]
 fn a_wiped_master_forms_no_majority_with_a_former_leader() {
-    let report = seeds::all(Scenario::Wipes, seeds::chosen(WIPE_SEEDS));
-    println!("{report:?}");
-    seeds::assert_fired(&report, amnesia::MUST_WIPE);
+    seeds::covering(Scenario::Wipes, seeds::chosen(WIPE_SEEDS), amnesia::MUST_WIPE);
 }
 
 #[test]
 fn a_master_that_went_back_in_time_loses_nothing() {
-    let report = seeds::all(Scenario::Rollbacks, seeds::chosen(ROLLBACK_SEEDS));
-    println!("{report:?}");
-    seeds::assert_fired(&report, amnesia::MUST_ROLL_BACK);
+    seeds::covering(Scenario::Rollbacks, seeds::chosen(ROLLBACK_SEEDS), amnesia::MUST_ROLL_BACK);
 }
 
 #[test]
 fn a_follower_catches_up_over_a_slow_link() {
-    let report = seeds::all(Scenario::SlowLink, seeds::chosen_from(SLOW_LINK_FIRST_SEED, SLOW_LINK_SEEDS));
-    println!("{report:?}");
-    seeds::assert_fired(&report, slow_link::MUST);
+    seeds::covering(
+        Scenario::SlowLink,
+        seeds::chosen_from(SLOW_LINK_FIRST_SEED, SLOW_LINK_SEEDS),
+        slow_link::MUST,
+    );
+}
+
+#[test]
+fn outages_lose_no_data_and_give_no_lock_two_holders() {
+    seeds::covering(Scenario::Outages, seeds::chosen(OUTAGE_SEEDS), outages::required_of_outages());
+}
+
+#[test]
+fn a_paused_leader_loses_no_write_and_extends_no_session() {
+    seeds::covering(
+        Scenario::PausedLeaders,
+        seeds::chosen(PAUSED_LEADER_SEEDS),
+        outages::REQUIRED_OF_PAUSED_LEADERS,
+    );
 }
 
 #[test]
@@ -333,6 +371,10 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::FragmentsUnverified => (Scenario::Forms, "I16:", 3),
         Defect::ObjectsUnverified => (Scenario::Forms, "I16:", 1),
         Defect::BackupNotHeld => (Scenario::Backup, "I14:", 1),
+        Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
+        Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 1),
+        Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 1),
+        Defect::TimedOutDataDropped => (Scenario::Outages, "I19:", 1),
     }
 }
 
@@ -340,7 +382,11 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
 /// to the product may move the schedule, and then the search goes on from there.
 #[test]
 fn defects_are_noticed() {
-    for defect in Defect::ALL {
+    let only = std::env::var("DFS_SIM_DEFECT").ok().filter(|_| !seeds::is_short());
+    let is_chosen = |defect: &Defect| only.as_ref().is_none_or(|name| *name == format!("{defect:?}"));
+    assert!(Defect::ALL.iter().any(is_chosen), "DFS_SIM_DEFECT names no defect");
+
+    for defect in Defect::ALL.into_iter().filter(is_chosen) {
         let (scenario, words, recorded) = shows(defect);
         let run = |seed| seeds::one(scenario, Some(defect), seed);
         let first = number("DFS_SIM_FIRST_SEED").unwrap_or(recorded);

@@ -22,6 +22,8 @@ const LONGEST: Duration = Duration::from_secs(1800);
 const SEEDS: &str = "seeds";
 /// A test with this many seeds uses all cores.
 const MANY_SEEDS: u64 = 100;
+/// How many seeds [`covering`] may add.
+const EXTRA_SEEDS: u64 = 30;
 const TICK: Duration = Duration::from_millis(5);
 /// In front of a line of the report in what a child says.
 const MARK: &str = "did\t";
@@ -56,9 +58,40 @@ pub fn chosen_from(first: u64, count: Count) -> Range<u64> {
 
 /// Asserts that each of these faults and events occurred: one that never did was not tested. The repetition of one seed is exempt.
 pub fn assert_fired<'a>(report: &Report, expected: impl IntoIterator<Item = &'a str>) {
-    let fired = |what: &&str| report.get(*what).is_some_and(|count| *count > 0);
-    let never: Vec<_> = expected.into_iter().filter(|what| !fired(what)).collect();
+    let never: Vec<_> = expected.into_iter().filter(|what| !has_fired(report, what)).collect();
     assert!(never.is_empty() || number("DFS_SIM_SEED").is_some(), "never: {never:?}: {report:?}");
+}
+
+fn has_fired(report: &Report, what: &str) -> bool {
+    report.get(what).is_some_and(|count| *count > 0)
+}
+
+fn add(sum: &mut Report, report: Report) {
+    for (what, count) in report {
+        let all = sum.entry(what).or_default();
+        *all = all.saturating_add(count);
+    }
+}
+
+/// Runs these seeds, and further ones until all required faults and events have occurred. Any change of the
+/// protocol changes what a seed does, so a few fixed seeds can miss a rare event.
+pub fn covering<'a>(
+    scenario: Scenario,
+    seeds: Range<u64>,
+    required: impl IntoIterator<Item = &'a str>,
+) -> Report {
+    let required: Vec<_> = required.into_iter().collect();
+    let extra = if number("DFS_SIM_SEED").is_some() { 0 } else { EXTRA_SEEDS };
+    let mut sum = all(scenario, seeds.clone());
+    for seed in seeds.end..seeds.end + extra {
+        let Some(missing) = required.iter().find(|what| !has_fired(&sum, what)) else { break };
+        println!("NOTE: {scenario:?} also runs seed {seed}, for: {missing}");
+        add(&mut sum, all(scenario, seed..seed + 1));
+    }
+
+    println!("{sum:?}");
+    assert_fired(&sum, required);
+    sum
 }
 
 /// Runs seeds side by side, and adds up what they did.
@@ -79,10 +112,7 @@ pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
                     println!("seed {seed}: {} operations", report["operations"]);
                     let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
                     *sum.entry(SEEDS.to_owned()).or_default() += 1;
-                    for (what, count) in report {
-                        let all = sum.entry(what).or_default();
-                        *all = all.saturating_add(count);
-                    }
+                    add(&mut sum, report);
                 }
                 Err(why) => {
                     failed.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert((seed, why));

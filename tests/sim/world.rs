@@ -172,7 +172,12 @@ pub fn network<'a>(seed: u64) -> turmoil::Sim<'a> {
 }
 
 pub fn network_with_tick<'a>(seed: u64, tick: Duration) -> turmoil::Sim<'a> {
-    turmoil::Builder::new()
+    network_builder(seed, tick).build()
+}
+
+pub fn network_builder(seed: u64, tick: Duration) -> turmoil::Builder {
+    let mut builder = turmoil::Builder::new();
+    builder
         .rng_seed(seed)
         // Not that of this machine, which is another every time.
         .epoch(SystemTime::UNIX_EPOCH + EPOCH)
@@ -181,8 +186,8 @@ pub fn network_with_tick<'a>(seed: u64, tick: Duration) -> turmoil::Sim<'a> {
         .simulation_duration(RUN_END)
         .min_message_latency(Duration::from_micros(100))
         .max_message_latency(Duration::from_millis(5))
-        .tcp_capacity(1 << 16)
-        .build()
+        .tcp_capacity(1 << 16);
+    builder
 }
 
 /// What the world is to a client.
@@ -200,7 +205,7 @@ pub fn start_master(
     session_ttl: Duration,
     group: &[String],
 ) -> Master {
-    let peers: BTreeMap<u64, String> = (1..).zip(group.iter().cloned()).collect();
+    let group = group.to_vec();
     // In every third world a sync takes no time: then more is done.
     let storage = SimStorage::with_sync_time(Duration::from_millis(seed % 3));
     let clocks = Clocks::new(seed ^ (id << 8));
@@ -209,28 +214,42 @@ pub fn start_master(
     let host = format!("master-{id}");
     let kept = Arc::clone(&storage);
     sim.host(host.as_str(), move || {
-        let (env, storage, peers) = (env.clone(), Arc::clone(&kept), peers.clone());
+        let env = env.clone();
+        let storage = Arc::clone(&kept);
+        let group = group.clone();
         async move {
-            let listen = format!("master-{id}:{MASTER_PORT}");
-            let mut config = dfs_master::Config::new(id, &listen, Path::new("/data"), key());
-            config.peers = peers;
-            config.encryption = encryption::configure(&env, seed);
-            config.chunk_size = CHUNK_SIZE;
-            config.trash = history::trash(seed);
-            // Snapshots and purges must happen within a short run.
-            config.snapshot_every_entries = 200;
-            config.compact_after_ms = COMPACT_AFTER_MS;
-            config.session_ttl_ms = u64::try_from(session_ttl.as_millis()).expect("short");
-            config.authentication = authentication::mode(seed);
-            config.raft_heartbeat_ms = 100;
-            config.raft_election_ms = 500;
-            config.storage = Storage::Sim(storage);
+            let config = master_config(&env, id, seed, session_ttl, &group, storage);
             let _master = dfs_master::start(env, config).await?;
             std::future::pending::<()>().await;
             Ok(())
         }
     });
     Master { host, storage, downlink, clocks }
+}
+
+pub fn master_config(
+    env: &dfs_env::Env,
+    id: u64,
+    seed: u64,
+    session_ttl: Duration,
+    group: &[String],
+    storage: Arc<SimStorage>,
+) -> dfs_master::Config {
+    let listen = format!("master-{id}:{MASTER_PORT}");
+    let mut config = dfs_master::Config::new(id, &listen, Path::new("/data"), key());
+    config.peers = (1..).zip(group.iter().cloned()).collect();
+    config.encryption = encryption::configure(env, seed);
+    config.chunk_size = CHUNK_SIZE;
+    config.trash = history::trash(seed);
+    // Snapshots and purges must happen within a short run.
+    config.snapshot_every_entries = 200;
+    config.compact_after_ms = COMPACT_AFTER_MS;
+    config.session_ttl_ms = u64::try_from(session_ttl.as_millis()).expect("short");
+    config.authentication = authentication::mode(seed);
+    config.raft_heartbeat_ms = 100;
+    config.raft_election_ms = 500;
+    config.storage = Storage::Sim(storage);
+    config
 }
 
 pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[String]) -> Machine {

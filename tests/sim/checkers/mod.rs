@@ -3,6 +3,8 @@
 mod i10;
 mod i16;
 mod i17;
+pub mod i18;
+pub mod i19;
 mod i2;
 mod i4;
 mod i6;
