@@ -19,11 +19,16 @@ fn is_thread_of(thread: u32, process: u32) -> bool {
     matches!(Errno::result(result), Ok(_) | Err(Errno::EPERM | Errno::EACCES))
 }
 
+/// The same, but processes outside the pid namespace cannot be told apart.
+fn may_be_thread_of(thread: u32, process: u32) -> bool {
+    if process == FOREIGN { thread == FOREIGN } else { is_thread_of(thread, process) }
+}
+
 impl MountState {
     /// The owners in a thread's process that have lost locks on a file, and have not closed it.
     fn former_holders_in(&self, thread: u32, ino: InodeNo) -> impl Iterator<Item = u64> {
         let holders = self.client.former_holders(ino).into_iter();
-        holders.filter(move |(_, process)| is_thread_of(thread, *process)).map(|(owner, _)| owner)
+        holders.filter(move |(_, process)| may_be_thread_of(thread, *process)).map(|(owner, _)| owner)
     }
 
     fn is_former_holder(&self, caller: Caller, ino: InodeNo) -> bool {
@@ -39,9 +44,10 @@ impl MountState {
         fence
     }
 
-    /// A process closes a fenced descriptor. The kernel releases an flock only later, and does not wait for that.
-    pub async fn close_fenced(&self, thread: u32, ino: InodeNo) -> FsResult<()> {
-        for owner in self.former_holders_in(thread, ino) {
+    /// A process closes a fenced descriptor through which `lockers` took locks. The kernel releases an flock only
+    /// later, and does not wait for that.
+    pub async fn close_fenced(&self, thread: u32, ino: InodeNo, lockers: &[u64]) -> FsResult<()> {
+        for owner in self.former_holders_in(thread, ino).filter(|owner| lockers.contains(owner)) {
             self.client.release_locks(ino, owner).await?;
         }
         Ok(())
@@ -70,11 +76,7 @@ impl MountState {
         }
         let Some(journal) = Box::pin(self.client.journal(cred, dir, name)).await? else { return Ok(None) };
 
-        let may_be_caller = |process: u32| match process {
-            FOREIGN => caller.thread == FOREIGN,
-            _ => is_thread_of(caller.thread, process),
-        };
-        if self.client.former_holders(journal.fence.ino()).into_values().any(may_be_caller) {
+        if self.is_former_holder(caller, journal.fence.ino()) {
             journal.fence.backdate();
         }
         Ok(Some(journal))

@@ -23,9 +23,9 @@ use super::classify::{change_in, gives_up_locks, lock_in};
 use super::requests::PendingRequest;
 use super::state::SessionState;
 use dfs_env::defect::{self, Defect};
-use dfs_proto::InodeNo;
 use dfs_proto::v1::lock::Type;
 use dfs_proto::v1::{self, EarlierSession, Lock, Predecessor, Request, hold, mutation, request};
+use dfs_proto::{InodeNo, takeover};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -45,12 +45,30 @@ pub(super) struct Fencing {
     /// The owners that have lost locks and have not closed the file, each with its process.
     former_holders: BTreeMap<u64, BTreeMap<u64, u32>>,
     /// The files that are fenced together with a database, by the suffix of their names.
-    journals: BTreeMap<u64, BTreeMap<&'static str, InodeNo>>,
+    journals: BTreeMap<u64, BTreeMap<String, InodeNo>>,
 }
 
 impl Fencing {
     pub fn defers_unlocks(&self) -> bool {
         !self.deferred_unlocks.is_empty()
+    }
+
+    pub fn attached_journals(&self) -> impl Iterator<Item = takeover::Journal> {
+        self.journals.iter().flat_map(|(database, journals)| {
+            journals.iter().map(|(suffix, ino)| takeover::Journal {
+                database: *database,
+                suffix: suffix.clone(),
+                ino: ino.get(),
+            })
+        })
+    }
+
+    pub fn attach(&mut self, journal: takeover::Journal) {
+        self.journals.entry(journal.database).or_default().insert(journal.suffix, InodeNo(journal.ino));
+    }
+
+    fn database_of(&self, ino: u64) -> Option<u64> {
+        self.attached_journals().find(|journal| journal.ino == ino).map(|journal| journal.database)
     }
 
     /// This client no longer has a file open.
@@ -124,7 +142,9 @@ impl SessionState {
         let locked: BTreeSet<u64> = self.handles.reclaim.locks().iter().map(|lock| lock.ino).collect();
         for ino in locked.difference(&kept.iter().copied().collect()) {
             if !defect::has(Defect::LostLockUnfenced) {
-                self.fence_file(*ino);
+                // In WAL mode the locks on `-shm` protect the database.
+                let database = self.fencing.database_of(*ino);
+                database.into_iter().chain([*ino]).for_each(|file| self.fence_file(file));
             }
             self.handles.reclaim.drop_locks_on(*ino);
             self.fencing.deferred_unlocks.remove(ino);
@@ -284,7 +304,9 @@ impl Session {
     }
 
     /// From now on a journal is fenced together with its database.
-    pub(crate) fn attach_journal(&self, database: InodeNo, suffix: &'static str, journal: InodeNo) {
-        self.shared.state().fencing.journals.entry(database.get()).or_default().insert(suffix, journal);
+    pub(crate) fn attach_journal(&self, database: InodeNo, suffix: &str, journal: InodeNo) {
+        let journal =
+            takeover::Journal { database: database.get(), suffix: suffix.to_owned(), ino: journal.get() };
+        self.shared.state().fencing.attach(journal);
     }
 }

@@ -92,3 +92,15 @@ async fn a_guarded_mutation_is_marked_whether_it_was_submitted_before_or_after_t
     let sent = state.frame(Duration::ZERO).expect("requests").requests;
     assert_eq!(sent.iter().map(|request| request.fenced).collect::<Vec<_>>(), [true, true, false]);
 }
+
+#[test]
+fn the_loss_of_a_journals_lock_fences_its_database_also_after_a_takeover() {
+    let mut before = Fencing::default();
+    before.attach(takeover::Journal { database: FILE, suffix: "-shm".to_owned(), ino: OTHER });
+    let mut state = holder();
+    before.attached_journals().for_each(|journal| state.fencing.attach(journal));
+
+    in_doubt(&mut state);
+    welcome(&mut state, 4, &[FILE]);
+    assert_eq!(state.fencing.fences.take_unreported(), [FILE, OTHER].map(InodeNo).into());
+}

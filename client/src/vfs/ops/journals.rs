@@ -112,6 +112,12 @@ impl Client {
         dir: InodeNo,
         name: &[u8],
     ) -> FsResult<()> {
+        let database = journal.fence.ino();
+        if self.inner.buffers(database) {
+            // With `synchronous=OFF`, the journal is all that could repair a half-stored transaction.
+            journal.fence.guard(self.fsync(database)).await?;
+        }
+
         self.inner.session.before_change(&[dir], true).await?;
         journal.fence.guard(self.inner.remove_sync(cred, dir, name, false)).await
     }

@@ -450,7 +450,7 @@ impl MountState {
         let ino = file.open.ino;
         let mut unlocked = self.client.release_locks(ino, owner).await;
         if file.open.fence().is_raised() {
-            unlocked = unlocked.and(Box::pin(self.close_fenced(thread, ino)).await);
+            unlocked = unlocked.and(Box::pin(self.close_fenced(thread, ino, &file.lockers.save())).await);
         }
         if file.open.flags.write {
             let respond = |flushed: FsResult<()>| {
