@@ -334,6 +334,9 @@ impl SessionState {
                 Err(None) => {}
             }
         }
+        if frame.keep_alive != 0 {
+            self.locks_are_wanted(&frame.wanted_locks);
+        }
         for ino in frame.revoked_leases {
             self.leasing.leases.revoke(InodeNo(ino));
             self.async_meta.tracker.revoke(ino);
@@ -360,6 +363,7 @@ impl SessionState {
     ) -> Result<(), Unclean> {
         if let Some(grant) = self.leasing.leases.left_behind(ino, term, keep, clean)? {
             tracing::trace!(%ino, grant, ?keep, "returning a lease");
+            self.forget_released_after_flush(ino);
             self.end_lock_delegation(ino.get());
             if keep.is_none() {
                 // Nothing else keeps the inode alive for the delegated opens.

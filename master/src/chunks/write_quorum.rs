@@ -26,6 +26,11 @@ pub fn required(manager: &ChunkManager, own: u32, replicas: u32) -> usize {
     write_quorum::required(setting, replicas, manager.nodes.registered())
 }
 
+/// Whether too few daemons respond to store data with the default policy.
+pub fn daemons_are_away(manager: &ChunkManager) -> bool {
+    manager.nodes.too_few_respond(required(manager, 0, manager.leader.replicas))
+}
+
 /// Whether `copies` replicas satisfy the own `min_replicas` of every file with data in `sources`. False if that cannot be established.
 pub async fn satisfies_files(
     manager: &ChunkManager,

@@ -10,6 +10,7 @@
 //! holds only responses to those requests, and HTTP/2 stops polling while the client does not read.
 
 use super::session::gone;
+use crate::chunks::write_quorum;
 use crate::leader::context::RAFT_WAIT;
 use crate::leader::{NotLeading, clock_skew};
 use crate::monitor::requests::RequestObserver;
@@ -341,6 +342,9 @@ impl Connection {
             directives,
             ..MasterFrame::default()
         };
+        if frame.keep_alive != 0 {
+            frame.wanted_locks.extend(tables.locks.table.take_wanted(session).into_iter().map(InodeNo::get));
+        }
         let mut bytes = 0;
         while frame.replies.len() < FRAME_REQUESTS_MAX
             && bytes < FRAME_BYTES_MAX
@@ -364,6 +368,9 @@ impl Connection {
         let late = tables.take_recalls(session);
         frame.recalls = recalls.into_iter().chain(late).map(recall_of).collect();
         drop(tables);
+        if !frame.wanted_locks.is_empty() && write_quorum::daemons_are_away(&self.link.namespace.chunks) {
+            frame.wanted_locks.clear();
+        }
         RECALLS.add(frame.recalls.len() as u64);
         self.link.rule.translate_response(&mut frame);
         self.unanswered = self.unanswered.saturating_sub(frame.replies.len());

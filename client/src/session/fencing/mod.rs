@@ -6,12 +6,9 @@
 //! ```
 //!
 //! While locks are in doubt the client has no leases and sends nothing, so every call on the file waits.
-//!
-//! A lock can be released while its writes are still buffered, because the write lease makes the next holder wait
-//! for them. If that lease is lost, the lock must protect them again. So the session remembers such *released*
-//! ranges, holds them under an owner of its own after an expiry, and *defers* unlocks until the lease is back.
 
 mod fence;
+mod released;
 #[cfg(test)]
 mod tests;
 
@@ -29,11 +26,6 @@ use dfs_proto::{InodeNo, takeover};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The owner of released ranges.
-const BUFFERED_WRITES: u64 = u64::MAX - 1;
-/// Beyond this many released ranges of a file, one range covers them all.
-const RELEASED_MAX: usize = 16;
-
 /// The session's state for lock fencing, by inode.
 #[derive(Debug, Default)]
 pub(super) struct Fencing {
@@ -41,7 +33,7 @@ pub(super) struct Fencing {
     /// The last session that expired.
     predecessor: Option<EarlierSession>,
     released: BTreeMap<u64, Vec<Lock>>,
-    deferred_unlocks: BTreeMap<u64, Vec<hold::Op>>,
+    deferred_unlocks: BTreeMap<u64, released::Deferred>,
     /// The owners that have lost locks and have not closed the file, each with its process.
     former_holders: BTreeMap<u64, BTreeMap<u64, u32>>,
     /// The files that are fenced together with a database, by the suffix of their names.
@@ -110,13 +102,7 @@ impl SessionState {
             }
         }
 
-        for (ino, ranges) in &mut self.fencing.released {
-            // A later range replaces an earlier one, so the exclusive ones come last.
-            ranges.sort_by_key(|range| range.r#type() == Type::Write);
-            ranges.iter().for_each(|range| self.handles.reclaim.set_lock(range));
-            let release = v1::ReleaseLocks { ino: *ino, owner: BUFFERED_WRITES };
-            self.fencing.deferred_unlocks.entry(*ino).or_default().push(hold::Op::ReleaseLocks(release));
-        }
+        self.reclaim_released();
     }
 
     /// The locks that a hello reclaims, and its predecessor. Locks in doubt go with the latter, because a master
@@ -160,7 +146,7 @@ impl SessionState {
         fencing.released.remove(&ino);
 
         // An owner whose unlock is waiting may have closed the file already.
-        let deferred = fencing.deferred_unlocks.get(&ino).into_iter().flatten();
+        let deferred = fencing.deferred_unlocks.get(&ino).into_iter().flat_map(|each| &each.unlocks);
         let pending = self.requests.pending.values().filter_map(|pending| match &pending.request.op {
             Some(request::Op::Hold(hold)) => hold.op.as_ref(),
             _ => None,
@@ -186,100 +172,11 @@ impl SessionState {
         self.requests.pending.values_mut().for_each(|pending| pending.apply_fence());
         self.async_meta.queue.iter_mut().for_each(PendingRequest::apply_fence);
     }
-
-    /// Remembers the parts of an owner's locks that a request is about to release or downgrade.
-    fn remember_released(&mut self, request: &Lock) {
-        for held in self.handles.reclaim.restore(request) {
-            let range = Lock { owner: BUFFERED_WRITES, pid: 0, ..held };
-            if range.r#type() == Type::Unlock || range.r#type == request.r#type {
-                continue;
-            }
-
-            let ranges = self.fencing.released.entry(request.ino).or_default();
-            if ranges.contains(&range) {
-                continue;
-            }
-            let range = if ranges.len() < RELEASED_MAX { range } else { ranges.drain(..).fold(range, hull) };
-            ranges.push(range);
-        }
-    }
-
-    fn send_deferred_unlocks(&mut self, ino: u64) {
-        for unlock in self.fencing.deferred_unlocks.remove(&ino).unwrap_or_default() {
-            self.submit_hold(unlock);
-        }
-    }
-}
-
-fn hull(one: Lock, other: Lock) -> Lock {
-    let stronger = if one.r#type() == Type::Write { one } else { other };
-    Lock { start: one.start.min(other.start), end: one.end.max(other.end), ..stronger }
 }
 
 impl Session {
     pub(crate) fn fences(&self) -> Arc<Fences> {
         Arc::clone(&self.shared.state().fencing.fences)
-    }
-
-    /// Call this before a lock is released or downgraded. `buffers`: the file has data that is not durable.
-    pub(crate) fn before_release(&self, request: &Lock, buffers: bool) {
-        let mut state = self.shared.state();
-        if buffers || state.async_meta.tracker.touches(request.ino) {
-            state.remember_released(request);
-        } else {
-            state.fencing.released.remove(&request.ino);
-        }
-    }
-
-    /// Forgets the released ranges of files whose changes have become durable.
-    pub(crate) fn forget_released(&self, buffers: impl Fn(InodeNo) -> bool) {
-        let state = &mut *self.shared.state();
-        state
-            .fencing
-            .released
-            .retain(|ino, _| buffers(InodeNo(*ino)) || state.async_meta.tracker.touches(*ino));
-    }
-
-    /// A revoked lease is about to be returned. Another client can then take a released range without waiting.
-    pub(crate) fn fence_released(&self, ino: InodeNo) {
-        let mut state = self.shared.state();
-        let is_still_held = state.fencing.deferred_unlocks.contains_key(&ino.get());
-        if state.fencing.released.contains_key(&ino.get()) && !is_still_held {
-            state.fence_file(ino.get());
-        }
-    }
-
-    pub(crate) fn defer_unlock(&self, ino: InodeNo, unlock: hold::Op) {
-        let fencing = &mut self.shared.state().fencing;
-        let deferred = fencing.deferred_unlocks.entry(ino.get()).or_default();
-        if !deferred.contains(&unlock) {
-            deferred.push(unlock);
-        }
-        fencing.fences.attention.notify_one();
-    }
-
-    pub(crate) fn defers_unlocks(&self, ino: InodeNo) -> bool {
-        self.shared.state().fencing.deferred_unlocks.contains_key(&ino.get())
-    }
-
-    /// Sends the deferred unlocks that nothing relies on any more. Returns whether others remain.
-    pub(crate) fn send_deferred_unlocks(&self, must_wait: impl Fn(InodeNo) -> bool) -> bool {
-        let mut state = self.shared.state();
-        let files: Vec<u64> = state.fencing.deferred_unlocks.keys().copied().collect();
-        if files.is_empty() {
-            return false;
-        }
-
-        for ino in files {
-            let is_replaying = state.identity.session == 0 || state.async_meta.tracker.touches(ino);
-            if !is_replaying && !must_wait(InodeNo(ino)) {
-                state.send_deferred_unlocks(ino);
-            }
-        }
-        let remain = state.fencing.defers_unlocks();
-        drop(state);
-        self.shared.wake();
-        remain
     }
 
     /// The owners that have lost locks on a file and have not closed it, each with its process.

@@ -1,3 +1,4 @@
+use super::released::BUFFERED_WRITES;
 use super::*;
 use crate::leases::testing::leases;
 use dfs_proto::v1::{Cred, Hello, Welcome};
@@ -103,4 +104,32 @@ fn the_loss_of_a_journals_lock_fences_its_database_also_after_a_takeover() {
     in_doubt(&mut state);
     welcome(&mut state, 4, &[FILE]);
     assert_eq!(state.fencing.fences.take_unreported(), [FILE, OTHER].map(InodeNo).into());
+}
+
+#[test]
+fn a_released_range_is_exposed_unless_a_lock_of_the_same_strength_covers_it() {
+    let mut state = holder();
+    state.remember_released(&lock(FILE, Type::Read));
+    assert!(state.exposed_ranges(FILE).is_empty());
+
+    state.handles.reclaim.set_lock(&lock(FILE, Type::Read));
+    assert_eq!(state.exposed_ranges(FILE).len(), 1);
+
+    state.forget_released_after_flush(InodeNo(FILE));
+    assert!(state.exposed_ranges(FILE).is_empty());
+}
+
+#[test]
+fn a_deferred_unlock_gives_way_only_if_it_has_delayed_another_client() {
+    let mut state = holder();
+    state.remember_released(&lock(FILE, Type::Unlock));
+    in_doubt(&mut state);
+    welcome(&mut state, 4, &[FILE, OTHER]);
+
+    let fence = state.fencing.fences.watch(InodeNo(FILE));
+    for (wanted, seconds, gives_way) in [(OTHER, 3600, false), (FILE, 0, false), (FILE, 11, true)] {
+        state.locks_are_wanted(&[wanted]);
+        state.send_deferred_unlocks(|_| true, tokio::time::Instant::now() + Duration::from_secs(seconds));
+        assert_eq!([fence.is_raised(), !state.fencing.defers_unlocks()], [gives_way; 2]);
+    }
 }

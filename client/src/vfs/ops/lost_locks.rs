@@ -88,9 +88,10 @@ impl ClientState {
         self.data.dirty(ino).is_some() && !self.data.is_durable(ino)
     }
 
-    /// The same for data that other clients would not wait for.
+    /// The same for data that other clients would not wait for, and that may still be committed.
     fn buffers_unleased(&self, ino: InodeNo) -> bool {
-        self.session.leases().lost_at(ino).is_some() && self.buffers(ino)
+        let leases = self.session.leases();
+        leases.lost_at(ino).is_some() && !leases.is_lock_lost(ino) && self.buffers(ino)
     }
 
     /// Prepares the release of `range` by `unlock`. True: the session sends that request later.

@@ -33,7 +33,7 @@ impl ClientState {
                 tracing::warn!(path = self.path_of(ino), "a lease was revoked; its changes stay buffered");
                 self.data.forget_layout(ino);
                 self.session.forget_released(|ino| self.buffers(ino));
-                self.session.fence_released(ino);
+                self.session.retake_released(ino).await;
                 let _always_clean = self.session.give_back(ino, Some(term), None, || true);
                 self.settle_if_clean(ino);
                 return;

@@ -94,6 +94,8 @@ struct File {
     held: Vec<Lock>,
     /// In order of arrival.
     waiting: VecDeque<Waiter>,
+    /// The sessions whose locks have refused another session's request, until they are told.
+    refusing: BTreeSet<SessionId>,
 }
 
 /// All locks of the file system.
@@ -138,6 +140,12 @@ impl LockTable {
             return (Outcome::Held, self.grant(ino));
         }
         if !wait {
+            let holders = self.holders(ino, &lock).into_iter().map(|owner| owner.session);
+            self.files
+                .entry(ino)
+                .or_default()
+                .refusing
+                .extend(holders.filter(|id| *id != lock.owner.session));
             return (Outcome::WouldBlock, Vec::new());
         }
         if self.would_deadlock(ino, &lock) {
@@ -239,6 +247,19 @@ impl LockTable {
     #[must_use]
     pub fn count(&self, session: SessionId) -> usize {
         self.counts.get(&session).copied().unwrap_or(0)
+    }
+
+    /// The files on which a session's locks make another session wait, or have refused one since the last call.
+    pub(crate) fn take_wanted(&mut self, session: SessionId) -> Vec<InodeNo> {
+        let mut places = self.places_of(session);
+        places.retain(|ino| {
+            let Some(file) = self.files.get_mut(ino) else { return false };
+            let mut others = file.waiting.iter().filter(|waiter| waiter.lock.owner.session != session);
+            let own = || file.held.iter().filter(|held| held.owner.session == session);
+            let delays = others.any(|waiter| own().any(|held| held.conflicts(&waiter.lock)));
+            file.refusing.remove(&session) || delays
+        });
+        places
     }
 
     /// Every held lock, ordered by inode.
@@ -453,6 +474,16 @@ mod tests {
             vec![second]
         );
         assert!(!table.cancel(second));
+    }
+
+    #[test]
+    fn a_lock_is_wanted_once_after_a_refusal_and_as_long_as_another_session_waits() {
+        let mut table = LockTable::new(100);
+        table.request(INO, lock(0, 0, 9, Kind::Write), false);
+        for (owner, wait, wanted) in [(1, false, [0, 0]), (2, false, [1, 0]), (2, true, [1, 1])] {
+            table.request(INO, lock(owner, 0, 0, Kind::Read), wait);
+            assert_eq!([(); 2].map(|()| table.take_wanted(SessionId(1)).len()), wanted);
+        }
     }
 
     #[test]

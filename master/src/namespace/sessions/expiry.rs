@@ -78,8 +78,7 @@ impl BackgroundJob for SessionExpiry {
 }
 
 fn remedy_slow_recalls(namespace: &Namespace, now: Duration) {
-    let quorum = write_quorum::required(&namespace.chunks, 0, namespace.leader.replicas);
-    let daemons_are_away = namespace.chunks.nodes.too_few_respond(quorum);
+    let daemons_are_away = write_quorum::daemons_are_away(&namespace.chunks);
 
     let tables = &mut *namespace.tables();
     let before = now.saturating_sub(RECALL_WAIT);
