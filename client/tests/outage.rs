@@ -265,18 +265,32 @@ async fn an_append_that_only_sealing_applied_is_not_repeated() {
     append_once(Passes::Requests, Outage::times_out).await;
 }
 
-#[tokio::test]
-async fn a_synchronous_append_that_timed_out_can_be_repeated() {
+async fn repeat_failed_append(cable: fn(&Outage, Passes), loses_lease: bool) {
     let outage = Outage::start(false).await;
     let log = outage.file("log").await;
-    outage.daemons(Passes::Nothing);
+    cable(&outage, Passes::Nothing);
     append(&outage.ours, &log, "one.").await;
     let offset = append(&outage.ours, &log, "two.").await;
     outage.ours.sync_append(log.ino, offset, b"two.").await.unwrap_err();
+    // This waits until the lease is lost.
+    let chmod = v1::SetAttr { ino: log.ino.get(), mode: Some(0o600), ..v1::SetAttr::default() };
+    if loses_lease {
+        outage.other.setattr(&outage.cred, chmod).await.unwrap();
+    }
 
-    outage.daemons(Passes::All);
+    cable(&outage, Passes::All);
     eventually(async || outage.ours.append(&log, b"two.", &Privileges::Keep).await.ok()).await;
     outage.expect(&log, "old.one.two.").await;
+}
+
+#[tokio::test]
+async fn a_synchronous_append_that_timed_out_can_be_repeated() {
+    repeat_failed_append(Outage::daemons, false).await;
+}
+
+#[tokio::test]
+async fn it_can_also_be_repeated_in_the_next_session() {
+    repeat_failed_append(Outage::master, true).await;
 }
 
 async fn save_conflicts(squash: bool, place: &str) {

@@ -164,6 +164,12 @@ impl ClientState {
         });
     }
 
+    /// Whether a directory on an inode's known path may keep this user out.
+    fn may_be_hidden(&self, ino: InodeNo, uid: u32) -> bool {
+        let mut dirs = self.entries_to(ino).into_iter().filter_map(|(dir, _)| self.cache.last_attr(dir));
+        dirs.any(|dir| dir.uid != uid && (dir.has_acl || dir.mode & 0o011 != 0o011))
+    }
+
     fn origin_of(&self, ino: InodeNo, cause: &FsError) -> Origin {
         let entries = self.entries_to(ino);
         let name = entries.last().map_or_else(|| format!("inode-{ino}").into(), |(_, name)| name.clone());
@@ -173,19 +179,27 @@ impl ClientState {
         Origin { path: self.path_of(ino), name, owner: self.data_owner(ino), places, cause: cause.clone() }
     }
 
-    /// Who gets a file's saved data: an ordinary user who wrote it and may read it, or else the file's owner.
+    /// Who gets a file's saved data.
     pub(super) fn data_owner(&self, ino: InodeNo) -> Cred {
         let before_loss = self.recovery.baselines.lock().get(&ino).and_then(|baseline| baseline.attr);
         let file = before_loss.or_else(|| self.cache.last_attr(ino));
-        let owner =
-            file.map_or_else(own_cred, |file| Cred { uid: file.uid, gid: file.gid, groups: Vec::new() });
+        let writer = self.session.writer_of(ino).map(|writer| self.taken_for(&writer));
+        let has_root = self.taken_for(&own_cred()).is_root();
+        let is_hidden = || file.is_some_and(|file| self.may_be_hidden(ino, file.uid));
+        let prefers_root = has_root && (writer.is_some() || is_hidden());
+        self.taken_for(&recipient(file.as_ref(), writer, prefers_root))
+    }
+}
 
-        let can_act_as_owner = file.is_some() && self.taken_for(&owner).uid == owner.uid;
-        let may_read =
-            |writer: &Cred| !writer.is_root() && file.is_some_and(|file| file.surely_lets_read(writer));
-        let writer = self.session.writer_of(ino);
-        let writer = writer.filter(|writer| writer.uid == owner.uid || may_read(writer) || !can_act_as_owner);
-        self.taken_for(&writer.unwrap_or(owner))
+/// The writer, if that user may read the file; otherwise root or the file's owner.
+fn recipient(file: Option<&Attr>, writer: Option<Cred>, prefers_root: bool) -> Cred {
+    let Some(file) = file else { return writer.unwrap_or_default() };
+    match writer {
+        Some(writer) if writer.uid == file.uid || file.surely_lets_read(&writer) => writer,
+        _ if prefers_root => own_cred(),
+        // Squashed, root is `nobody`, a user that many share.
+        Some(writer) if file.uid == 0 => writer,
+        _ => Cred { uid: file.uid, gid: file.gid, groups: Vec::new() },
     }
 }
 
@@ -353,4 +367,21 @@ fn private_inode(parent: InodeNo, name: Bytes, kind: Kind) -> v1::Create {
 /// Another user may have taken the name in a shared directory.
 fn is_private_dir(attr: &Attr, uid: u32) -> bool {
     attr.kind() == Kind::Dir && attr.uid == uid && attr.mode & 0o777 == 0o700
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_goes_to_a_user_who_could_read_the_file() {
+        let uid_for = |mode, writer: Option<u32>, prefers_root| {
+            let file = Attr { kind: Kind::File.into(), uid: 7, gid: 7, mode, ..Attr::default() };
+            recipient(Some(&file), writer.map(|uid| Cred { uid, gid: uid, groups: Vec::new() }), prefers_root)
+                .uid
+        };
+        assert_eq!([0, 7, 8].map(|writer| uid_for(0o666, Some(writer), true)), [0, 7, 8]);
+        assert_eq!([Some(8), None].map(|writer| uid_for(0o622, writer, true)), [0, 0]);
+        assert_eq!([Some(8), None].map(|writer| uid_for(0o622, writer, false)), [7, 7]);
+    }
 }
