@@ -19,6 +19,8 @@ use tokio::time::Instant;
 const SLICE: Duration = Duration::from_millis(25);
 /// The clock is read once for so many bytes. Each slice therefore moves at least as many.
 const QUANTUM: usize = 32 << 10;
+/// A shorter write never waits: it is a request or a keep-alive, which TLS would hold until the next flush.
+const BULK: usize = 4 << 10;
 
 pub(super) fn time_sliced(socket: impl Stream) -> Box<dyn Stream> {
     Box::new(TimeSliced { socket, reads: Slice::new(), writes: Slice::new() })
@@ -113,7 +115,9 @@ impl<S: Stream> AsyncWrite for TimeSliced<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.writes.poll_turn(context));
+        if bytes.len() >= BULK {
+            ready!(self.writes.poll_turn(context));
+        }
         let count = ready!(Pin::new(&mut self.socket).poll_write(context, bytes))?;
         self.writes.moved += count;
         Poll::Ready(Ok(count))
@@ -124,7 +128,9 @@ impl<S: Stream> AsyncWrite for TimeSliced<S> {
         context: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.writes.poll_turn(context));
+        if bytes.iter().map(|part| part.len()).sum::<usize>() >= BULK {
+            ready!(self.writes.poll_turn(context));
+        }
         let count = ready!(Pin::new(&mut self.socket).poll_write_vectored(context, bytes))?;
         self.writes.moved += count;
         Poll::Ready(Ok(count))
@@ -182,6 +188,7 @@ mod tests {
         for _ in 0..2 {
             assert!(socket.write_all(&block).now_or_never().is_none());
         }
+        assert!(socket.write_all(b"keep-alive").now_or_never().is_some());
         socket.write_all(&block).await.unwrap();
     }
 
