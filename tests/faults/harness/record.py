@@ -14,8 +14,12 @@ class Recorder:
             file.write(json.dumps([time.monotonic(), kind, value]) + "\n")
 
     def busy(self):
-        """A fault that begins now interrupts work."""
-        self.add("busy")
+        """Marks the middle of some work. If a fault is aimed at this worker, waits until it has begun."""
+        request = self.path.with_suffix(".hold")
+        if request.exists():
+            self.add("held")
+        while request.exists():
+            time.sleep(0.005)
 
     def acknowledged(self, value):
         self.add("acknowledged", value)

@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 
 from . import faults
@@ -19,6 +19,8 @@ LANES = {
 LONGEST_SECONDS = 120
 # By then a silent mount has lost its session.
 EXPIRY_SECONDS = 30
+# How long a fault waits for its worker, which another fault may block.
+AIM_SECONDS = 10
 
 
 @dataclass
@@ -86,18 +88,20 @@ class Schedule:
                 return
 
             victims = self._victims(fault)
-            if fault.lane == "mounts":
-                workers = victims[0].workers
-                workers[fault.aim % len(workers)].wait_busy()
-
             name = " ".join([fault.inject.__name__, *(node.name for node in victims)])
             with ExitStack() as injected:
-                for node in victims:
-                    injected.enter_context(fault.inject(node))
+                with self._aim(fault, victims[0]):
+                    for node in victims:
+                        injected.enter_context(fault.inject(node))
                 self._log(f"{name} for {fault.seconds:.1f} s")
                 self.aborted.wait(fault.seconds)
             self._log(f"end of {name}")
             self.fired.append(fault)
+
+    def _aim(self, fault, victim):
+        if fault.lane != "mounts":
+            return nullcontext()
+        return victim.workers[fault.aim % len(victim.workers)].held(AIM_SECONDS)
 
     def _victims(self, fault):
         nodes = getattr(self.cluster, fault.lane)

@@ -11,7 +11,6 @@ from namespaces import run
 from . import record
 from .actor import PATIENCE, python_module
 
-AIM_SECONDS = 10
 RECOVERY_SECONDS = 240
 
 
@@ -70,10 +69,15 @@ class Worker:
                 return
             time.sleep(0.5)
 
-    def wait_busy(self):
-        """Gives up after a while, because another fault may block the program."""
-        deadline = time.monotonic() + AIM_SECONDS
+    @contextlib.contextmanager
+    def held(self, seconds):
+        """Holds the program in the middle of its work, if it gets there in that time."""
+        request = self.record.with_suffix(".hold")
+        deadline = time.monotonic() + seconds
         with self.record.open() as file:
             file.seek(0, os.SEEK_END)
-            while '"busy"' not in file.read() and time.monotonic() < deadline:
+            request.touch()
+            while '"held"' not in file.read() and time.monotonic() < deadline:
                 time.sleep(0.005)
+        yield
+        request.unlink()

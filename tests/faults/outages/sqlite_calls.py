@@ -32,7 +32,8 @@ def commit(name, stop_after):
     try:
         execute(name, INSERT, "cut")
         return shim.traced_calls().decode().split()
-    except sqlite3.OperationalError:
+    except sqlite3.DatabaseError:
+        # This includes "malformed", which is how SQLite reports EIO from a read.
         return None
     finally:
         close(name)

@@ -95,5 +95,5 @@ def test_a_cut_at_each_step_of_a_commit(cluster, goes_on, other_is):
                 found.append(f"{name}: {violation}")
         except (sqlite3.Error, OSError) as error:
             found.append(f"{name}: {error}")
-    assert not found, "\n".join(found)
+    assert len(found) == 0, "\n".join(dict.fromkeys(found))
     assert len(acknowledged) < len(writers), "no writer lost its lock"

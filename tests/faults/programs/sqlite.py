@@ -9,7 +9,8 @@ from .program import Program, double_winners, losses
 
 class Sqlite(Program):
     name = "sqlite"
-    errors = (sqlite3.OperationalError,)
+    # SQLite reports EIO from a read as "malformed". Real damage remains for the check to find.
+    errors = (sqlite3.DatabaseError,)
     takes_locks = True
     rest_seconds = 2
 
@@ -30,7 +31,7 @@ class Sqlite(Program):
         database.execute("begin immediate")
         [[number]] = database.execute("select coalesce(max(number), 0) + 1 from tickets")
         self.record.busy()
-        time.sleep(self.random.uniform(0.05, 0.2))
+        time.sleep(self.random.uniform(0, 0.1))
         database.execute("insert into tickets values (?, ?, randomblob(700))", (number, ticket))
         database.execute("commit")
 
