@@ -3,6 +3,7 @@
 
 use super::caller::Caller;
 use super::state::MountState;
+use crate::procfs;
 use dfs_client::{Entry, Fence, Journal, OpenFile, OpenFlags};
 use dfs_proto::v1::{self, Cred};
 use dfs_proto::{FsResult, InodeNo};
@@ -31,8 +32,31 @@ impl MountState {
         holders.filter(move |(_, process)| may_be_thread_of(thread, *process)).map(|(owner, _)| owner)
     }
 
+    /// An flock belongs to all processes that share its descriptor. In a shell script, the one that took it has
+    /// already exited.
     fn is_former_holder(&self, caller: Caller, ino: InodeNo) -> bool {
-        self.former_holders_in(caller.thread, ino).next().is_some()
+        let holders = self.client.former_holders(ino);
+        if holders.is_empty() {
+            return false;
+        }
+
+        let took_lock = holders.values().any(|process| may_be_thread_of(caller.thread, *process));
+        let opened_its_descriptor = self.files.any(|file| {
+            let has_lost_lock = || file.lockers.save().iter().any(|owner| holders.contains_key(owner));
+            file.open.ino == ino && is_thread_of(caller.thread, file.opener) && has_lost_lock()
+        });
+        took_lock || opened_its_descriptor || self.has_inherited_descriptor(caller.thread, ino)
+    }
+
+    /// Whether `/proc` shows that a thread has a file open which nobody has opened for writing since its loss.
+    fn has_inherited_descriptor(&self, thread: u32, ino: InodeNo) -> bool {
+        let is_reopened = self
+            .files
+            .any(|file| file.open.ino == ino && file.open.flags.write && !file.open.fence().is_raised());
+        let is_open = |node: fuser::INodeNo| {
+            procfs::opened_through(thread, node.0, &self.mounts.seen_by(thread)).is_some()
+        };
+        !is_reopened && self.inodes.node(ino).is_ok_and(is_open)
     }
 
     /// The fence for a call that changes a file by name.
@@ -105,6 +129,7 @@ impl MountState {
         }
 
         let file = open().await?;
+        // Only now, because the lock may have been lost while the open waited.
         if self.is_former_holder(caller, ino) {
             file.fence().backdate();
         }

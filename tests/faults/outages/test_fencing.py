@@ -1,6 +1,7 @@
 """Once a lock has gone to another client, its former holder cannot use the file until it closes it."""
 
 import os
+import subprocess
 import time
 
 import pytest
@@ -86,3 +87,29 @@ def test_a_lost_lock_is_fenced(cluster, kind, election):
     holder(os.write, kept, b"still locked")
     holder(os.fsync, kept)
     assert not other(can_lock, "dir/kept", kind)
+
+
+SCRIPT = """
+exec 9<counter; flock 9; echo locked; read -r
+echo stale >counter || echo refused
+for _ in 1 2; do echo stale >>counter || echo refused; done
+truncate -s 0 counter || echo refused
+exec 9<&-; flock counter sh -c 'echo again >>counter'
+"""
+
+
+def test_a_script_and_its_commands_cannot_change_the_file_by_name(cluster):
+    cluster.start(masters=1)
+    mount = cluster.mount()
+    other = cluster.mount().actor()
+    other(calls.write_file, "counter", b"kept\n")
+
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(["timeout", "-s", "KILL", "180", "bash", "-c", SCRIPT], cwd=mount.path, **pipes) as script:
+        assert script.stdout.readline() == "locked\n"
+        with cut(mount):
+            wait_until("the lock is free", lambda: other(can_lock, "counter", "flock"))
+        mount.wait_reconnected()
+        assert script.communicate("\n")[0].split() == ["refused"] * 4
+
+    assert other(read_file, "counter") == b"kept\nagain\n"

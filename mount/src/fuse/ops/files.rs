@@ -35,6 +35,8 @@ const READS: usize = 4;
 /// An open file.
 pub struct File {
     pub open: Arc<OpenFile>,
+    /// The thread that opened it; 0 if that is unknown.
+    pub opener: u32,
     /// Opened with O_APPEND: what programs write goes to the end of the file as it is then. Also set if it was
     /// opened beside a fenced descriptor, and so must bypass the page cache in the same way.
     pub append: bool,
@@ -120,7 +122,7 @@ impl MountState {
                     self.invalidate_privileges(ino);
                 }
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
-                let (handle, how) = self.opened(Arc::clone(&open), flags);
+                let (handle, how) = self.opened(Arc::clone(&open), flags, caller.thread);
                 if self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
                     // The mount does not see reads from the page cache. Nearly every reader begins with the first page.
                     self.drop_pages_of(ino, 0..1).await;
@@ -142,7 +144,7 @@ impl MountState {
             Ok(made) => made,
             Err(error) => return answer.fail(&error),
         };
-        let (handle, how) = self.opened(open, flags);
+        let (handle, how) = self.opened(open, flags, caller.thread);
         match self.shown(&made.attr) {
             Ok(shown) => {
                 let ino = InodeNo(made.attr.ino);
@@ -170,7 +172,7 @@ impl MountState {
         }
     }
 
-    fn opened(&self, open: Arc<OpenFile>, flags: i32) -> (FileHandle, FopenFlags) {
+    fn opened(&self, open: Arc<OpenFile>, flags: i32, opener: u32) -> (FileHandle, FopenFlags) {
         let append =
             flags & libc::O_APPEND != 0 || open.fence().is_raised() || self.has_fenced_descriptors(open.ino);
         if flags & libc::O_NOATIME != 0 {
@@ -193,7 +195,10 @@ impl MountState {
         let (lockers, refusal) = (LockOwners::default(), FailedDirectWrite::default());
         let closed_with = CloseError::default();
         let writes_directly = append || flags & libc::O_DIRECT != 0;
-        (self.files.insert(File { open, append, writes_directly, lockers, refusal, closed_with }), how)
+        (
+            self.files.insert(File { open, opener, append, writes_directly, lockers, refusal, closed_with }),
+            how,
+        )
     }
 
     /// Closes a file whose handle never reached the kernel.

@@ -101,6 +101,7 @@ impl MountState {
     fn restore_file(&self, saved: takeover::FileHandle) -> File {
         File {
             open: self.client.restore_open(&saved.open.unwrap_or_default()),
+            opener: 0,
             append: saved.append,
             writes_directly: saved.writes_directly,
             lockers: LockOwners::restore(saved.lock_owners),
