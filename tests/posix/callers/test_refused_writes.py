@@ -39,6 +39,16 @@ class RefusedWrites(MountTest):
             self.assertEqual(caught.exception.errno, errno.EDQUOT)
             self.assert_unchanged(descriptor, mapping)
 
+    def test_after_a_timeout(self):
+        _, top = self.mount(options="timeout=3,write_memory=16MiB")
+        descriptor, mapping = self.open_cached(top / "file")
+        other, _ = self.open_cached(top / "other")
+        with stopped("chunkd-1"):
+            self.fill_write_memory(other)
+            with self.assertRaises(OSError):
+                os.pwrite(descriptor, b"N" * (1 << 20), 0)
+        self.assert_unchanged(descriptor, mapping)
+
     def test_of_a_killed_program(self):
         _, top = self.mount(options="hard,write_memory=16MiB")
         descriptor, mapping = self.open_cached(top / "file")
