@@ -104,6 +104,21 @@ count=0
 wait_for 120 tells_soon || { cat "$WORK/dd.log"; fail "whoever writes to a full cluster is not told soon"; }
 cmp "$WORK/kept" "$MNT/kept"
 
+step "data that found no space is not read back"
+timeout 60 python3 - "$MNT/kept" <<'PY' || fail "the mount shows data that the cluster does not have"
+import errno, os, sys
+fd = os.open(sys.argv[1], os.O_RDWR)
+kept = os.pread(fd, 1 << 20, 0)
+try:
+    os.pwrite(fd, b"N" * len(kept), 0)
+    os.fsync(fd)
+except OSError as error:
+    assert error.errno == errno.ENOSPC, error
+else:
+    sys.exit("the cluster is not full")
+assert os.pread(fd, len(kept), 0) == kept
+PY
+
 step "who runs another program while there is no room hears of it himself, and nothing stands still"
 timeout 60 python3 - "$MNT/spawner" <<'PY' || fail "an error went to somebody who does not look at it"
 import errno, os, sys

@@ -69,15 +69,15 @@ impl<R: ErrorReply> Responder<R> {
     }
 
     pub fn fail(&self, error: &FsError) {
-        self.send_error(error);
+        self.send_error(error, R::refuse);
     }
 
-    fn send_error(&self, error: &FsError) -> bool {
+    fn send_error(&self, error: &FsError, refuse: impl FnOnce(R, Errno)) -> bool {
         Span::current().fail(error.code);
         if is_fault(error.code) {
             tracing::warn!(%error, "a request failed");
         }
-        self.send(|reply| reply.refuse(errno(error.code)))
+        self.send(|reply| refuse(reply, errno(error.code)))
     }
 
     pub fn refuse(&self, errno: Errno) {
@@ -97,14 +97,15 @@ impl Responder<ReplyEmpty> {
 
     /// Replies. Returns false if the result was an error that no program saw: the caller was gone, or its files were
     /// being closed by exit or exec. A caller that got a timeout counts as having seen the error.
-    pub fn deliver(&self, result: FsResult<()>) -> bool {
+    pub fn deliver(&self, fs: &Arc<MountState>, ino: InodeNo, result: FsResult<()>) -> bool {
         let Err(error) = result else {
             self.empty(Ok(()));
             return true;
         };
         // Once it is answered it may be gone.
         let implicit_close = procfs::implicit_close(self.thread).is_some();
-        (self.send_error(&error) || self.slot.timed_out()) && !implicit_close
+        let refuse = |reply: ReplyEmpty, errno| fs.discard_unstored(ino, errno, move || reply.error(errno));
+        (self.send_error(&error, refuse) || self.slot.timed_out()) && !implicit_close
     }
 }
 

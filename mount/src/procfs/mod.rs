@@ -112,8 +112,8 @@ fn was_killed(status: u64) -> bool {
     status & 0x7f != 0
 }
 
-/// Whether the text of an exiting thread's `/proc/TID/status` shows the signal that ends it. Most such signals
-/// stay pending, whereas the exit status reads as 0 without CAP_SYS_PTRACE.
+/// Whether the text of an exiting thread's `/proc/TID/status` shows the signal that ends it. Most such
+/// signals stay pending, whereas the exit status reads as 0 without CAP_SYS_PTRACE.
 fn parse_has_fatal_signal(status: &str) -> bool {
     let mask = |key| field(status, key).and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap_or(0);
     (mask("SigPnd:") | mask("ShdPnd:")) & !(mask("SigBlk:") | mask("SigCgt:")) != 0

@@ -113,7 +113,7 @@ impl WriteReply {
 impl ErrorReply for WriteReply {
     fn refuse(self, errno: Errno) {
         if let Some(pages) = self.pages {
-            return pages.discard(move || self.reply.error(errno));
+            return pages.discard(errno, move || self.reply.error(errno));
         }
 
         let mut again = false;

@@ -448,7 +448,13 @@ impl MountState {
 
     /// What close(2) waits for: locks of the closing process are given up, what it wrote is on its way, and durable unless it is
     /// little and all goes well.
-    pub async fn flush(&self, thread: u32, handle: FileHandle, owner: u64, answer: Responder<ReplyEmpty>) {
+    pub async fn flush(
+        self: &Arc<Self>,
+        thread: u32,
+        handle: FileHandle,
+        owner: u64,
+        answer: Responder<ReplyEmpty>,
+    ) {
         let Ok(file) = self.file(handle) else {
             return answer.refuse(Errno::EBADF);
         };
@@ -462,7 +468,7 @@ impl MountState {
                 if let Err(error) = &flushed {
                     self.has_closed_with(ino, error);
                 }
-                file.closed_with.close(flushed, |closed| answer.deliver(closed.and(unlocked)))
+                file.closed_with.close(flushed, |closed| answer.deliver(self, ino, closed.and(unlocked)))
             };
             self.client.close_for(&file.open, respond).await;
         } else {
@@ -479,13 +485,13 @@ impl MountState {
         });
     }
 
-    pub async fn fsync(&self, ino: InodeNo, handle: FileHandle, answer: Responder<ReplyEmpty>) {
+    pub async fn fsync(self: &Arc<Self>, ino: InodeNo, handle: FileHandle, answer: Responder<ReplyEmpty>) {
         let file = self.files.get(handle);
         let respond = |synced: FsResult<()>| match &file {
-            Some(file) => {
-                file.closed_with.fsync(synced, |synced| answer.deliver(synced.and(file.open.fence().check())))
-            }
-            None => answer.deliver(synced),
+            Some(file) => file
+                .closed_with
+                .fsync(synced, |synced| answer.deliver(self, ino, synced.and(file.open.fence().check()))),
+            None => answer.deliver(self, ino, synced),
         };
         self.client.fsync_for(ino, respond).await;
     }
