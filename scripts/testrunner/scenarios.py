@@ -60,6 +60,7 @@ LOADS = {
     "cluster/erasure": 0.25,
     "cluster/set": 0.25,
     "posix/promises": 0.5,
+    "posix/callers": 1,
     "cluster/rolling_upgrade": 1,
     "cluster/slow_follower": 1,
     "posix/stress": 1,
