@@ -298,18 +298,20 @@ async fn save_conflicts(squash: bool, place: &str) {
     let Outage { ours, other, cred, dir, .. } = &outage;
     let overwritten = outage.file("overwritten").await;
     let removed = outage.file("removed").await;
+    let orphan = outage.file("orphan").await;
     outage.file("temporary").await;
     outage.warm_up().await;
     outage.master(Passes::Nothing);
     let created = outage.create(ours, "created").await;
     ours.rename(cred, *dir, b"temporary", *dir, b"renamed", false, false).await.unwrap();
-    for file in [&overwritten, &removed, &created] {
+    for file in [&overwritten, &removed, &orphan, &created] {
         write(ours, file, 1, "ours").await;
     }
     ours.release(removed).await.unwrap();
 
     outage.elsewhere(&overwritten, Some(0), "theirs").await;
     other.unlink(cred, *dir, b"removed").await.unwrap();
+    other.unlink(cred, *dir, b"orphan").await.unwrap();
     outage.create(other, "created").await;
     outage.create(other, "renamed").await;
     other.sync().await.unwrap();
@@ -317,8 +319,9 @@ async fn save_conflicts(squash: bool, place: &str) {
 
     assert_eq!(outage.fsync(&overwritten).await, Err(ErrorCode::ErrorIo));
     assert_eq!(outage.fsync(&created).await, Err(ErrorCode::ErrorIo));
+    assert_eq!(outage.fsync(&orphan).await, Err(ErrorCode::ErrorIo));
     outage.expect(&overwritten, "theirs").await;
-    for name in ["overwritten", "removed", "created"] {
+    for name in ["overwritten", "removed", "orphan", "created"] {
         assert_eq!(outage.saved(place, name).await, "\0ours", "{name}");
     }
     assert_eq!(outage.saved(place, "renamed").await, "old.");

@@ -566,7 +566,7 @@ impl<P: PoolKey> Core<P> {
         let Some(inode) = self.drop_bytes(ino) else { return };
         self.health.failed(now);
         if !inode.tells() {
-            tracing::warn!(%ino, %error, "write-back failed and data was lost; the next write, fsync or close of the file returns the error");
+            tracing::warn!(%ino, %error, "write-back failed; the next write, fsync or close of the file returns the error");
             self.inode(ino, now).error = Some(error.clone());
         }
         self.wake_all(ino, inode.waiters, &Err(error.clone()));
@@ -730,7 +730,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Reports an error that lost no data to the inode's waiters, or else keeps it for the next caller.
-    fn report_error(&mut self, ino: InodeNo, error: &FsError) {
+    pub(super) fn report_error(&mut self, ino: InodeNo, error: &FsError) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         if !inode.tells() {
             inode.error.get_or_insert_with(|| error.clone());

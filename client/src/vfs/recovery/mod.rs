@@ -165,7 +165,13 @@ impl ClientState {
 
         let is_current = baseline.is_current(lost_at, &now);
         let rewrite = if is_current { None } else { Some(self.merge(baseline, &now).await?) };
+        // A removed file that is open gets its data, but is deleted at its last close.
+        let is_orphaned =
+            was_removed && rewrite.as_ref().is_some_and(|rewrite| !rewrite.buffered.pieces.is_empty());
         let adapt = || {
+            if is_orphaned {
+                self.data.report(ino, &FsError::new(ErrorCode::ErrorIo, Conflict::Removed.to_string()));
+            }
             self.recovery.baselines.regained(ino);
             if let Some(rewrite) = &rewrite {
                 self.data.rewrite(ino, rewrite);
@@ -177,8 +183,7 @@ impl ClientState {
 
         let Some(rewrite) = rewrite else { return Ok(Recovered::Valid) };
         self.invalidate_in_kernel(vec![ino]);
-        if was_removed {
-            // The open file gets its data, but is deleted at its last close.
+        if is_orphaned {
             self.save_pieces(ino, &Conflict::Removed.into(), rewrite.buffered.pieces);
         }
         Ok(Recovered::Outdated)

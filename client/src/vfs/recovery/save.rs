@@ -280,19 +280,22 @@ impl Client {
         let (name, copy) = inner.retry(|| self.create_copy(dir, origin)).await?;
 
         let filled = self.fill(&copy, &origin.owner, content).await;
-        let path = inner.path_of(copy.ino);
         self.release(copy).await?;
         if filled.is_err() {
             self.unlink(&origin.owner, dir, &name).await?;
         }
-        filled.map(|()| path)
+        filled?;
+
+        let place = inner.path_of(place);
+        let name = String::from_utf8_lossy(&name);
+        Ok(format!("{}/{}/{name}", place.trim_end_matches('/'), conflict_dir_name(&origin.owner)))
     }
 
     /// Finds or creates a user's conflict directory in `place`.
     async fn conflict_dir(&self, place: InodeNo, owner: &Cred) -> FsResult<InodeNo> {
         let has_root = self.inner.taken_for(&own_cred()).is_root();
         let creator = if has_root { own_cred() } else { owner.clone() };
-        let name = Bytes::from(format!(".dfs-conflicts-{}", owner.uid));
+        let name = Bytes::from(conflict_dir_name(owner));
 
         // Not `create`, which would take a deferred error of `place` away from the programs.
         let dir = match self.create_sync(&creator, private_inode(place, name.clone(), Kind::Dir)).await {
@@ -350,6 +353,10 @@ impl Client {
         }
         inner.retry(|| self.fsync(copy.ino)).await
     }
+}
+
+fn conflict_dir_name(owner: &Cred) -> String {
+    format!(".dfs-conflicts-{}", owner.uid)
 }
 
 fn private_inode(parent: InodeNo, name: Bytes, kind: Kind) -> v1::Create {

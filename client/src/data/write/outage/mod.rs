@@ -64,6 +64,11 @@ impl DataPlane {
         });
     }
 
+    /// Reports an error to the writers of an inode with buffered data, which stays.
+    pub(crate) fn report(&self, ino: InodeNo, error: &FsError) {
+        self.writer.with(|core, _| core.report_error(ino, error));
+    }
+
     /// The inodes with changes that are not durable, and how many bytes each has buffered.
     pub(crate) fn unstored(&self) -> Vec<(InodeNo, u64)> {
         self.writer.with(|core, _| {
