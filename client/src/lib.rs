@@ -37,6 +37,7 @@ pub mod config;
 mod credential_search;
 pub mod data;
 mod facade;
+mod failures;
 pub mod history;
 pub mod leases;
 pub mod master;
@@ -56,6 +57,7 @@ pub use facade::{
 
 pub use cache::Edition;
 pub use data::read::ShortCircuitReads;
+pub use failures::FailureCursor;
 pub use master::{Defaults, Master};
 pub use session::Fence;
 pub use vfs::{Client, Closing, Entry, Journal, Kernel, OpenFile, OpenFlags, Privileges, SeekKind};

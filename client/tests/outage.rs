@@ -4,7 +4,7 @@ mod support;
 
 use dfs_client::data::WriteBackError;
 use dfs_client::v1::Kind;
-use dfs_client::{Client, Cred, ErrorCode, InodeNo, OpenFile, OpenFlags, Privileges, v1};
+use dfs_client::{Client, Cred, ErrorCode, FailureCursor, InodeNo, OpenFile, OpenFlags, Privileges, v1};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use support::cable::Passes;
@@ -299,8 +299,9 @@ async fn save_conflicts(squash: bool, place: &str) {
     let overwritten = outage.file("overwritten").await;
     let removed = outage.file("removed").await;
     let orphan = outage.file("orphan").await;
-    outage.file("temporary").await;
     outage.warm_up().await;
+    outage.file("temporary").await;
+    let descriptors = [overwritten.ino, overwritten.ino, *dir].map(|ino| (ino, FailureCursor::default()));
     outage.master(Passes::Nothing);
     let created = outage.create(ours, "created").await;
     ours.rename(cred, *dir, b"temporary", *dir, b"renamed", false, false).await.unwrap();
@@ -320,6 +321,10 @@ async fn save_conflicts(squash: bool, place: &str) {
     assert_eq!(outage.fsync(&overwritten).await, Err(ErrorCode::ErrorIo));
     assert_eq!(outage.fsync(&created).await, Err(ErrorCode::ErrorIo));
     assert_eq!(outage.fsync(&orphan).await, Err(ErrorCode::ErrorIo));
+    for (ino, cursor) in &descriptors {
+        assert!(ours.unseen_failure(*ino, cursor).is_some() && ours.unseen_failure(*ino, cursor).is_none());
+        assert!(ours.unseen_failure(*ino, &FailureCursor::default()).is_none());
+    }
     outage.expect(&overwritten, "theirs").await;
     for name in ["overwritten", "removed", "orphan", "created"] {
         assert_eq!(outage.saved(place, name).await, "\0ours", "{name}");
@@ -335,6 +340,30 @@ async fn conflicting_data_is_saved_in_the_root() {
 #[tokio::test]
 async fn with_root_squash_it_is_saved_in_the_topmost_writable_directory() {
     save_conflicts(true, "/home").await;
+}
+
+#[tokio::test]
+async fn sync_fails_until_a_directory_accepts_the_copy() {
+    let outage = Outage::start(true).await;
+    let Outage { ours, other, cred, .. } = &outage;
+    let chmod = async |path: &str, mode| {
+        let ino = other.resolve_as(cred, path.as_bytes()).await.unwrap().ino;
+        other.setattr(cred, v1::SetAttr { ino, mode: Some(mode), ..v1::SetAttr::default() }).await.unwrap();
+    };
+    let file = outage.file("file").await;
+    outage.master(Passes::Nothing);
+    write(ours, &file, 0, "ours").await;
+    outage.elsewhere(&file, Some(0), "theirs").await;
+    chmod("/home", 0o555).await;
+    chmod("/home/work", 0o555).await;
+    outage.master(Passes::All);
+
+    assert_eq!(outage.fsync(&file).await, Err(ErrorCode::ErrorIo));
+    assert!(ours.sync().await.unwrap_err().message.contains("/home/work/file is not saved"));
+
+    chmod("/home", 0o755).await;
+    assert_eq!(outage.saved("/home", "file").await, "ours");
+    eventually(async || ours.sync().await.ok()).await;
 }
 
 #[tokio::test]

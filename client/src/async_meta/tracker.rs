@@ -8,6 +8,7 @@
 use super::deferred_errors::DeferredErrors;
 use super::ordered_queue::QueuePosition;
 use super::refused_resizes::RefusedResizes;
+use crate::failures::FailureLog;
 use dfs_proto::FsError;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::BEHIND_MAX;
@@ -64,6 +65,7 @@ pub(crate) struct OpTracker {
     last_frame_at: Option<Instant>,
     refused: Option<Instant>,
     pub deferred_errors: DeferredErrors,
+    pub failures: FailureLog,
     pub refused_resizes: RefusedResizes,
     /// Inodes whose create failed, with the cause.
     unborn: HashMap<u64, FsError>,
@@ -160,6 +162,9 @@ impl OpTracker {
         self.unborn.extend(born.map(|ino| (ino, error.clone())));
         let all: Vec<u64> = touched.iter().copied().chain(born).collect();
         self.deferred_errors.add(&all, error);
+        for ino in all {
+            self.failures.record(InodeNo(ino), error);
+        }
     }
 
     pub fn is_over(&self, after: Barrier) -> bool {

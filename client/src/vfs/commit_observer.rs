@@ -77,7 +77,8 @@ impl Master for CommitObserver {
         // An asynchronous resize that has not seen this commit must be queued before it.
         drop(self.async_meta.order());
         self.session.await_resizes(ino, commit.ctime).await?;
-        if self.session.leases().lost_at(ino).is_some() {
+        let was_lost = self.session.leases().lost_at(ino).is_some();
+        if was_lost {
             Box::pin(self.recover(&commit)).await?;
         }
 
@@ -98,6 +99,12 @@ impl Master for CommitObserver {
                 }
                 self.cache.committed(&ticket.at(response.seen), attr);
                 self.baselines.succeeded(sent, attr, is_lost());
+            }
+            // Other clients have used up the quota meanwhile.
+            Err(error) if was_lost && error.code == ErrorCode::ErrorQuota => {
+                if let Some(client) = self.client.upgrade() {
+                    client.data.reject(ino, error);
+                }
             }
             // The masters answer `ErrorIo` if they no longer remember the session.
             Err(error) if !response.answered || error.code == ErrorCode::ErrorIo => {

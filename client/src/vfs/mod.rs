@@ -198,6 +198,7 @@ impl Client {
             return flushed;
         }
         let flushed = flushed.and(self.inner.session.caught_up().await);
+        let flushed = flushed.and(self.inner.recovery.saves.check_finished().await);
         // Access times are best effort: they must not delay a sync while no master answers.
         if tokio::time::timeout(COURTESY, self.inner.send_touches()).await.is_err() {
             tracing::debug!("access times were not saved: no response");

@@ -483,7 +483,7 @@ impl Filesystem for Dfs {
         &self,
         request: &Request,
         node: fuser::INodeNo,
-        _handle: FileHandle,
+        handle: FileHandle,
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
@@ -493,7 +493,9 @@ impl Filesystem for Dfs {
         let (ino, root) = (self.inode(node), self.0.inodes.root());
         self.change(request, reply, move |fs, _| async move {
             let _locked = fs.inodes.names.request_in(ino);
-            if ino == root { fs.client.sync().await } else { fs.client.fsync(ino).await }
+            let synced = if ino == root { fs.client.sync().await } else { fs.client.fsync(ino).await };
+            let unseen = fs.dirs.get(handle).and_then(|dir| fs.client.unseen_failure(ino, &dir.failures));
+            unseen.map_or(synced, Err)
         });
     }
 

@@ -11,6 +11,7 @@ use super::inode::{Committing, Inode, Record};
 use super::{Action, CommitId, PoolKey, PoolPolicy, RunNo, Settings, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::data::encrypt::PLAINTEXT_BASE;
+use crate::failures::FailureLog;
 use bytes::Bytes;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{COMMIT_SLICES_MAX, FILE_SIZE_MAX};
@@ -74,6 +75,7 @@ pub struct Core<P = PoolPolicy> {
     /// Seal requests in flight.
     pub(super) seals: usize,
     pub(super) health: RecentHealth,
+    pub(super) failures: FailureLog,
     /// Bytes in memory: unsent, queued, sent, committing.
     pub(super) used: u64,
     /// Bytes written since the last write-back of all inodes.
@@ -115,6 +117,7 @@ impl<P: PoolKey> Core<P> {
             unacked: 0,
             seals: 0,
             health: RecentHealth::default(),
+            failures: FailureLog::default(),
             used: 0,
             since_relief: 0,
             next_id: 0,
@@ -565,8 +568,9 @@ impl<P: PoolKey> Core<P> {
     pub(super) fn fail_inode(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
         let Some(inode) = self.drop_bytes(ino) else { return };
         self.health.failed(now);
+        self.failures.record(ino, error);
+        tracing::warn!(%ino, %error, "write-back failed; a write, fsync or close returns the error");
         if !inode.tells() {
-            tracing::warn!(%ino, %error, "write-back failed; the next write, fsync or close of the file returns the error");
             self.inode(ino, now).error = Some(error.clone());
         }
         self.wake_all(ino, inode.waiters, &Err(error.clone()));

@@ -109,6 +109,11 @@ impl Session {
         self.shared.state().lifecycle.broken.clone()
     }
 
+    /// The last refusal of an acknowledged operation on an inode.
+    pub(crate) fn last_failure(&self, ino: InodeNo) -> Option<(u64, FsError)> {
+        self.shared.state().async_meta.tracker.failures.last(ino)
+    }
+
     /// The user who last opened a file for writing, while it is open at the master.
     pub(crate) fn writer_of(&self, ino: InodeNo) -> Option<Cred> {
         self.shared.state().handles.reclaim.writer(ino.get()).cloned()

@@ -405,7 +405,10 @@ impl Client {
             stored => stored,
         };
 
-        let caught_up = self.inner.session.caught_up().await;
+        let mut caught_up = self.inner.session.caught_up().await;
+        if caught_up.is_ok() {
+            caught_up = self.inner.check_not_freed(ino).await;
+        }
         let refused = caught_up.as_ref().ok().and_then(|()| self.inner.session.tell_sync(Some(ino)).err());
         if stored.is_err() || refused.is_some() {
             self.inner.recovery.saves.wait_briefly().await;

@@ -19,6 +19,7 @@ mod save;
 pub(super) use baselines::{Baselines, SentCommit};
 
 use super::{Client, ClientState, entry, own_cred, unexpected};
+use crate::FailureCursor;
 use crate::data::WriteBackError;
 use crate::data::read::layout::complete_to;
 use crate::data::write::outage::{Buffered, Rewrite, Wait};
@@ -61,6 +62,16 @@ pub(super) enum Recovered {
 }
 
 impl Client {
+    /// A failure of an inode's acknowledged changes that is newer than `cursor`, which then advances. Call this
+    /// after [`Client::fsync`]: another caller may have received the error.
+    #[must_use]
+    pub fn unseen_failure(&self, ino: InodeNo, cursor: &FailureCursor) -> Option<FsError> {
+        cursor.advance(|| {
+            let last = [self.inner.data.last_failure(ino), self.inner.session.last_failure(ino)];
+            last.into_iter().flatten().max_by_key(|(number, _)| *number)
+        })
+    }
+
     /// Completes an append with O_SYNC or O_DSYNC that has buffered `data` at `offset`. After a time-out the
     /// data is withdrawn, unless its commit was already sent, so that the program can repeat the append.
     ///
@@ -300,6 +311,16 @@ impl ClientState {
                 .await;
         self.session.close(ino).await.ok()?;
         read.ok()?.ok().filter(|bytes| bytes.len() == length)
+    }
+
+    /// Fails if an open file without a name was freed while the session was dormant.
+    pub(super) async fn check_not_freed(&self, ino: InodeNo) -> FsResult<()> {
+        let may_be_freed = self.session.leases().tenure(ino).is_none()
+            && self.files.state(ino).is_some_and(|file| file.is_unlinked());
+        if may_be_freed {
+            Box::pin(self.fetch_attr(ino)).await.map_err(|error| error.during("syncing an unnamed file"))?;
+        }
+        Ok(())
     }
 
     /// Repeats a step for as long as it fails only because the cluster is unavailable.

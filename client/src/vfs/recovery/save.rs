@@ -59,6 +59,17 @@ impl Saves {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Fails while conflicting data is only in memory.
+    pub async fn check_finished(&self) -> FsResult<()> {
+        self.wait_briefly().await;
+        match self.pending().values().next() {
+            Some((path, _)) => {
+                Err(FsError::new(ErrorCode::ErrorIo, format!("conflicting data of {path} is not saved yet")))
+            }
+            None => Ok(()),
+        }
+    }
+
     pub async fn wait_briefly(&self) {
         let _in_time = tokio::time::timeout(REPORT_WAIT, self.tasks.idle()).await;
     }

@@ -1,8 +1,9 @@
 //! Per-handle state that a close needs: deferred write-back errors and lock owners.
 
 use dfs_client::data::WriteBackError;
+use dfs_client::{Client, FailureCursor};
 use dfs_proto::v1::Failure;
-use dfs_proto::{FsError, FsResult};
+use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::LockOwner;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -11,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// an open file report the error again. Later closes do not: programs that a shell runs in sequence share its output
 /// file, and most of them fail if closing it fails.
 #[derive(Default)]
-pub struct CloseError(Mutex<DeferredError>);
+pub struct CloseError(Mutex<DeferredError>, FailureCursor);
 
 #[derive(Default)]
 struct DeferredError {
@@ -33,7 +34,15 @@ impl CloseError {
 
     pub fn restore(saved: [Option<Failure>; 2]) -> Self {
         let [by_close, by_fsync] = saved.map(|error| error.map(FsError::from));
-        Self(Mutex::new(DeferredError { by_close, by_fsync }))
+        Self(Mutex::new(DeferredError { by_close, by_fsync }), FailureCursor::default())
+    }
+
+    /// Notes a failure since the open, even if another descriptor has reported it.
+    pub fn catch_up(&self, client: &Client, ino: InodeNo) -> &Self {
+        if let Some(error) = client.unseen_failure(ino, &self.1) {
+            self.note(&error);
+        }
+        self
     }
 
     pub fn note(&self, error: &FsError) {
@@ -60,6 +69,9 @@ impl CloseError {
 
     /// The same of an fsync.
     pub fn fsync(&self, synced: FsResult<()>, respond: impl FnOnce(FsResult<()>) -> bool) -> bool {
+        if synced.as_ref().is_err_and(WriteBackError::is_timeout) {
+            return respond(synced);
+        }
         let before = std::mem::take(&mut *self.deferred());
         let delivered = respond(synced.and(before.by_fsync.clone().map_or(Ok(()), Err)));
         if !delivered && before.by_fsync.is_some() {

@@ -39,6 +39,7 @@ pub struct Dir {
     listed: std::sync::Mutex<Option<Instant>>,
     /// The opener's credentials. They decide access for every reader of the handle.
     pub cred: Cred,
+    pub failures: dfs_client::FailureCursor,
     page: Mutex<Page>,
     reader: std::sync::Mutex<DirReader>,
 }
@@ -83,6 +84,7 @@ impl Dir {
     pub fn new(ino: InodeNo, cred: Cred, reader: DirReader) -> Self {
         let nowhere = Page { position: u64::MAX, after: u64::MAX, ..Page::default() };
         Self {
+            failures: dfs_client::FailureCursor::default(),
             ino,
             listed: std::sync::Mutex::default(),
             cred,

@@ -468,7 +468,9 @@ impl MountState {
                 if let Err(error) = &flushed {
                     self.has_closed_with(ino, error);
                 }
-                file.closed_with.close(flushed, |closed| answer.deliver(self, ino, closed.and(unlocked)))
+                file.closed_with
+                    .catch_up(&self.client, ino)
+                    .close(flushed, |closed| answer.deliver(self, ino, closed.and(unlocked)))
             };
             self.client.close_for(&file.open, respond).await;
         } else {
@@ -490,6 +492,7 @@ impl MountState {
         let respond = |synced: FsResult<()>| match &file {
             Some(file) => file
                 .closed_with
+                .catch_up(&self.client, ino)
                 .fsync(synced, |synced| answer.deliver(self, ino, synced.and(file.open.fence().check()))),
             None => answer.deliver(self, ino, synced),
         };

@@ -76,7 +76,7 @@ impl MountState {
     }
 
     fn save_file(&self, handle: u64, file: &File) -> takeover::FileHandle {
-        let [close_error, fsync_error] = file.closed_with.save();
+        let [close_error, fsync_error] = file.closed_with.catch_up(&self.client, file.open.ino).save();
         takeover::FileHandle {
             handle,
             open: Some(self.client.save_open(&file.open)),

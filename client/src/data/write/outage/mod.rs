@@ -66,7 +66,14 @@ impl DataPlane {
 
     /// Reports an error to the writers of an inode with buffered data, which stays.
     pub(crate) fn report(&self, ino: InodeNo, error: &FsError) {
-        self.writer.with(|core, _| core.report_error(ino, error));
+        self.writer.with(|core, _| {
+            core.failures.record(ino, error);
+            core.report_error(ino, error);
+        });
+    }
+
+    pub(crate) fn last_failure(&self, ino: InodeNo) -> Option<(u64, FsError)> {
+        self.writer.with(|core, _| core.failures.last(ino))
     }
 
     /// The inodes with changes that are not durable, and how many bytes each has buffered.
