@@ -1,6 +1,6 @@
 """Real programs on three mounts, under a seeded schedule of faults, lose nothing that was acknowledged.
 
-DFS_FAULT_SEED selects the schedule (1), and DFS_FAULT_SECONDS its length (3600; 120 in the gate).
+DFS_FAULT_SEED selects the schedule (1), and DFS_FAULT_SECONDS its length (3600; 90 in the gate).
 """
 
 import itertools
@@ -9,14 +9,15 @@ import pickle
 import time
 
 from .harness.cluster import need, wait_until
+from .harness.faults import dormant
 from .harness.record import of_kind
 from .harness.schedule import LANES, Schedule
 from .harness.worker import Worker
-from .programs import PROGRAMS
+from .programs import PROGRAMS, Sqlite
 
 SEED = int(os.environ.get("DFS_FAULT_SEED", 1))
 IS_SHORT = os.environ.get("DFS_TEST_SIZE") == "short"
-SECONDS = int(os.environ.get("DFS_FAULT_SECONDS", 120 if IS_SHORT else 3600))
+SECONDS = int(os.environ.get("DFS_FAULT_SECONDS", 90 if IS_SHORT else 3600))
 # Faults of different lanes can follow each other without a break, so this is several times the longest.
 STALL_SECONDS = 600
 PHASE_SECONDS = 600
@@ -35,6 +36,19 @@ def wait_for_progress(workers):
     since = time.monotonic()
     for worker in workers:
         worker.wait_for_progress(since)
+
+
+def take_a_lock_away(workers):
+    """Cuts a mount off inside a transaction until the others have committed.
+
+    A short schedule cannot be relied on for this, because each election postpones the end of a session.
+    """
+    victim = workers[SEED % len(workers)]
+    with victim.held(PHASE_SECONDS) as is_held:
+        assert is_held, f"{victim.name} never began a transaction"
+        with dormant(victim.mount):
+            wait_for_progress([worker for worker in workers if worker is not victim])
+    wait_for_progress([victim])
 
 
 def report_faults(schedule):
@@ -85,6 +99,7 @@ def test_programs_lose_nothing(cluster):
     for worker in workers:
         worker.start()
     wait_for_progress(workers)
+    take_a_lock_away([worker for worker in workers if worker.program is Sqlite])
 
     schedule = Schedule(cluster, SEED, SECONDS)
     began = time.monotonic()

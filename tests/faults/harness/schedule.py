@@ -17,8 +17,6 @@ LANES = {
     "masters": [faults.cut, faults.pause, faults.kill],
 }
 LONGEST_SECONDS = 120
-# By then a silent mount has lost its session.
-EXPIRY_SECONDS = 30
 # How long a fault waits for its worker, which another fault may block.
 AIM_SECONDS = 10
 
@@ -37,15 +35,10 @@ class Fault:
 
 
 def plan(seed, lane, duration):
-    """Shuffled rounds of all the lane's faults. Each kind occurs, even if that takes longer.
-
-    Every run begins alike: one mount is cut off with a lock held. The other lanes wait until its session has
-    expired, which an election would postpone.
-    """
+    """Shuffled rounds of all the lane's faults. Each kind occurs, even if that takes longer."""
     rng = random.Random(f"{seed} {lane}")
     longest = max(1, min(LONGEST_SECONDS, duration / 3))
-    opening = [Fault(lane, faults.cut, 0, longest, [rng.randrange(3)], aim=0)] if lane == "mounts" else []
-    extra_calm = 0 if opening else min(longest, EXPIRY_SECONDS)
+    extra_calm = 0
 
     planned = []
     while True:
@@ -57,9 +50,9 @@ def plan(seed, lane, duration):
             if is_first_round and lane == "masters":
                 victims = [0]
 
-            elapsed = sum(fault.calm + fault.seconds for fault in opening + planned)
+            elapsed = sum(fault.calm + fault.seconds for fault in planned)
             if elapsed + calm + seconds > duration and not is_first_round:
-                return opening + planned
+                return planned
             planned.append(Fault(lane, inject, calm, seconds, victims, aim=rng.randrange(1000)))
             extra_calm = seconds / 3
 

@@ -71,13 +71,13 @@ class Worker:
 
     @contextlib.contextmanager
     def held(self, seconds):
-        """Holds the program in the middle of its work, if it gets there in that time."""
+        """Holds the program in the middle of its work. Yields whether it got there in that time."""
         request = self.record.with_suffix(".hold")
         deadline = time.monotonic() + seconds
         with self.record.open() as file:
             file.seek(0, os.SEEK_END)
             request.touch()
-            while '"held"' not in file.read() and time.monotonic() < deadline:
+            while not (is_held := '"held"' in file.read()) and time.monotonic() < deadline:
                 time.sleep(0.005)
-        yield
+        yield is_held
         request.unlink()

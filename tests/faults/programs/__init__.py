@@ -6,5 +6,4 @@ from .postgres import Postgres
 from .shared_log import SharedLog
 from .sqlite import Sqlite
 
-# The first cut of a mount begins in the middle of the first program's work.
 PROGRAMS = [Sqlite, Postgres, Git, JobQueue, SharedLog]
