@@ -170,7 +170,7 @@ fn requests_that_an_expired_session_did_not_answer_are_resent_in_later_sessions(
             frame.requests.iter().map(|request| (request.seq, &request.earlier[..])).collect();
         // The last one was first sent after the first session had ended.
         let later = &before[1..];
-        assert_eq!(again, [(change, &before[..]), (with_bytes, &[]), (asked, &[]), (unsent, later)]);
+        assert_eq!(again, [(change, &before[..]), (with_bytes, &before[..]), (asked, &[]), (unsent, later)]);
     }
     for answer in [&mut e, &mut f] {
         let error = answer.try_recv().expect("answered").result.expect_err("not made");
@@ -182,7 +182,7 @@ fn requests_that_an_expired_session_did_not_answer_are_resent_in_later_sessions(
     assert_eq!(state.frame(NOW).expect("again").requests[0].earlier, before);
     // The number of earlier sessions is bounded.
     let outcome = state.expired(99);
-    assert_eq!((outcome.freed, done(outcome)), (1, 1));
+    assert_eq!((outcome.freed, done(outcome)), (2, 2));
     let error = a.try_recv().expect("answered").result.expect_err("failed");
     assert_eq!(error.code, ErrorCode::ErrorIo);
 }
