@@ -1,5 +1,7 @@
 //! Acknowledged data outlives an outage: it is committed, merged with other clients' changes, or saved (I19).
 
+#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
 mod support;
 
 use dfs_client::data::WriteBackError;

@@ -16,6 +16,7 @@ pub mod net;
 pub mod rpc;
 pub mod runtime;
 pub mod settings;
+mod time_slice;
 pub mod tls;
 
 pub use clock::Clock;

@@ -275,7 +275,7 @@ impl PendingRequests {
                 InterruptPolicy::Killed if signalled && killed(thread) => request.interrupt(),
                 InterruptPolicy::KilledInBackground if killed(thread) => request.interrupt(),
                 InterruptPolicy::KilledOrDying if killed(thread) || dying(thread, is_overdue) => {
-                    request.interrupt()
+                    request.interrupt();
                 }
                 _ => {}
             }

@@ -267,7 +267,7 @@ impl Client {
                 tracing::error!(path, copy, ranges = content.ranges(), %cause, "conflicting data was saved");
             }
             Err(error) => {
-                tracing::error!(path, %cause, %error, "conflicting data could not be saved and is lost")
+                tracing::error!(path, %cause, %error, "conflicting data could not be saved and is lost");
             }
         }
     }

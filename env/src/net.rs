@@ -1,8 +1,7 @@
 //! Network abstraction: byte streams between processes, and their TCP implementation.
 
-mod time_slice;
-
 use crate::bucket::ObjectStore;
+use crate::time_slice::time_sliced;
 use crate::tls::{MutualTls, PeerIdentity};
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -12,7 +11,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
-use time_slice::time_sliced;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
