@@ -244,7 +244,7 @@ async fn left_behind(cluster: &Cluster, files: u32) -> InodeNo {
 
 /// Its names are known after a listing, and what has them is leased a page at a time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn existing_files_are_renamed_without_a_query_for_each() {
+async fn the_rename_of_an_existing_file_waits_for_the_master() {
     let cluster = Cluster::start(Shape::default()).await;
     let dir = left_behind(&cluster, 2500).await;
     let (cred, client) = (root(), cluster.client().await);
@@ -255,8 +255,7 @@ async fn existing_files_are_renamed_without_a_query_for_each() {
         let renamed = client.rename(&cred, dir, old.as_bytes(), dir, new.as_bytes(), false, false);
         renamed.await.expect("renamed");
     }
-    let early = client.told_early();
-    assert!(early > 400, "{early} of 500 asynchronous");
+    assert_eq!(client.told_early(), 0, "another client could claim the same files");
     client.shutdown().await.expect("clean end");
 }
 
@@ -266,7 +265,7 @@ async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
     const FILES: u64 = 200;
     let cluster = Cluster::start(Shape::default()).await;
     let (client, cred) = (cluster.client().await, root());
-    let (dir, elsewhere) = (own_dir(&client, "d").await, own_dir(&client, "e").await);
+    let dir = own_dir(&client, "d").await;
     let write = OpenFlags { write: true, ..OpenFlags::default() };
     let mut early = 0;
     for number in 0..FILES {
@@ -276,8 +275,8 @@ async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
         client.release(file).await.expect("closed");
         let before = client.told_early();
         // As the kernel does.
-        client.lookup(&cred, elsewhere, name.as_bytes()).await.expect_err("free");
-        let renamed = client.rename(&cred, dir, old.as_bytes(), elsewhere, name.as_bytes(), false, false);
+        client.lookup(&cred, dir, name.as_bytes()).await.expect_err("free");
+        let renamed = client.rename(&cred, dir, old.as_bytes(), dir, name.as_bytes(), false, false);
         renamed.await.expect("renamed");
         early += client.told_early() - before;
     }
@@ -287,7 +286,7 @@ async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
     let mut known: u64 = 0;
     for _ in 0..5 {
         let other = cluster.client().await;
-        let page = other.read_dir(&cred, elsewhere, 0, 1000, true).await.expect("listed");
+        let page = other.read_dir(&cred, dir, 0, 1000, true).await.expect("listed");
         assert_eq!(page.entries.len() as u64, FILES);
         let is_known = |entry: &&v1::DirEntry| other.cached_attr(InodeNo(entry.ino)).is_some();
         known = known.max(page.entries.iter().filter(is_known).count() as u64);
@@ -647,4 +646,32 @@ async fn a_file_unlinked_during_an_open_is_intact_for_the_opener() {
         }
     }
     assert!(opened > 0 && asked > 0, "{opened} opened, the master asked for {asked}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rename_that_may_claim_one_of_the_clients_own_files_waits_for_the_master() {
+    let cluster = Cluster::start(Shape::default()).await;
+    let client = cluster.client().await;
+    let queue = own_dir(&client, "queue").await;
+    let taken = own_dir(&client, "taken").await;
+    let is_early = async |old: &str, to, new: &str| {
+        client.lookup(&root(), to, new.as_bytes()).await.expect_err("free");
+        let before = client.told_early();
+        client
+            .rename(&root(), queue, old.as_bytes(), to, new.as_bytes(), false, false)
+            .await
+            .expect("renamed");
+        client.told_early() > before
+    };
+
+    let mut published_early = false;
+    for number in 0..20 {
+        for name in ["draft", "ready"] {
+            client.create(&root(), new(queue, name, v1::Kind::File)).await.expect("made");
+        }
+        published_early |= is_early("draft", queue, "job").await;
+        assert!(!is_early("job", queue, &number.to_string()).await);
+        assert!(!is_early("ready", taken, &number.to_string()).await);
+    }
+    assert!(published_early);
 }
