@@ -50,7 +50,7 @@ impl Unsynced {
         }
     }
 
-    /// Lets each `stat` of a history show what another client buffered at its time, in a session that it lost.
+    /// Lets each `stat` of a history show what another client buffered then, in a session that it lost.
     pub fn annotate(&self, mut history: Vec<Event<File>>) -> Vec<Event<File>> {
         for stat in &mut history {
             let (FileOp::Stat, Some((returned, shown))) = (&stat.op, &stat.returned) else { continue };
