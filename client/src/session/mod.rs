@@ -541,6 +541,9 @@ impl Session {
             shared.wake();
             return Ok(Sent { shared, answer, lock: None, _reserved: None });
         }
+        if waits.is_some() && shared.state().would_overtake_release(&op) {
+            shared.until(|state| !state.would_overtake_release(&op), deadline).await?;
+        }
         let error_count = shared.state().async_meta.tracker.deferred_errors.count();
         shared.catch_up(|state| after(state, &op), deadline).await?;
         {

@@ -650,6 +650,16 @@ impl SessionState {
         self.async_meta.tracker.before(op)
     }
 
+    /// Whether a lock request follows an unanswered release of its owner's locks, as after a close that timed out.
+    /// The leader may run the two in either order, and the release would then take the new lock away.
+    pub fn would_overtake_release(&self, op: &request::Op) -> bool {
+        let request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock)) }) = op else { return false };
+        let release = hold::Op::ReleaseLocks(v1::ReleaseLocks { ino: lock.ino, owner: lock.owner });
+        let release = Some(request::Op::Hold(v1::Hold { op: Some(release) }));
+        self.requests.locks_pending > 0
+            && self.requests.pending.values().any(|each| each.request.op == release)
+    }
+
     /// Whether the owner has locks on the inode, or a pending request may grant one.
     pub fn may_have_locks(&self, ino: u64, owner: u64) -> bool {
         let is_lock_request =

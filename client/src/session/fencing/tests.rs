@@ -133,3 +133,11 @@ fn a_deferred_unlock_gives_way_only_if_it_has_delayed_another_client() {
         assert_eq!([fence.is_raised(), !state.fencing.defers_unlocks()], [gives_way; 2]);
     }
 }
+
+#[test]
+fn a_lock_request_waits_for_the_release_of_its_owners_locks_on_that_file() {
+    let mut state = holder();
+    state.submit_hold(hold::Op::ReleaseLocks(v1::ReleaseLocks { ino: FILE, owner: 1 }));
+    let request = |ino| request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock(ino, Type::Write))) });
+    assert_eq!([FILE, OTHER].map(|ino| state.would_overtake_release(&request(ino))), [true, false]);
+}
