@@ -108,6 +108,7 @@ async fn a_page_of_a_directory_brings_leases_on_everything_in_it() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    b.stay_alive();
     let mut inos = Vec::new();
     for n in 0..300 {
         inos.push(a.create(&format!("f{n}"), false).await.ino);
