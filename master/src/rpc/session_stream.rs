@@ -254,6 +254,11 @@ impl Connection {
                         self.running
                             .push(span.instrument(lease_requests::take_lease(link, seq, cred, take)).boxed());
                     }
+                    // The frame's queries start last, when this would release a lock of a later request.
+                    Some(op @ hold::Op::ReleaseLocks(_)) => {
+                        let release = queries::Read { seq, cred, span, op: queries::ReadOp::Hold(op) };
+                        self.running.push(queries::read(link, vec![release]).boxed());
+                    }
                     Some(op) => reads.push(queries::Read { seq, cred, span, op: queries::ReadOp::Hold(op) }),
                     None => self.respond(reply::not_understood(seq)),
                 },
