@@ -2,7 +2,8 @@
 
 use crate::harness::*;
 use dfs_proto::v1::{
-    CancelLock, ErrorCode, GetLock, HeldLock, Hello, Lock, ReleaseLocks, answer::Body, hold, lock::Type,
+    CancelLock, ClientFrame, ErrorCode, GetLock, HeldLock, Hello, Lock, ReleaseLocks, Request, answer::Body,
+    hold, lock::Type,
 };
 
 fn lock(owner: u64, end: u64, kind: Type, wait: bool) -> hold::Op {
@@ -44,6 +45,25 @@ async fn locks_conflict_wait_and_are_released() {
     let release = ReleaseLocks { ino: 9, owner: 1 };
     assert_eq!(code(&a.hold(hold::Op::ReleaseLocks(release)).await), ErrorCode::ErrorOk);
     assert_eq!(status(master.address()).await.sessions[0].locks, 1);
+    master.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_does_not_remove_a_lock_that_follows_it_in_one_frame() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start(dir.path()).await;
+    let mut holder = client(master.address()).await;
+    let mut rival = client(master.address()).await;
+
+    let request = |seq, op| Request { seq, op: Some(hold_op(op)), ..Request::default() };
+    let release = hold::Op::ReleaseLocks(ReleaseLocks { ino: 9, owner: 1 });
+    let requests = vec![request(100, release), request(101, lock(1, 9, Type::Write, false))];
+    holder.send_frame(ClientFrame { requests, ..ClientFrame::default() }).await;
+    for seq in [100, 101] {
+        assert_eq!(code(&holder.answer(seq).await), ErrorCode::ErrorOk);
+    }
+
+    assert_eq!(code(&rival.hold(lock(1, 9, Type::Write, false)).await), ErrorCode::ErrorWouldBlock);
     master.shutdown().await;
 }
 
