@@ -1,5 +1,5 @@
-//! The last failure of each inode's acknowledged changes. A deferred error goes to one caller, but every descriptor
-//! that was open at the time must learn of it, as with `errseq_t` in Linux. No I/O.
+//! The last failure of each inode's acknowledged changes. A deferred error goes to one caller, but every
+//! descriptor that was open at the time must learn of it, as with `errseq_t` in Linux. No I/O.
 
 use dfs_proto::{FsError, InodeNo};
 use lru::LruCache;
@@ -30,7 +30,8 @@ impl FailureLog {
     }
 }
 
-/// The failures that a descriptor has seen. A new one has seen all so far. See [`crate::Client::unseen_failure`].
+/// The failures that a descriptor has seen. A new one has seen all so far. See
+/// [`crate::Client::unseen_failure`].
 #[derive(Debug)]
 pub struct FailureCursor(AtomicU64);
 

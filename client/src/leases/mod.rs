@@ -377,7 +377,8 @@ impl Leases {
         held.is_some_and(|held| held.is_unshared && held.returning_to.is_none()) && !self.left().is_zero()
     }
 
-    /// Whether an inode is [ours alone](Self::is_ours_alone), and still has the name under which it was created.
+    /// Whether an inode is [ours alone](Self::is_ours_alone), and still has the name under which it was
+    /// created.
     pub(crate) fn is_unpublished(&self, ino: InodeNo) -> bool {
         self.is_ours_alone(ino) && self.shard(ino).peek(&ino).is_some_and(|held| !held.was_renamed)
     }

@@ -1,7 +1,8 @@
 //! Reconnect and expiry: how a session survives lost streams, elections and silence, and how it ends.
 //!
 //! On a new stream the client reclaims what the session holds and resends every unanswered request. A session that
-//! was silent for too long expires with its leases; its requests and uncontested locks continue in the next session.
+//! was silent for too long expires with its leases; its requests and uncontested locks continue in the next
+//! session.
 
 use super::async_meta::replay::Replay;
 use super::classify::{

@@ -650,8 +650,8 @@ impl SessionState {
         self.async_meta.tracker.before(op)
     }
 
-    /// Whether a lock request follows an unanswered release of its owner's locks, as after a close that timed out.
-    /// The leader may run the two in either order, and the release would then take the new lock away.
+    /// Whether a lock request follows an unanswered release of its owner's locks, as after a close that timed
+    /// out. The leader may run the two in either order, and the release would then take the new lock away.
     pub fn would_overtake_release(&self, op: &request::Op) -> bool {
         let request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock)) }) = op else { return false };
         let release = hold::Op::ReleaseLocks(v1::ReleaseLocks { ino: lock.ino, owner: lock.owner });

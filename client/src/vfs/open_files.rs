@@ -72,8 +72,8 @@ impl OpenFile {
         })
     }
 
-    /// It is raised if this client loses a lock on the file while this is open. Reads, writes and flushes then
-    /// fail. Calls that take only an inode must be run under it.
+    /// It is raised if this client loses a lock on the file while this is open. Reads, writes and flushes
+    /// then fail. Calls that take only an inode must be run under it.
     #[must_use]
     pub fn fence(&self) -> &Fence {
         &self.fence

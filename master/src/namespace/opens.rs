@@ -10,8 +10,8 @@
 //!                └──────────────────────────────────────────┘ └─▶ orphan, open (by a file handle)
 //! ```
 //!
-//! A queued orphan that a dormant session may have open is *held* instead of reaped, until such a session ends
-//! or the cluster is full.
+//! A queued orphan that a dormant session may have open is *held* instead of reaped, until such a session
+//! ends or the cluster is full.
 //!
 //! Two races shape the table. An Open is counted *before* it reads the inode, so either the reap sees the count or the Open sees
 //! the reap. A Create that opens learns its inode only from its result. It takes a [`Ticket`] before it is proposed, and an

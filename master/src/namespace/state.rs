@@ -37,7 +37,8 @@ pub struct SessionState {
 }
 
 impl SessionState {
-    /// The state at an election, from the session rows, lease hints and dormant sessions in the applied state.
+    /// The state at an election, from the session rows, lease hints and dormant sessions in the applied
+    /// state.
     pub fn new(
         sessions: Vec<(SessionId, SessionRow)>,
         hints: Vec<(SessionId, v1::LeaseKind, u32)>,
@@ -184,8 +185,8 @@ impl Namespace {
         self.finish_closing(id, close_command(id, answers), begins).await
     }
 
-    /// The same for a session that has been silent since before `before`, which becomes dormant if it can. One
-    /// that reattached while others were closed survives.
+    /// The same for a session that has been silent since before `before`, which becomes dormant if it can.
+    /// One that reattached while others were closed survives.
     pub async fn expire_session(&self, id: SessionId, before: Duration) -> Result<(), NotLeading> {
         let begins = self.tables().begin_expiring(id, before);
         let Some(begins) = begins else { return Ok(()) };

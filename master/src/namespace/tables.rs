@@ -131,8 +131,8 @@ impl SessionTables {
         true
     }
 
-    /// Ends an open or dormant session for good, the former as [`SessionTables::fence`] does. False: there is no
-    /// such session.
+    /// Ends an open or dormant session for good, the former as [`SessionTables::fence`] does. False: there is
+    /// no such session.
     pub fn evict(&mut self, id: SessionId) -> bool {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.evicted = true;

@@ -1,5 +1,5 @@
-//! Lock fencing for processes. The client fences the descriptors that were open when a lock was lost. This module
-//! also stops what the former holder does by name: changing the file again, or its SQLite journal.
+//! Lock fencing for processes. The client fences the descriptors that were open when a lock was lost. This
+//! module also stops what the former holder does by name: changing the file again, or its SQLite journal.
 
 use super::caller::Caller;
 use super::state::MountState;
@@ -32,8 +32,8 @@ impl MountState {
         holders.filter(move |(_, process)| may_be_thread_of(thread, *process)).map(|(owner, _)| owner)
     }
 
-    /// An flock belongs to all processes that share its descriptor. In a shell script, the one that took it has
-    /// already exited.
+    /// An flock belongs to all processes that share its descriptor. In a shell script, the one that took it
+    /// has already exited.
     fn is_former_holder(&self, caller: Caller, ino: InodeNo) -> bool {
         let holders = self.client.former_holders(ino);
         if holders.is_empty() {
@@ -48,7 +48,8 @@ impl MountState {
         took_lock || opened_its_descriptor || self.has_inherited_descriptor(caller.thread, ino)
     }
 
-    /// Whether `/proc` shows that a thread has a file open which nobody has opened for writing since its loss.
+    /// Whether `/proc` shows that a thread has a file open which nobody has opened for writing since its
+    /// loss.
     fn has_inherited_descriptor(&self, thread: u32, ino: InodeNo) -> bool {
         let is_reopened = self
             .files
@@ -68,8 +69,8 @@ impl MountState {
         fence
     }
 
-    /// A process closes a fenced descriptor through which `lockers` took locks. The kernel releases an flock only
-    /// later, and does not wait for that.
+    /// A process closes a fenced descriptor through which `lockers` took locks. The kernel releases an flock
+    /// only later, and does not wait for that.
     pub async fn close_fenced(&self, thread: u32, ino: InodeNo, lockers: &[u64]) -> FsResult<()> {
         for owner in self.former_holders_in(thread, ino).filter(|owner| lockers.contains(owner)) {
             self.client.release_locks(ino, owner).await?;

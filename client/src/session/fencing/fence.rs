@@ -115,8 +115,8 @@ impl Fence {
         if self.is_raised() { Err(lock_was_lost()) } else { Ok(()) }
     }
 
-    /// Runs a call whose mutations and lock requests the master must refuse if the locks are lost before it has
-    /// them, even if the call has returned by then.
+    /// Runs a call whose mutations and lock requests the master must refuse if the locks are lost before it
+    /// has them, even if the call has returned by then.
     ///
     /// # Errors
     /// As [`Fence::check`], and the call's.

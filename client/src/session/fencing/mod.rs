@@ -1,4 +1,5 @@
-//! Lock fencing (I18): nothing that was done under a lock takes effect after the lock has gone to another client.
+//! Lock fencing (I18): nothing that was done under a lock takes effect after the lock has gone to another
+//! client.
 //!
 //! ```text
 //!  held ──the session expires──▶ in doubt ──the welcome lists the file──▶ held
@@ -70,7 +71,8 @@ impl Fencing {
     }
 }
 
-/// The fence of a request that a guarded call makes on its program's behalf. The write path has its own check.
+/// The fence of a request that a guarded call makes on its program's behalf. The write path has its own
+/// check.
 pub(super) fn fence_of(request: &Request) -> Option<Fence> {
     use mutation::Op::{AllocChunks, Commit, ReserveInos, Touch};
     let is_housekeeping =
@@ -105,8 +107,8 @@ impl SessionState {
         self.reclaim_released();
     }
 
-    /// The locks that a hello reclaims, and its predecessor. Locks in doubt go with the latter, because a master
-    /// below level 7 would accept them unchecked.
+    /// The locks that a hello reclaims, and its predecessor. Locks in doubt go with the latter, because a
+    /// master below level 7 would accept them unchecked.
     pub fn locks_for_hello(&self) -> (Vec<v1::HeldLock>, Option<Predecessor>) {
         let mut held = self.handles.reclaim.locks();
         let locks = if self.identity.session == 0 { std::mem::take(&mut held) } else { Vec::new() };

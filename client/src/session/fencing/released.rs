@@ -1,8 +1,8 @@
 //! Released ranges: locks that programs gave up while the writes under them were still buffered.
 //!
-//! That is safe under the write lease, which makes the next holder wait for the writes. If the lease is lost, the
-//! session holds those ranges again under an owner of its own, and *defers* the file's unlocks until the lease is
-//! back. If another client wants such a lock for too long, the file is fenced instead.
+//! That is safe under the write lease, which makes the next holder wait for the writes. If the lease is lost,
+//! the session holds those ranges again under an owner of its own, and *defers* the file's unlocks until the
+//! lease is back. If another client wants such a lock for too long, the file is fenced instead.
 
 use crate::session::Session;
 use crate::session::classify::{gives_up_locks, locks_of};

@@ -1,7 +1,7 @@
 //! SQLite's journals: files that a lock on another file protects, and that are fenced together with it.
 //!
-//! A program that has lost a database's lock must not create a journal, which the next reader would roll back,
-//! nor change or remove that of the new holder. Nothing but its name ties a journal to its database.
+//! A program that has lost a database's lock must not create a journal, which the next reader would roll
+//! back, nor change or remove that of the new holder. Nothing but its name ties a journal to its database.
 
 use crate::session::Fence;
 use crate::vfs::{Client, OpenFile};
@@ -100,8 +100,8 @@ impl Client {
         }
     }
 
-    /// Removes a journal, and waits until that is durable. The removal commits the transaction, and SQLite syncs
-    /// nothing after it: if it were lost, the lock's next holder would roll the transaction back.
+    /// Removes a journal, and waits until that is durable. The removal commits the transaction, and SQLite
+    /// syncs nothing after it: if it were lost, the lock's next holder would roll the transaction back.
     ///
     /// # Errors
     /// `ErrorIo` if the database's locks are lost first, and those of [`Client::unlink`].

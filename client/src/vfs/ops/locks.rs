@@ -111,8 +111,8 @@ impl Client {
     /// Acquires or releases a lock. With `wait` it blocks indefinitely; dropping the future cancels the wait.
     ///
     /// # Errors
-    /// ErrorWouldBlock, ErrorDeadlock, ErrorNoLocks, ErrorIo for an owner that has lost a lock on the file, and
-    /// the session's.
+    /// ErrorWouldBlock, ErrorDeadlock, ErrorNoLocks, ErrorIo for an owner that has lost a lock on the file,
+    /// and the session's.
     pub async fn setlk(&self, ino: InodeNo, lock: v1::Lock) -> FsResult<()> {
         let lock = v1::Lock { ino: ino.get(), ..lock };
         if lock.r#type() == v1::lock::Type::Unlock {

@@ -50,8 +50,8 @@ impl Client {
         if self.has_lost_locks_on(ino) { self.inner.session.former_holders(ino) } else { BTreeMap::new() }
     }
 
-    /// Refuses a former holder, and waits until a lock request cannot overtake a deferred unlock or give away a
-    /// range that buffered writes rely on.
+    /// Refuses a former holder, and waits until a lock request cannot overtake a deferred unlock or give away
+    /// a range that buffered writes rely on.
     pub(super) async fn admit_lock(&self, lock: &v1::Lock) -> FsResult<()> {
         let inner = &self.inner;
         let ino = InodeNo(lock.ino);

@@ -62,8 +62,8 @@ pub(super) enum Recovered {
 }
 
 impl Client {
-    /// A failure of an inode's acknowledged changes that is newer than `cursor`, which then advances. Call this
-    /// after [`Client::fsync`]: another caller may have received the error.
+    /// A failure of an inode's acknowledged changes that is newer than `cursor`, which then advances. Call
+    /// this after [`Client::fsync`]: another caller may have received the error.
     #[must_use]
     pub fn unseen_failure(&self, ino: InodeNo, cursor: &FailureCursor) -> Option<FsError> {
         cursor.advance(|| {

@@ -6,8 +6,8 @@ use dfs_proto::v1::{DormantRow, InodeSpan, LockSpan};
 
 /// The most entries in each list of a record.
 pub const ENTRIES_MAX: usize = 4096;
-/// A session whose locks are unknown forfeits a file after this many different grants on it, which is what one
-/// SQLite transaction takes. Otherwise no locks could be delegated for a day after a power cut.
+/// A session whose locks are unknown forfeits a file after this many different grants on it, which is what
+/// one SQLite transaction takes. Otherwise no locks could be delegated for a day after a power cut.
 const GRANTS_WHILE_UNKNOWN: usize = 5;
 
 /// What the leader knows of a session's locks on one file.

@@ -64,8 +64,8 @@ impl SessionTables {
         Some(row)
     }
 
-    /// Those of a returning client's locks that it keeps: all of a file's, or none. `nonce` is that of its new
-    /// session.
+    /// Those of a returning client's locks that it keeps: all of a file's, or none. `nonce` is that of its
+    /// new session.
     pub fn inherited_locks(
         &self,
         predecessor: &Predecessor,
@@ -88,8 +88,8 @@ impl SessionTables {
         locks
     }
 
-    /// The session that a returning client has already opened with a hello whose welcome was lost. It holds the
-    /// client's locks.
+    /// The session that a returning client has already opened with a hello whose welcome was lost. It holds
+    /// the client's locks.
     pub fn heir_of(&self, predecessor: &Predecessor, nonce: u64) -> Option<SessionId> {
         self.dormant.inheritable(SessionId(predecessor.session), predecessor.nonce)?;
         let mut attachable = self.sessions.iter().rev().filter(|(_, session)| session.is_attachable());
@@ -150,8 +150,8 @@ impl Namespace {
         Ok(())
     }
 
-    /// Waits until a session that was refused has its record, if its client has locks to inherit. Bounded: such
-    /// a session expires.
+    /// Waits until a session that was refused has its record, if its client has locks to inherit. Bounded:
+    /// such a session expires.
     pub async fn await_dormancy(&self, predecessor: &Predecessor) -> Result<(), NotLeading> {
         let is_closing = || {
             self.tables().sessions.get(&SessionId(predecessor.session)).is_some_and(|session| {

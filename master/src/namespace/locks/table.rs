@@ -249,7 +249,8 @@ impl LockTable {
         self.counts.get(&session).copied().unwrap_or(0)
     }
 
-    /// The files on which a session's locks make another session wait, or have refused one since the last call.
+    /// The files on which a session's locks make another session wait, or have refused one since the last
+    /// call.
     pub(crate) fn take_wanted(&mut self, session: SessionId) -> Vec<InodeNo> {
         let mut places = self.places_of(session);
         places.retain(|ino| {

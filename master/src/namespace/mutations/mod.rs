@@ -218,8 +218,8 @@ pub async fn mutate(
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
 }
 
-/// Whether an asynchronous operation would overwrite or remove an inode that has changed since it was acknowledged.
-/// After a lost session (`is_replayed`) the state machine checks this for all but `Fallocate`.
+/// Whether an asynchronous operation would overwrite or remove an inode that has changed since it was
+/// acknowledged. After a lost session (`is_replayed`) the state machine checks this for all but `Fallocate`.
 fn is_overtaken(link: &SessionLink, op: &mutation::Op, behind: &v1::Behind, is_replayed: bool) -> bool {
     let target = match op {
         mutation::Op::Fallocate(allocate) => Some(InodeNo(allocate.ino)),

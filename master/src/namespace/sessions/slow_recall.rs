@@ -6,7 +6,8 @@
 //!     └──┘
 //! ```
 //!
-//! A revoked lease still needs its return, because only the client can stop its programs from using the cache.
+//! A revoked lease still needs its return, because only the client can stop its programs from using the
+//! cache.
 
 use dfs_proto::limits;
 use std::time::Duration;

@@ -37,8 +37,8 @@ pub struct File {
     pub open: Arc<OpenFile>,
     /// The thread that opened it; 0 if that is unknown.
     pub opener: u32,
-    /// Opened with O_APPEND: what programs write goes to the end of the file as it is then. Also set if it was
-    /// opened beside a fenced descriptor, and so must bypass the page cache in the same way.
+    /// Opened with O_APPEND: what programs write goes to the end of the file as it is then. Also set if it
+    /// was opened beside a fenced descriptor, and so must bypass the page cache in the same way.
     pub append: bool,
     /// Opened with O_APPEND or O_DIRECT.
     pub writes_directly: bool,
