@@ -1,7 +1,8 @@
 //! The leader lease: after a majority has confirmed the leader, reads need no further round for a moment (ADR 16).
 //!
-//! A follower that has answered a heartbeat neither votes nor campaigns for its election timeout, also across a restart. So no other
-//! leader can exist until then, unless this master helps: by its own vote, or by a leadership transfer. Both revoke the lease first.
+//! A follower that has answered a heartbeat or an append neither votes nor campaigns for its election
+//! timeout, also across a restart. So no other leader can exist until then, unless this master helps: by its
+//! own vote, or by a leadership transfer. Both revoke the lease first.
 //!
 //! Some hypervisors stop the boot clock of a paused machine. A deposed leader then uses the rest of its
 //! lease when it resumes. So a response that extends a session must not rely on a lease that is older than
@@ -39,10 +40,11 @@ impl LeaderLease {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a successful round. `term` must date from before it began.
+    /// Records a successful round of heartbeats, or an entry that was proposed at `began` and is applied.
+    /// `term` must date from before that time.
     pub fn renew(&self, term: u64, began: Duration) {
         let mut state = self.state();
-        (state.term, state.until) = (term, began + LENGTH);
+        (state.term, state.until) = (state.term, state.until).max((term, began + LENGTH));
     }
 
     /// Ends the leases up to this term, including those of rounds that are still in flight.
@@ -67,6 +69,7 @@ mod tests {
         let (lease, at) = (LeaderLease::default(), Duration::from_millis);
         assert!(!lease.is_valid(0, at(0)));
         lease.renew(3, at(40));
+        lease.renew(3, at(35));
         assert!(lease.is_valid(3, at(49)) && !lease.is_valid(3, at(50)) && !lease.is_valid(4, at(0)));
         lease.revoke(3);
         lease.renew(3, at(100));

@@ -107,6 +107,7 @@ impl Proposer {
                 if waiting.is_empty() {
                     break;
                 }
+                let proposed_at = self.env.clock.boot();
                 match self.pack(&mut waiting, &mut packer) {
                     Ok(None) => {}
                     Ok(Some((batch, waiters))) => match self.raft.client_write_ff(batch).await {
@@ -116,7 +117,12 @@ impl Proposer {
                                 let last = metrics.borrow().last_log_index.unwrap_or(0);
                                 shared.owed.fetch_max(last, Ordering::AcqRel);
                             };
-                            under_way.push(Box::pin(deliver(result, waiters, given_up)));
+
+                            // A majority that stores the entry has confirmed this leader since the proposal.
+                            let shared = Arc::clone(&self.shared);
+                            let term = packer.term();
+                            let applied = move || shared.leader_lease.renew(term, proposed_at);
+                            under_way.push(Box::pin(deliver(result, waiters, applied, given_up)));
                         }
                         Err(_) => refuse(waiters, &self.not_leader(false)),
                     },
@@ -206,14 +212,18 @@ fn refuse(
     }
 }
 
-/// Waits until an entry is applied and delivers its outcomes. Calls `given_up` before it reports "outcome unknown".
+/// Waits until an entry is applied and delivers its outcomes. Calls `applied` before that, or `given_up`
+/// before it reports "outcome unknown".
 async fn deliver(
     result: oneshot::Receiver<ClientWriteResult<TypeConfig>>,
     waiters: Waiters,
+    applied: impl FnOnce(),
     given_up: impl FnOnce(),
 ) {
     match tokio::time::timeout(COMMIT_TIME, result).await {
         Ok(Ok(Ok(response))) => {
+            applied();
+
             let answers = response.data.0;
             if answers.len() != waiters.len() {
                 tracing::error!(

@@ -611,6 +611,24 @@ async fn three_masters_agree_and_outlive_their_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_applied_entry_renews_the_leader_lease_from_its_proposal() {
+    let cluster = Cluster::start(1_000_000, true).await;
+    let node = &cluster.nodes[&cluster.leader().await].0;
+    let term = node.leadership().borrow().term;
+    let clock = &node.shared.env.clock;
+    let lease = &node.shared.leader_lease;
+
+    node.outlast_lease().await;
+    let proposed_at = clock.boot();
+    init(node).await;
+    assert!(lease.is_valid(term, proposed_at));
+
+    node.outlast_lease().await;
+    assert!(!lease.is_valid(term, clock.boot()));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_fell_behind_the_log_is_brought_up_by_a_snapshot() {
     let mut cluster = Cluster::start(15, false).await;
     let leader = cluster.leader().await;
