@@ -1,5 +1,6 @@
 //! Message dispatch: handles one authenticated message from another master.
 
+use super::apply_batching::defers_commit;
 use super::backpressure::{self, Run};
 use crate::raft::codec::{self, AppendRow, Body, VoteRequestRow};
 use crate::raft::membership::admission_after_disk_loss::{self, Accepted};
@@ -104,6 +105,10 @@ async fn append(
     let held_back = may_wait && !backpressure::has_capacity(shared, commit.map(|id| id.index)).await;
     if held_back {
         request.entries.clear();
+    }
+    // A joining master votes only once it has applied what is committed.
+    if defers_commit(&request.entries) && !shared.joining.active() {
+        request.leader_commit = None;
     }
     let taken = Run::of(&request.entries);
     let last = request.entries.last().map(|entry| entry.log_id).or(previous);

@@ -1,5 +1,6 @@
 //! The Raft RPC service: the server side of `raft.proto`.
 
+mod apply_batching;
 pub(crate) mod backpressure;
 mod dispatch;
 
