@@ -13,6 +13,10 @@ use std::time::Duration;
 /// How often unused orphans are freed, and how many with one command.
 const REAP_TICK: Duration = Duration::from_millis(50);
 const REAP_BATCH: usize = 256;
+/// After this many batches in a row that were not full, the job takes the longer pause. A database removes a
+/// journal with each transaction, and each batch delays its commits by a log sync.
+const TRICKLE_BATCHES: u32 = 4;
+const TRICKLE_TICK: Duration = Duration::from_millis(250);
 /// The rows freed by one command, so that other commands wait a few milliseconds at most.
 const REAP_ROWS: u32 = 512;
 const REAP_REST_MAX: Duration = Duration::from_millis(100);
@@ -30,6 +34,7 @@ impl BackgroundJob for OrphanReaper {
             return;
         }
         let mut next_scan = namespace.now();
+        let mut pace = Pace::default();
         loop {
             let now = namespace.now();
             if now >= next_scan {
@@ -44,10 +49,26 @@ impl BackgroundJob for OrphanReaper {
             if reap(&namespace, &batch).await.is_err() {
                 return;
             }
-            if batch.len() < REAP_BATCH {
-                tokio::time::sleep(REAP_TICK).await;
+            if let Some(pause) = pace.pause_after(batch.len()) {
+                tokio::time::sleep(pause).await;
             }
         }
+    }
+}
+
+/// Decides when the next batch is taken.
+#[derive(Default)]
+struct Pace {
+    partial_batches: u32,
+}
+
+impl Pace {
+    fn pause_after(&mut self, orphans: usize) -> Option<Duration> {
+        let is_partial = (1..REAP_BATCH).contains(&orphans);
+        self.partial_batches = if is_partial { self.partial_batches.saturating_add(1) } else { 0 };
+
+        let pause = if self.partial_batches >= TRICKLE_BATCHES { TRICKLE_TICK } else { REAP_TICK };
+        (orphans < REAP_BATCH).then_some(pause)
     }
 }
 
@@ -109,5 +130,18 @@ pub fn purged(namespace: &Namespace, report: &v1::TreeReport) {
     let mut tables = namespace.tables();
     for ino in &report.orphans {
         tables.opens.orphaned(InodeNo(*ino));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_steady_trickle_of_orphans_is_freed_less_often() {
+        let mut pace = Pace::default();
+        let batches = [1, 0, 5, 5, 5, 5, 25, REAP_BATCH, 5];
+        let pauses_ms = batches.map(|orphans| pace.pause_after(orphans).unwrap_or_default().as_millis());
+        assert_eq!(pauses_ms, [50, 50, 50, 50, 50, 250, 250, 0, 50]);
     }
 }
