@@ -5,7 +5,7 @@ use super::attrs::{AttrSet, PendingAttrs};
 use super::chunk_pool::{OpenChunk, Pool};
 use super::close_policy::{RecentHealth, SMALL};
 use super::commit;
-use super::commit::prepared::{Fate, Prepared, PreparedSlices};
+use super::commit::prepared::{Confirmations, Fate, Prepared, PreparedSlices};
 use super::errors::{WriteBackError, timed_out};
 use super::inode::{Committing, Inode, Record};
 use super::{Action, CommitId, PoolKey, PoolPolicy, RunNo, Settings, Waiter};
@@ -62,6 +62,7 @@ pub struct Core<P = PoolPolicy> {
     pub(super) hasty: Vec<InodeNo>,
     /// Counts the prepared commits that the masters have logged.
     pub(super) noted: u64,
+    pub(super) confirmations: Confirmations,
     /// Chunks that need a sync that has not been requested yet.
     pub(super) sync_wanted: BTreeSet<ChunkId>,
     /// When a daemon, by its address, last acknowledged anything.
@@ -110,6 +111,7 @@ impl<P: PoolKey> Core<P> {
             batch: BTreeSet::new(),
             hasty: Vec::new(),
             noted: 0,
+            confirmations: Confirmations::default(),
             sync_wanted: BTreeSet::new(),
             last_ack_at: HashMap::new(),
             fan_out_from: Duration::ZERO,
@@ -879,9 +881,7 @@ impl<P: PoolKey> Core<P> {
         for (ino, unsent) in due {
             self.push(ino, unsent, now);
         }
-        for ino in lonely {
-            self.try_commit(ino, now);
-        }
+        self.confirm_soon(lonely, now);
         self.flush_batch(now);
         self.dispatch(now);
     }

@@ -213,17 +213,15 @@ impl Writer {
                 break;
             }
             // Send commits first. A prepared commit takes longer than its data: the masters log it and then apply it.
-            actions.sort_by_key(|action| !matches!(action, Action::Commit { .. }));
+            let commits = actions.extract_if(.., |action| matches!(action, Action::Commit { .. }));
+            self.commit_together(state, commits);
             for action in actions {
                 match action {
                     Action::Append { address, mut request, encryption } => {
                         request.trace = state.trace_of(&request);
                         self.append(state, &address, request, encryption);
                     }
-                    Action::Commit { ino, id, cred, commit, last_for, made } => {
-                        let _entered = state.span_of(ino).enter();
-                        self.commit((ino, id), cred, commit, last_for, made);
-                    }
+                    Action::Commit { .. } => unreachable!("the commits were taken out"),
                     Action::Alloc { policy, count } => self.alloc(policy, count),
                     Action::Seal { chunk, failed, suspects } => self.seal(chunk, failed, &suspects),
                     Action::Wake { ino, waiter: Waiter::Change(place), result } => {
@@ -331,37 +329,50 @@ impl Writer {
         }
     }
 
-    fn commit(
-        &self,
+    /// Sends commits from one task, so that they share a frame and a log entry. With a task for each, the
+    /// session's stream would run in between.
+    fn commit_together(&self, state: &WriterState, actions: impl Iterator<Item = Action>) {
+        let commits = actions.filter_map(|action| {
+            let Action::Commit { ino, id, cred, commit, last_for, made } = action else { return None };
+            let sent = self.this.upgrade()?.commit((ino, id), cred, commit, last_for, made);
+            Some(state.span_of(ino).instrument(sent))
+        });
+
+        let commits: Vec<_> = commits.collect();
+        if !commits.is_empty() {
+            self.handle.spawn(futures::future::join_all(commits));
+        }
+    }
+
+    async fn commit(
+        self: Arc<Self>,
         (ino, id): (InodeNo, CommitId),
         cred: Cred,
         commit: v1::Commit,
         last_for: Vec<QueuePosition>,
         made: Vec<v1::CommitSlice>,
     ) {
-        self.spawn(|this| async move {
-            this.report_followed();
-            let answer = this.master.commit(&cred, commit, &last_for).await;
-            let result = answer.and_then(|body| match body {
-                Body::Entry(entry) => Ok(entry.attr),
-                other => Err(unexpected(&other)),
-            });
-            if let Ok(attr) = &result {
-                this.hooks.committed(ino, &made, attr.as_ref());
-            }
-            // If a new session has begun since, the confirmation finds nothing there, which is harmless.
-            let session = this.master.session();
-            match &result {
-                Err(error) if error.code == ErrorCode::ErrorConflict => {
-                    this.save_conflicting(ino, error, |core, now| {
-                        let pieces = core.conflicting(ino, id);
-                        core.committed((ino, id), session, Err(error.clone()), now);
-                        pieces
-                    });
-                }
-                _ => this.with(|core, now| core.committed((ino, id), session, result, now)),
-            }
+        self.report_followed();
+        let answer = self.master.commit(&cred, commit, &last_for).await;
+        let result = answer.and_then(|body| match body {
+            Body::Entry(entry) => Ok(entry.attr),
+            other => Err(unexpected(&other)),
         });
+        if let Ok(attr) = &result {
+            self.hooks.committed(ino, &made, attr.as_ref());
+        }
+        // If a new session has begun since, the confirmation finds nothing there, which is harmless.
+        let session = self.master.session();
+        match &result {
+            Err(error) if error.code == ErrorCode::ErrorConflict => {
+                self.save_conflicting(ino, error, |core, now| {
+                    let pieces = core.conflicting(ino, id);
+                    core.committed((ino, id), session, Err(error.clone()), now);
+                    pieces
+                });
+            }
+            _ => self.with(|core, now| core.committed((ino, id), session, result, now)),
+        }
     }
 
     fn outage_hooks(&self) -> Option<Arc<dyn OutageHooks>> {

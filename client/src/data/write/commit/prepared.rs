@@ -26,6 +26,14 @@ use std::time::Duration;
 /// A prepared commit is confirmed at this age if no other commit follows it.
 const LONELY: Duration = Duration::from_millis(20);
 
+/// Confirmations that wait for another file's prepared commit, to share its log entry.
+#[derive(Debug, Default)]
+pub(in crate::data::write) struct Confirmations {
+    waiting: Vec<InodeNo>,
+    /// Until this time, a program is likely to sync again.
+    sync_expected_until: Duration,
+}
+
 /// The state of a prepared commit's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
@@ -214,7 +222,26 @@ impl<P: PoolKey> Core<P> {
                 self.hasty.push(ino);
             } else {
                 self.commit(ino, true, now);
+                self.send_confirmations(now);
+                self.confirmations.sync_expected_until = now + LONELY;
             }
+        }
+    }
+
+    /// Sends the confirmations that a tick has found due. While programs keep syncing, a log entry of their
+    /// own would delay the next sync. So they wait for that sync, or else for the next tick.
+    pub(in crate::data::write) fn confirm_soon(&mut self, due: Vec<InodeNo>, now: Duration) {
+        self.send_confirmations(now);
+
+        self.confirmations.waiting = due;
+        if now >= self.confirmations.sync_expected_until {
+            self.send_confirmations(now);
+        }
+    }
+
+    fn send_confirmations(&mut self, now: Duration) {
+        for ino in std::mem::take(&mut self.confirmations.waiting) {
+            self.try_commit(ino, now);
         }
     }
 

@@ -127,6 +127,30 @@ proptest! {
 }
 
 #[test]
+fn while_programs_keep_syncing_a_confirmation_waits_for_the_next_sync_or_tick() {
+    let sync = |world: &mut World, ino| {
+        world.write(ino, 0, 10);
+        world.sync(ino);
+    };
+    for syncs_again in [true, false] {
+        let mut world = World::new(1 << 20, 1 << 20);
+        for ino in [1, 2] {
+            sync(&mut world, ino);
+            world.store();
+            world.tick(11);
+        }
+        assert!(world.commits.is_empty() && world.core.is_undecided(InodeNo(1)));
+
+        if syncs_again {
+            sync(&mut world, 2);
+        } else {
+            world.tick(1);
+        }
+        assert!(world.commits.iter().any(|(ino, _, commit)| ino.get() == 1 && commit.only_decides()));
+    }
+}
+
+#[test]
 fn a_small_synced_write_sends_its_commit_in_parallel_with_the_data() {
     let mut world = World::new(1 << 20, 1 << 20);
     let ino = InodeNo(1);
