@@ -357,6 +357,7 @@ impl futures::Stream for Outbound {
         let frame = if waits { None } else { state.frame(self.shared.env.clock.boot()) };
         match frame {
             Some(mut frame) => {
+                state.connection.batch_began = None;
                 if frame.keep_alive != 0 {
                     frame.now_ms = self.shared.env.clock.system_ms();
                     frame.activity = self.shared.monitoring.take_report();

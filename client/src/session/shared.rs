@@ -271,18 +271,25 @@ impl Shared {
             let much = state.requests.unsent_count() >= BATCH_MAX;
             let first = !much && !state.connection.gathers;
             state.connection.gathers |= first;
+            state.connection.batch_began.get_or_insert_with(Instant::now);
             (much, first)
         };
         if much {
             self.wake();
         } else if first {
-            let shared = Arc::clone(self);
-            tokio::spawn(async move {
-                tokio::time::sleep(BATCH_DELAY).await;
-                shared.state().connection.gathers = false;
-                shared.wake();
-            });
+            tokio::spawn(Arc::clone(self).run_batch_timer());
         }
+    }
+
+    /// A batch may leave early, with a request that a caller waits for. The next one gets its full delay.
+    async fn run_batch_timer(self: Arc<Self>) {
+        let due = || self.state().connection.batch_began.map(|began| began + BATCH_DELAY);
+        while let Some(due) = due().filter(|due| *due > Instant::now()) {
+            tokio::time::sleep_until(due).await;
+        }
+
+        self.state().connection.gathers = false;
+        self.wake();
     }
 
     /// Wakes the stream to send now, including the current batch.

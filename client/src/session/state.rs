@@ -91,6 +91,7 @@ impl SessionState {
                 silent_since: Instant::now(),
                 waker: None,
                 gathers: false,
+                batch_began: None,
                 hurries: false,
                 leader: String::new(),
                 cause: "no answer".to_owned(),
@@ -272,6 +273,8 @@ pub(super) struct Connection {
     pub waker: Option<Waker>,
     /// A batching timer runs; until it fires the stream sends nothing unless `hurries` is set.
     pub gathers: bool,
+    /// When the first request was scheduled for the timer since the last frame.
+    pub batch_began: Option<Instant>,
     /// The stream was woken and has not sent everything since.
     pub hurries: bool,
     /// The address of the master that last welcomed this session.

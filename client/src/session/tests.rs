@@ -681,4 +681,11 @@ async fn requests_without_a_waiter_are_batched_despite_incoming_responses() {
     session.close(InodeNo(3)).await.expect("taken");
     assert_eq!(unlink(&session, "x").await, Ok("x".to_owned()));
     assert_eq!(response(), (before + 2, 4));
+    // The timer of that batch does not cut the next one short.
+    tokio::time::sleep(Duration::from_millis(3)).await;
+    session.close(InodeNo(4)).await.expect("taken");
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    assert_eq!(response(), (before + 2, 4));
+    tokio::time::sleep(Duration::from_millis(4)).await;
+    assert_eq!(response(), (before + 3, 5));
 }
