@@ -30,7 +30,7 @@ async fn holder(master: &Master) -> (Client, [u64; 2]) {
     (holder, files)
 }
 
-fn returning(holder: &Client, files: [u64; 2]) -> Hello {
+fn returning<const N: usize>(holder: &Client, files: [u64; N]) -> Hello {
     let held = |ino| HeldLock { ino, owner: 1, end: 9, r#type: Type::Write.into(), ..HeldLock::default() };
     let locks = files.map(held).to_vec();
     let predecessor = Predecessor { session: holder.welcome.session, nonce: FIRST_NONCE, locks };
@@ -86,6 +86,31 @@ async fn a_returning_client_keeps_exactly_its_uncontested_locks_across_elections
         assert_eq!(lock(&mut other, files[1], Type::Write).await, ErrorCode::ErrorWouldBlock);
         master.shutdown().await;
     }
+}
+
+/// The first client has released its lock on one file, and asks for it again for the writes that it buffers.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_that_one_client_has_inherited_is_lost_to_another_dormant_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start(dir.path()).await;
+    let (mut first, files) = holder(&master).await;
+    assert_eq!(lock(&mut first, files[0], Type::Unlock).await, ErrorCode::ErrorOk);
+    let mut second = serve(master.address(), current(FIRST_NONCE)).await;
+    assert_eq!(lock(&mut second, files[0], Type::Write).await, ErrorCode::ErrorOk);
+    master.shutdown().await;
+
+    let master = start(dir.path()).await;
+    becomes(&master, &first, Some(true)).await;
+    becomes(&master, &second, Some(true)).await;
+    let hello = Hello { nonce: 3, ..returning(&second, [files[0]]) };
+    serve(master.address(), hello.clone()).await;
+    let mut second = serve(master.address(), hello).await;
+    assert_eq!(second.welcome.kept_locks, [files[0]], "a lost welcome costs no lock");
+    assert_eq!(lock(&mut second, files[0], Type::Unlock).await, ErrorCode::ErrorOk);
+
+    let first = serve(master.address(), returning(&first, files)).await;
+    assert_eq!(first.welcome.kept_locks, [files[1]]);
+    master.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -22,6 +22,14 @@ const GRANTS_MAX: usize = 64;
 /// The most rows of each kind that one command removes.
 const REMOVED_AT_ONCE: usize = 1024;
 
+/// How a session got a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Request,
+    /// From this dormant session of the same client.
+    Predecessor(SessionId),
+}
+
 #[derive(Debug, Default)]
 pub struct DormantSessions {
     records: BTreeMap<SessionId, DormantRow>,
@@ -93,32 +101,40 @@ impl DormantSessions {
         let lost_all = ino < row.unknown_below && logged(ALL_FILES).next().is_some();
 
         let grants: Vec<_> = logged(InodeNo(ino)).map(|grant| span_of(ino, grant)).collect();
-        (!lost_all && !record::has_forfeited(row, ino, &grants)).then_some(grants)
+        let new_grants = logged(InodeNo(ino)).filter(|grant| !grant.inherited).count();
+        (!lost_all && !record::has_forfeited(row, ino, &grants, new_grants)).then_some(grants)
     }
 
     /// The sessions that could still inherit a lock that conflicts with this one.
-    fn rivals<'t>(&'t self, lock: &'t LockSpan) -> impl Iterator<Item = &'t DormantRow> {
+    fn rivals<'t>(&'t self, lock: &'t LockSpan, origin: Origin) -> impl Iterator<Item = &'t DormantRow> {
         let is_new = |grants: Vec<LockSpan>| !grants.iter().any(|grant| covers(grant, lock));
-        self.records.values().filter(move |row| {
+        let others = self.records.iter().filter(move |(id, _)| origin != Origin::Predecessor(**id));
+        others.map(|(_, row)| row).filter(move |row| {
             record::may_conflict(row, lock) && self.grants_against(row, lock.ino).is_some_and(is_new)
         })
     }
 
     /// Whether no dormant session can inherit a lock on a file, so that its locks may be delegated.
     pub fn have_no_locks_on(&self, ino: InodeNo) -> bool {
-        self.rivals(&record::whole_file(ino)).next().is_none()
+        self.rivals(&record::whole_file(ino), Origin::Request).next().is_none()
     }
 
     /// The next row that must be logged before a grant is sent. None: it may be sent.
-    pub fn contest(&self, lock: &LockSpan, now: Duration) -> Option<Contest> {
-        let rival = self.rivals(lock).next()?;
+    pub fn contest(&self, lock: &LockSpan, origin: Origin, now: Duration) -> Option<Contest> {
+        let rival = self.rivals(lock, origin).next()?;
         let is_full = self.contested.len() >= FILES_MAX && lock.ino < rival.unknown_below;
         let lock = if is_full { record::whole_file(ALL_FILES) } else { *lock };
 
         let mut row = self.contested.get(&InodeNo(lock.ino)).cloned().unwrap_or_default();
         row.grants.retain(|grant| span_of(lock.ino, grant) != lock);
         let at_ms = self.clock_ms(now).max(rival.since_ms);
-        row.grants.push(Grant { start: lock.start, end: lock.end, exclusive: lock.exclusive, at_ms });
+        row.grants.push(Grant {
+            start: lock.start,
+            end: lock.end,
+            exclusive: lock.exclusive,
+            at_ms,
+            inherited: origin != Origin::Request,
+        });
         if row.grants.len() > GRANTS_MAX {
             merge_closest(&mut row.grants);
         }
@@ -187,6 +203,7 @@ fn merge_closest(grants: &mut Vec<Grant>) {
     let first = &mut grants[at - 1];
     first.end = first.end.max(second.end);
     first.exclusive |= second.exclusive;
+    first.inherited &= second.inherited;
     first.at_ms = first.at_ms.max(second.at_ms);
 }
 
@@ -211,7 +228,7 @@ mod tests {
     /// Returns how many commands the grant needed.
     fn grant(table: &mut DormantSessions, lock: LockSpan) -> usize {
         let mut logged = 0;
-        while let Some(contest) = table.contest(&lock, NOW) {
+        while let Some(contest) = table.contest(&lock, Origin::Request, NOW) {
             table.contest_logged(contest);
             logged += 1;
         }
@@ -243,6 +260,20 @@ mod tests {
         assert!(table.is_uncontested(&late, &lock(0, 9, true)));
         assert_eq!(grant(&mut table, lock(0, 9, true)), 1);
         assert!(!table.is_uncontested(&late, &lock(0, 9, true)));
+    }
+
+    #[test]
+    fn inherited_locks_cost_other_sessions_only_their_conflicting_ones() {
+        let row = DormantRow { unknown_below: u64::MAX, ..DormantRow::default() };
+        let mut table = table_with(&row);
+        assert!(table.contest(&lock(0, 0, true), Origin::Predecessor(SessionId(1)), NOW).is_none());
+
+        for byte in 0..20 {
+            let contest = table.contest(&lock(byte, byte, true), Origin::Predecessor(SessionId(2)), NOW);
+            table.contest_logged(contest.unwrap());
+        }
+        assert!(!table.is_uncontested(&row, &lock(19, 19, true)));
+        assert!(table.is_uncontested(&row, &lock(20, 20, true)));
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! The transitions of a dormant session: writing its record, contesting its locks, and inheriting them.
 
 use super::record::{ENTRIES_MAX, span_of, spans_of};
+use super::table::Origin;
 use crate::leader::NotLeading;
 use crate::namespace::leases::table::Kind;
 use crate::namespace::locks::table::Lock;
 use crate::namespace::state::Namespace;
 use crate::namespace::tables::SessionTables;
 use dfs_proto::v1::dormancy_step::{Begin, Op};
-use dfs_proto::v1::{DormancyStep, DormantRow, InodeSpan, Predecessor, system};
+use dfs_proto::v1::{DormancyStep, DormantRow, InodeSpan, LockSpan, Predecessor, system};
 use dfs_proto::{FeatureLevel, InodeNo, SessionId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -106,11 +107,6 @@ impl SessionTables {
             session.evicted |= session.row.nonce == predecessor.nonce;
         }
     }
-
-    /// Whether a lock that the table has granted must be logged before its client may know of it.
-    pub fn contests(&self, ino: InodeNo, lock: &Lock, now: Duration) -> bool {
-        self.dormant.contest(&span_of(ino, lock), now).is_some()
-    }
 }
 
 impl Namespace {
@@ -134,13 +130,39 @@ impl Namespace {
     /// Logs a granted lock if a dormant session may hold a conflicting one. An error must end the stream: the
     /// client then reclaims its locks without this one, and asks again.
     pub async fn contest(&self, ino: InodeNo, lock: &Lock) -> Result<(), NotLeading> {
-        while self.tables().contests(ino, lock, self.now()) {
+        self.log_grant(&span_of(ino, lock), Origin::Request).await
+    }
+
+    /// The same for the locks that a session has inherited. Another dormant client may have held one of them
+    /// before, and still buffer writes under it. Call this once the client has its welcome, because a
+    /// repeated hello would lose the locks to these grants.
+    pub async fn contest_inherited(
+        &self,
+        heir: SessionId,
+        predecessor: &Predecessor,
+    ) -> Result<(), NotLeading> {
+        let id = SessionId(predecessor.session);
+        if self.tables().dormant.inheritable(id, predecessor.nonce).is_none() {
+            return Ok(());
+        }
+
+        let locks: Vec<_> =
+            self.tables().locks.table.held_by(heir).map(|(ino, lock)| span_of(ino, lock)).collect();
+        for lock in &locks {
+            self.log_grant(lock, Origin::Predecessor(id)).await?;
+        }
+        Ok(())
+    }
+
+    async fn log_grant(&self, lock: &LockSpan, origin: Origin) -> Result<(), NotLeading> {
+        let next_contest = || self.tables().dormant.contest(lock, origin, self.now());
+        while next_contest().is_some() {
             let turn = self.contest_turn.lock().await;
-            let Some(contest) = self.tables().dormant.contest(&span_of(ino, lock), self.now()) else { break };
+            let Some(contest) = next_contest() else { break };
 
             let command = self.dormancy_step(Op::Contest(contest.clone()));
             if let Err(error) = self.leader.master.system(command).await? {
-                tracing::warn!(%ino, %error, "a lock cannot be taken from a dormant session yet");
+                tracing::warn!(ino = lock.ino, %error, "a lock cannot be taken from a dormant session yet");
                 drop(turn);
                 tokio::time::sleep(REFUSED_PAUSE).await;
                 return Err(NotLeading::default());
