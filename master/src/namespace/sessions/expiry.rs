@@ -67,7 +67,7 @@ impl BackgroundJob for SessionExpiry {
             if now < not_before {
                 continue;
             }
-            remedy_slow_recalls(&namespace, now);
+            remedy_slow_recalls(&namespace, now - not_before, now);
             if closing.is_terminated() {
                 closing = close_silent(Arc::clone(&namespace), now.saturating_sub(ttl + EXPIRY_MARGIN))
                     .boxed()
@@ -77,7 +77,7 @@ impl BackgroundJob for SessionExpiry {
     }
 }
 
-fn remedy_slow_recalls(namespace: &Namespace, now: Duration) {
+fn remedy_slow_recalls(namespace: &Namespace, watched: Duration, now: Duration) {
     let daemons_are_away = write_quorum::daemons_are_away(&namespace.chunks);
 
     let tables = &mut *namespace.tables();
@@ -89,6 +89,7 @@ fn remedy_slow_recalls(namespace: &Namespace, now: Duration) {
         let Some(session) = tables.sessions.get_mut(&id) else { continue };
         let recall = SlowRecall {
             waited: now - since,
+            watched,
             is_revocable: session.survives_outages(),
             waits_for_daemons: daemons_are_away && tables.leases.held(id, ino) == Some(Kind::Write),
         };

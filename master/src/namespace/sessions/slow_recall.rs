@@ -19,6 +19,8 @@ pub const RECALL_WAIT: Duration = Duration::from_millis(limits::RECALL_MS);
 pub struct SlowRecall {
     /// Since the last progress; at least [`RECALL_WAIT`].
     pub waited: Duration,
+    /// How long the leader has been looking at recalls, which it suspends after an election or a pause.
+    pub watched: Duration,
     /// The client understands a revocation.
     pub is_revocable: bool,
     /// It is a write lease, and too few chunk daemons respond to store anything.
@@ -37,9 +39,10 @@ pub enum Remedy {
 impl SlowRecall {
     pub fn remedy(self, session_ttl: Duration) -> Remedy {
         let revoke_after = RECALL_WAIT + session_ttl / 2;
+        let revoked_for = self.waited.saturating_sub(revoke_after).min(self.watched);
         if self.waits_for_daemons {
             Remedy::Excuse
-        } else if !self.is_revocable || self.waited >= revoke_after + RECALL_WAIT {
+        } else if !self.is_revocable || revoked_for >= RECALL_WAIT {
             Remedy::Fence
         } else if self.waited >= revoke_after {
             Remedy::Revoke
@@ -54,7 +57,7 @@ mod tests {
     use super::*;
 
     fn remedies(is_revocable: bool, waits_for_daemons: bool) -> [Remedy; 3] {
-        let recall = |waited| SlowRecall { waited, is_revocable, waits_for_daemons };
+        let recall = |waited| SlowRecall { waited, watched: Duration::MAX, is_revocable, waits_for_daemons };
         [11, 21, 31].map(|waited| recall(Duration::from_secs(waited)).remedy(Duration::from_secs(20)))
     }
 
@@ -62,6 +65,14 @@ mod tests {
     fn a_slow_flush_costs_the_lease_before_the_session() {
         assert_eq!(remedies(true, false), [Remedy::Wait, Remedy::Revoke, Remedy::Fence]);
         assert_eq!(remedies(false, false), [Remedy::Fence; 3]);
+    }
+
+    #[test]
+    fn a_pause_of_the_leader_does_not_skip_the_revocation() {
+        let waited = Duration::from_secs(60);
+        let recall = |watched| SlowRecall { waited, watched, is_revocable: true, waits_for_daemons: false };
+        let remedies = [Duration::ZERO, RECALL_WAIT].map(|watched| recall(watched).remedy(waited / 3));
+        assert_eq!(remedies, [Remedy::Revoke, Remedy::Fence]);
     }
 
     #[test]
