@@ -231,3 +231,6 @@ pub const WISHES_PER_COMMAND: usize = 512;
 /// The most chunks in one report and orders carried out at once.
 pub const REPORT_CHUNKS: usize = 4096;
 pub const ORDERS_AT_ONCE: usize = 64;
+/// The lock owner under which a session protects writes that its programs made under locks that they have
+/// released. It conflicts only with other sessions.
+pub const BUFFERED_WRITES_OWNER: u64 = u64::MAX - 1;

@@ -13,8 +13,6 @@ use dfs_proto::{InodeNo, limits};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The owner of released ranges.
-pub(super) const BUFFERED_WRITES: u64 = u64::MAX - 1;
 /// Beyond this many released ranges of a file, one range covers them all.
 const RELEASED_MAX: usize = 16;
 /// How long deferred unlocks may delay another client.
@@ -35,7 +33,7 @@ impl SessionState {
     /// Remembers the parts of an owner's locks that a request is about to release or downgrade.
     pub(super) fn remember_released(&mut self, request: &Lock) {
         for held in self.handles.reclaim.restore(request) {
-            let range = Lock { owner: BUFFERED_WRITES, pid: 0, ..held };
+            let range = Lock { owner: limits::BUFFERED_WRITES_OWNER, pid: 0, ..held };
             if range.r#type() == Type::Unlock || range.r#type == request.r#type {
                 continue;
             }
@@ -128,7 +126,7 @@ impl SessionState {
 }
 
 fn release_buffered(ino: u64) -> hold::Op {
-    hold::Op::ReleaseLocks(v1::ReleaseLocks { ino, owner: BUFFERED_WRITES })
+    hold::Op::ReleaseLocks(v1::ReleaseLocks { ino, owner: limits::BUFFERED_WRITES_OWNER })
 }
 
 fn hull(one: Lock, other: Lock) -> Lock {

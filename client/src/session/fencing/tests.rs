@@ -1,6 +1,6 @@
-use super::released::BUFFERED_WRITES;
 use super::*;
 use crate::leases::testing::leases;
+use dfs_proto::limits::BUFFERED_WRITES_OWNER;
 use dfs_proto::v1::{Cred, Hello, Welcome};
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ fn a_released_lock_is_asked_for_only_if_writes_are_buffered_under_it() {
     for ino in [FILE, OTHER] {
         state.submit_hold(hold::Op::Lock(lock(ino, Type::Unlock)));
     }
-    assert_eq!(in_doubt(&mut state), [(FILE, BUFFERED_WRITES)]);
+    assert_eq!(in_doubt(&mut state), [(FILE, BUFFERED_WRITES_OWNER)]);
 
     welcome(&mut state, 4, &[]);
     assert_eq!(state.fencing.fences.take_unreported(), [InodeNo(FILE)].into());

@@ -15,6 +15,7 @@
 //! When a lock is released or shrinks, the inode's waiters are tried in order of arrival. A waiter that still conflicts does not
 //! block a later one that does not (as in Linux, `posix_lock_inode`).
 
+use dfs_proto::limits::BUFFERED_WRITES_OWNER;
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -58,7 +59,10 @@ pub struct Lock {
 
 impl Lock {
     fn conflicts(&self, other: &Self) -> bool {
+        let protects_own_writes = self.owner.session == other.owner.session
+            && [self.owner.key, other.owner.key].contains(&BUFFERED_WRITES_OWNER);
         self.owner != other.owner
+            && !protects_own_writes
             && self.range.overlaps(other.range)
             && (self.kind == Kind::Write || other.kind == Kind::Write)
     }
