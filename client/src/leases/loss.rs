@@ -41,6 +41,7 @@ impl Leases {
 
     /// What is buffered under the inode's lost lease must not be committed, because its lock is lost too.
     pub(crate) fn mark_lock_lost(&self, ino: InodeNo) {
+        let _not_during_regain = self.shard(ino);
         let lost = self.lost();
         if lost.contains_key(&ino) {
             self.lost_with_lock().insert(ino);
@@ -61,12 +62,22 @@ impl Leases {
     }
 
     /// Puts the data of a lost lease under the write lease of `term`, in which the inode has `version`.
-    /// `adapt` runs first, and must not access the lease table. False: that lease has ended too, or nothing
-    /// is lost any more.
-    pub(crate) fn regain(&self, ino: InodeNo, term: LeaseTerm, version: u64, adapt: impl FnOnce()) -> bool {
+    /// `adapt` runs first, and must not access the lease table. False: that lease has ended too, nothing
+    /// is lost any more, or the lock is lost and the data is not durable.
+    pub(crate) fn regain(
+        &self,
+        ino: InodeNo,
+        term: LeaseTerm,
+        version: u64,
+        is_durable: bool,
+        adapt: impl FnOnce(),
+    ) -> bool {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino).filter(|held| held.term == term && held.protects_writes());
         let Some(held) = held.filter(|_| self.lost_at(ino).is_some()) else { return false };
+        if self.is_lock_lost(ino) && !is_durable {
+            return false;
+        }
 
         adapt();
         held.version = held.version.max(version);
@@ -87,6 +98,18 @@ mod tests {
     const INO: InodeNo = InodeNo(7);
 
     #[test]
+    fn a_lock_that_is_lost_during_a_recovery_stops_it() {
+        let leases = leases().0;
+        leases.granted(INO, Kind::Write, 1, SEEN);
+        leases.mark_lost(INO);
+        let term = leases.write_tenure(INO).unwrap();
+
+        leases.mark_lock_lost(INO);
+        assert!(!leases.regain(INO, term, 1, false, || unreachable!()) && leases.is_lock_lost(INO));
+        assert!(leases.regain(INO, term, 1, true, || ()));
+    }
+
+    #[test]
     fn a_revoked_lease_is_returned_entirely_and_only_a_later_one_regains_its_data() {
         let leases = leases().0;
         leases.granted(INO, Kind::Write, 1, SEEN);
@@ -96,12 +119,14 @@ mod tests {
         leases.recalled(INO, 1, Some(Kind::Read)).unwrap();
         leases.revoke(INO);
         leases.mark_lost(INO);
-        assert!(leases.is_revoked(INO, old) && !leases.regain(INO, old, 1, || unreachable!()));
+        assert!(leases.is_revoked(INO, old) && !leases.regain(INO, old, 1, false, || unreachable!()));
         assert_eq!(leases.left_behind(INO, Some(old), Some(Kind::Read), || true), Ok(None));
         assert_eq!(leases.left_behind(INO, Some(old), None, || true), Ok(Some(1)));
 
         leases.granted(INO, Kind::Write, 2, SEEN);
-        assert!(!leases.may_write(INO) && !leases.regain(INO, old, 1, || unreachable!()));
-        assert!(leases.regain(INO, leases.write_tenure(INO).unwrap(), 1, || ()) && leases.may_write(INO));
+        assert!(!leases.may_write(INO) && !leases.regain(INO, old, 1, false, || unreachable!()));
+        assert!(
+            leases.regain(INO, leases.write_tenure(INO).unwrap(), 1, false, || ()) && leases.may_write(INO)
+        );
     }
 }

@@ -188,7 +188,7 @@ impl ClientState {
                 self.data.rewrite(ino, rewrite);
             }
         };
-        if !leases.regain(ino, term, now.version, adapt) {
+        if !leases.regain(ino, term, now.version, self.data.is_durable(ino), adapt) {
             return Err(ErrorCode::ErrorSessionExpired.into());
         }
 
