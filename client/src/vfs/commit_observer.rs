@@ -77,8 +77,7 @@ impl Master for CommitObserver {
         // An asynchronous resize that has not seen this commit must be queued before it.
         drop(self.async_meta.order());
         self.session.await_resizes(ino, commit.ctime).await?;
-        let was_lost = self.session.leases().lost_at(ino).is_some();
-        if was_lost {
+        if self.session.leases().lost_at(ino).is_some() {
             Box::pin(self.recover(&commit)).await?;
         }
 
@@ -100,9 +99,9 @@ impl Master for CommitObserver {
                 self.cache.committed(&ticket.at(response.seen), attr);
                 self.baselines.succeeded(sent, attr, is_lost());
             }
-            // Other clients have used up the quota meanwhile.
-            Err(error) if was_lost && error.code == ErrorCode::ErrorQuota => {
-                if let Some(client) = self.client.upgrade() {
+            Err(error) if error.code == ErrorCode::ErrorQuota => {
+                // Other clients have used up the quota while the lease was lost.
+                if let Some(client) = self.client.upgrade().filter(|client| client.data.is_recovered(ino)) {
                     client.data.reject(ino, error);
                 }
             }

@@ -77,6 +77,8 @@ pub struct Core<P = PoolPolicy> {
     pub(super) seals: usize,
     pub(super) health: RecentHealth,
     pub(super) failures: FailureLog,
+    /// Inodes whose buffered data has outlived a lease, and with it the lease's quota credit.
+    pub(super) recovered: BTreeSet<InodeNo>,
     /// Bytes in memory: unsent, queued, sent, committing.
     pub(super) used: u64,
     /// Bytes written since the last write-back of all inodes.
@@ -120,6 +122,7 @@ impl<P: PoolKey> Core<P> {
             seals: 0,
             health: RecentHealth::default(),
             failures: FailureLog::default(),
+            recovered: BTreeSet::new(),
             used: 0,
             since_relief: 0,
             next_id: 0,
@@ -242,6 +245,7 @@ impl<P: PoolKey> Core<P> {
     pub(super) fn forget_if_done(&mut self, ino: InodeNo) {
         if self.inodes.get(&ino).is_some_and(Inode::is_forgettable) {
             self.inodes.remove(&ino);
+            self.recovered.remove(&ino);
         }
     }
 
@@ -538,6 +542,7 @@ impl<P: PoolKey> Core<P> {
     /// its outcome, and if it is durable its data is not lost.
     fn drop_bytes(&mut self, ino: InodeNo) -> Option<Inode<P>> {
         let mut inode = self.inodes.remove(&ino)?;
+        self.recovered.remove(&ino);
         self.used -= inode.extents.unsent() + inode.queued_bytes;
         if let Some(pool) = self.pools.get_mut(&inode.policy) {
             pool.queued -= inode.counted_bytes;

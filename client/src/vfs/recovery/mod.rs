@@ -184,6 +184,7 @@ impl ClientState {
                 self.data.report(ino, &FsError::new(ErrorCode::ErrorIo, Conflict::Removed.to_string()));
             }
             self.recovery.baselines.regained(ino);
+            self.data.mark_recovered(ino);
             if let Some(rewrite) = &rewrite {
                 self.data.rewrite(ino, rewrite);
             }

@@ -64,6 +64,19 @@ impl DataPlane {
         });
     }
 
+    /// Marks an inode's buffered data as recovered, until all of it is committed or dropped.
+    pub(crate) fn mark_recovered(&self, ino: InodeNo) {
+        self.writer.with(|core, _| {
+            if core.inodes.contains_key(&ino) {
+                core.recovered.insert(ino);
+            }
+        });
+    }
+
+    pub(crate) fn is_recovered(&self, ino: InodeNo) -> bool {
+        self.writer.with(|core, _| core.recovered.contains(&ino))
+    }
+
     /// Reports an error to the writers of an inode with buffered data, which stays.
     pub(crate) fn report(&self, ino: InodeNo, error: &FsError) {
         self.writer.with(|core, _| {
