@@ -1,12 +1,14 @@
 //! Reclaim: the open files and locks that a session asserts again after it reconnects.
 
 use dfs_proto::v1::{Cred, HeldLock, Lock, LockState, OpenFile, hold, lock::Type};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The open files and locks that the master has confirmed.
 #[derive(Debug, Default)]
 pub(super) struct ReclaimSet {
     opens: BTreeMap<u64, OpenFile>,
+    /// The open files that more than one user may have written.
+    several_writers: BTreeSet<u64>,
     /// By inode and owner; the ranges of one owner never overlap and are in order.
     locks: BTreeMap<(u64, u64), Vec<Range>>,
     /// Locks granted after their callers stopped waiting, while their owners had other requests pending in the same range.
@@ -51,6 +53,9 @@ impl ReclaimSet {
     pub fn opened(&mut self, ino: u64, reader: Option<&Cred>, writer: Option<&Cred>) {
         let open = self.opens.entry(ino).or_insert_with(|| OpenFile { ino, ..OpenFile::default() });
         open.count += 1;
+        if open.writer.as_ref().zip(writer).is_some_and(|(earlier, writer)| earlier.uid != writer.uid) {
+            self.several_writers.insert(ino);
+        }
         for (held, new) in [(&mut open.reader, reader), (&mut open.writer, writer)] {
             if let Some(new) = new {
                 *held = Some(new.clone());
@@ -62,11 +67,16 @@ impl ReclaimSet {
         self.opens.get(&ino)?.writer.as_ref()
     }
 
+    pub fn has_several_writers(&self, ino: u64) -> bool {
+        self.several_writers.contains(&ino)
+    }
+
     pub fn closed(&mut self, ino: u64) {
         if let Some(open) = self.opens.get_mut(&ino) {
             open.count -= 1;
             if open.count == 0 {
                 self.opens.remove(&ino);
+                self.several_writers.remove(&ino);
                 // As the master does: nothing can release these locks any more.
                 self.drop_locks_on(ino);
             }
@@ -237,6 +247,7 @@ impl ReclaimSet {
 
     /// Adds what [`Self::opens`] and [`Self::locks`] returned in another process.
     pub fn load(&mut self, opens: Vec<OpenFile>, locks: &[HeldLock]) {
+        self.several_writers.extend(opens.iter().filter(|open| open.count > 1).map(|open| open.ino));
         self.opens.extend(opens.into_iter().map(|open| (open.ino, open)));
         for &HeldLock { ino, owner, start, end, r#type: kind, pid } in locks {
             self.locks.entry((ino, owner)).or_default().push(Range { start, end, kind, pid });

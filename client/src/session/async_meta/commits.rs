@@ -118,6 +118,11 @@ impl Session {
     pub(crate) fn writer_of(&self, ino: InodeNo) -> Option<Cred> {
         self.shared.state().handles.reclaim.writer(ino.get()).cloned()
     }
+
+    /// Whether the buffered data of a file may come from another user than [`Session::writer_of`].
+    pub(crate) fn has_several_writers(&self, ino: InodeNo) -> bool {
+        self.shared.state().handles.reclaim.has_several_writers(ino.get())
+    }
 }
 
 impl SessionState {

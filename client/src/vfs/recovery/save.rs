@@ -198,15 +198,29 @@ impl ClientState {
         let has_root = self.taken_for(&own_cred()).is_root();
         let is_hidden = || file.is_some_and(|file| self.may_be_hidden(ino, file.uid));
         let prefers_root = has_root && (writer.is_some() || is_hidden());
-        self.taken_for(&recipient(file.as_ref(), writer, prefers_root))
+        let has_several_writers = self.session.has_several_writers(ino);
+        self.taken_for(&recipient(file.as_ref(), writer, has_several_writers, prefers_root))
     }
 }
 
+fn may_read(file: &Attr, user: &Cred) -> bool {
+    user.uid == file.uid || file.surely_lets_read(user)
+}
+
 /// The writer, if that user may read the file; otherwise root or the file's owner.
-fn recipient(file: Option<&Attr>, writer: Option<Cred>, prefers_root: bool) -> Cred {
+fn recipient(
+    file: Option<&Attr>,
+    writer: Option<Cred>,
+    has_several_writers: bool,
+    prefers_root: bool,
+) -> Cred {
+    let may_see_data =
+        |writer: &Cred| !has_several_writers || file.is_some_and(|file| may_read(file, writer));
+    let writer = writer.filter(may_see_data);
+
     let Some(file) = file else { return writer.unwrap_or_default() };
     match writer {
-        Some(writer) if writer.uid == file.uid || file.surely_lets_read(&writer) => writer,
+        Some(writer) if may_read(file, &writer) => writer,
         _ if prefers_root => own_cred(),
         // Squashed, root is `nobody`, a user that many share.
         Some(writer) if file.uid == 0 => writer,
@@ -392,11 +406,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_writer_who_may_not_read_the_file_gets_no_other_writers_data() {
+        let write_only = Attr { kind: Kind::File.into(), mode: 0o622, ..Attr::default() };
+        let readable = Attr { mode: 0o666, ..write_only };
+        let uids = |has_several_writers| {
+            let writer = Cred { uid: 8, gid: 8, groups: Vec::new() };
+            let files = [Some(&write_only), None, Some(&readable)];
+            files.map(|file| recipient(file, Some(writer.clone()), has_several_writers, false).uid)
+        };
+        assert_eq!(uids(false), [8, 8, 8]);
+        assert_eq!(uids(true), [0, 0, 8]);
+    }
+
+    #[test]
     fn a_copy_goes_to_a_user_who_could_read_the_file() {
         let uid_for = |mode, writer: Option<u32>, prefers_root| {
             let file = Attr { kind: Kind::File.into(), uid: 7, gid: 7, mode, ..Attr::default() };
-            recipient(Some(&file), writer.map(|uid| Cred { uid, gid: uid, groups: Vec::new() }), prefers_root)
-                .uid
+            recipient(
+                Some(&file),
+                writer.map(|uid| Cred { uid, gid: uid, groups: Vec::new() }),
+                false,
+                prefers_root,
+            )
+            .uid
         };
         assert_eq!([0, 7, 8].map(|writer| uid_for(0o666, Some(writer), true)), [0, 7, 8]);
         assert_eq!([Some(8), None].map(|writer| uid_for(0o622, writer, true)), [0, 0]);
