@@ -567,22 +567,26 @@ impl ClientState {
             if done == data.len() {
                 return Ok(());
             }
-            match self.settle_lost(ino).await {
+            match self.lease_for_write(ino, under).await {
                 // The kernel drops a page whose write-back fails.
-                Err(error) if matches!(under, Under::AnyLease(_)) && WriteBackError::is_timeout(&error) => {
-                    continue;
+                Err(error) if matches!(under, Under::AnyLease(_)) && self.may_retry(&error) => {
+                    tokio::time::sleep(LOOK).await;
                 }
-                settled => settled?,
-            }
-            // If any lease suffices and one is held, only the lost lease was in the way, and that is now settled.
-            let enough = matches!(under, Under::AnyLease(leases) if leases.tenure(ino).is_some());
-            if !enough {
-                self.take_write_lease(ino).await?;
+                leased => leased?,
             }
             if matches!(under, Under::WriteLease(_)) {
                 // Another client may have changed the flags before the lease arrived.
                 self.check_mutable(ino, offset).await?;
             }
+        }
+    }
+
+    async fn lease_for_write(&self, ino: InodeNo, under: Under<'_>) -> FsResult<()> {
+        self.settle_lost(ino).await?;
+        match under {
+            // Only the lost lease was in the way.
+            Under::AnyLease(leases) if leases.tenure(ino).is_some() => Ok(()),
+            _ => self.take_write_lease(ino).await,
         }
     }
 

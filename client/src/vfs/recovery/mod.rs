@@ -324,11 +324,16 @@ impl ClientState {
         Ok(())
     }
 
+    /// Whether a step has failed only because the cluster is unavailable.
+    pub(super) fn may_retry(&self, error: &FsError) -> bool {
+        is_transient(error) && self.session.fatal_error().is_none()
+    }
+
     /// Repeats a step for as long as it fails only because the cluster is unavailable.
     async fn retry<T, F: Future<Output = FsResult<T>>>(&self, step: impl Fn() -> F) -> FsResult<T> {
         loop {
             match step().await {
-                Err(error) if is_transient(&error) && self.session.fatal_error().is_none() => {
+                Err(error) if self.may_retry(&error) => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 result => return result,
