@@ -6,6 +6,7 @@ mod support;
 
 use dfs_client::data::WriteBackError;
 use dfs_client::v1::Kind;
+use dfs_client::v1::lock::Type;
 use dfs_client::{Client, Cred, ErrorCode, FailureCursor, InodeNo, OpenFile, OpenFlags, Privileges, v1};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -103,6 +104,17 @@ impl Outage {
         }
         self.other.fsync(file.ino).await.unwrap();
         self.other.release(theirs).await.unwrap();
+    }
+
+    /// Changes a file's mode through the other client, which waits until ours has lost its lease.
+    async fn wait_for_lost_lease(&self, file: &OpenFile) {
+        let chmod = v1::SetAttr { ino: file.ino.get(), mode: Some(0o600), ..v1::SetAttr::default() };
+        self.other.setattr(&self.cred, chmod).await.unwrap();
+    }
+
+    async fn lock(&self, file: &OpenFile, kind: Type) {
+        let lock = v1::Lock { owner: 1, end: 9, r#type: kind.into(), ..v1::Lock::default() };
+        self.ours.setlk(file.ino, lock).await.unwrap();
     }
 
     fn master(&self, passes: Passes) {
@@ -233,8 +245,9 @@ async fn changes_that_do_not_conflict_cost_no_data() {
     outage.expect(&shared, "AlB.").await;
 }
 
-/// The first append takes effect, but its responses are lost.
-async fn append_once(daemon: Passes, first_commit: impl AsyncFn(&Outage, &OpenFile)) {
+/// The first append takes effect, but its responses are lost. `is_moved`: its bytes then move to another
+/// chunk, as in a compaction.
+async fn append_once(daemon: Passes, is_moved: bool, first_commit: impl AsyncFn(&Outage, &OpenFile)) {
     let outage = Outage::start(false).await;
     let log = outage.file("log").await;
     assert!(outage.ours.noted() > 0, "fsync prepares its commit");
@@ -248,23 +261,31 @@ async fn append_once(daemon: Passes, first_commit: impl AsyncFn(&Outage, &OpenFi
     outage.daemons(Passes::All);
 
     outage.elsewhere(&log, None, "theirs.").await;
+    if is_moved {
+        outage.elsewhere(&log, Some(0), "old.one.").await;
+    }
     outage.master(Passes::All);
     outage.expect(&log, "old.one.theirs.two.").await;
 }
 
 #[tokio::test]
 async fn an_append_whose_commit_was_not_answered_is_not_repeated() {
-    append_once(Passes::All, async |outage, _| outage.ours.write_back_all().await).await;
+    append_once(Passes::All, false, async |outage, _| outage.ours.write_back_all().await).await;
 }
 
 #[tokio::test]
 async fn an_append_whose_prepared_commit_was_not_answered_is_not_repeated() {
-    append_once(Passes::All, Outage::times_out).await;
+    append_once(Passes::All, false, Outage::times_out).await;
 }
 
 #[tokio::test]
 async fn an_append_that_only_sealing_applied_is_not_repeated() {
-    append_once(Passes::Requests, Outage::times_out).await;
+    append_once(Passes::Requests, false, Outage::times_out).await;
+}
+
+#[tokio::test]
+async fn an_append_that_has_moved_to_another_chunk_is_not_repeated() {
+    append_once(Passes::Requests, true, Outage::times_out).await;
 }
 
 async fn repeat_failed_append(cable: fn(&Outage, Passes), loses_lease: bool) {
@@ -274,10 +295,8 @@ async fn repeat_failed_append(cable: fn(&Outage, Passes), loses_lease: bool) {
     append(&outage.ours, &log, "one.").await;
     let offset = append(&outage.ours, &log, "two.").await;
     outage.ours.sync_append(log.ino, offset, b"two.").await.unwrap_err();
-    // This waits until the lease is lost.
-    let chmod = v1::SetAttr { ino: log.ino.get(), mode: Some(0o600), ..v1::SetAttr::default() };
     if loses_lease {
-        outage.other.setattr(&outage.cred, chmod).await.unwrap();
+        outage.wait_for_lost_lease(&log).await;
     }
 
     cable(&outage, Passes::All);
@@ -402,4 +421,111 @@ async fn revoked_leases_cost_neither_the_session_nor_data_nor_queued_operations(
     outage.expect(&file, "data").await;
     assert_eq!(other.lookup(cred, *dir, b"final").await.unwrap().ino, file.ino.get());
     assert_eq!(ours.session(), session);
+}
+
+#[tokio::test]
+async fn a_revocation_does_not_fence_a_lock_that_was_only_downgraded() {
+    let outage = Outage::start(false).await;
+    let log = outage.file("log").await;
+    outage.lock(&log, Type::Write).await;
+    outage.daemons(Passes::Nothing);
+    append(&outage.ours, &log, "ours.").await;
+    outage.lock(&log, Type::Read).await;
+
+    outage.wait_for_lost_lease(&log).await;
+    outage.daemons(Passes::All);
+    outage.expect(&log, "old.ours.").await;
+    assert!(!log.fence().is_raised());
+}
+
+#[tokio::test]
+async fn a_queued_removal_spares_a_file_that_changed_after_the_revocation() {
+    let outage = Outage::start(false).await;
+    let Outage { ours, other, cred, dir, .. } = &outage;
+    outage.warm_up().await;
+    let victim = outage.file("victim").await;
+    outage.daemons(Passes::Nothing);
+    let file = outage.create(ours, "new").await;
+    write(ours, &file, 0, "data").await;
+    ours.rename(cred, *dir, b"new", *dir, b"final", false, false).await.unwrap();
+    ours.unlink(cred, *dir, b"victim").await.unwrap();
+
+    outage.wait_for_lost_lease(&victim).await;
+    outage.daemons(Passes::All);
+    assert!(outage.fsync(&victim).await.is_err());
+    assert_eq!(other.lookup(cred, *dir, b"victim").await.unwrap().ino, victim.ino.get());
+}
+
+#[tokio::test]
+async fn data_that_no_longer_fits_its_quota_is_saved() {
+    let outage = Outage::start(false).await;
+    let untouched = outage.file("untouched").await;
+    let shared = outage.file("shared").await;
+    outage.master(Passes::Nothing);
+    for file in [&untouched, &shared] {
+        append(&outage.ours, file, "ours").await;
+    }
+
+    outage.elsewhere(&shared, None, "!").await;
+    let quota = v1::tree_change::Op::SetQuota(v1::Quota { bytes: Some(1), files: None });
+    outage.other.change_tree(&root(), outage.dir, quota).await.unwrap();
+    outage.master(Passes::All);
+
+    for (name, file) in [("untouched", &untouched), ("shared", &shared)] {
+        assert_eq!(outage.fsync(file).await, Err(ErrorCode::ErrorQuota), "{name}");
+        assert_eq!(outage.saved("", name).await.trim_start_matches('\0'), "ours");
+    }
+}
+
+#[tokio::test]
+async fn the_write_back_of_a_mapped_page_outwaits_the_timeout_for_its_lease() {
+    let outage = Outage::start(false).await;
+    let file = outage.file("mapped").await;
+    outage.elsewhere(&file, Some(0), "theirs").await;
+    assert!(!outage.ours.is_leased(file.ino));
+
+    outage.master(Passes::Nothing);
+    let returns = async {
+        tokio::time::sleep(2 * TIMEOUT).await;
+        outage.master(Passes::All);
+    };
+    let (written, ()) = tokio::join!(outage.ours.write_back(file.ino, 0, b"mapped"), returns);
+    written.unwrap();
+    outage.expect(&file, "mapped").await;
+}
+
+#[tokio::test]
+async fn every_handle_of_the_library_learns_of_a_conflict() {
+    let outage = Outage::start(false).await;
+    let file = outage.file("file").await;
+    let fs = dfs_client::FileSystem::from_client(outage.ours.clone(), outage.cred.clone());
+    let handle = fs.open("/home/work/file", dfs_client::OpenOptions::new().write(true)).await.unwrap();
+    outage.master(Passes::Nothing);
+    handle.write_at(0, b"ours").await.unwrap();
+    outage.elsewhere(&file, Some(0), "theirs").await;
+    outage.master(Passes::All);
+
+    assert_eq!(outage.fsync(&file).await, Err(ErrorCode::ErrorIo));
+    assert_eq!(handle.sync().await.unwrap_err().code, ErrorCode::ErrorIo);
+    handle.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_journal_stays_until_its_unsynced_database_is_stored() {
+    let outage = Outage::start(false).await;
+    let Outage { ours, other, cred, dir, .. } = &outage;
+    let database = outage.file("db").await;
+    outage.file("db-journal").await;
+    outage.lock(&database, Type::Write).await;
+    let journal = ours.journal(cred, *dir, b"db-journal").await.unwrap().unwrap();
+    outage.daemons(Passes::Nothing);
+    write(ours, &database, 0, "new.").await;
+
+    ours.remove_journal(&journal, cred, *dir, b"db-journal").await.unwrap_err();
+    other.lookup(cred, *dir, b"db-journal").await.unwrap();
+
+    outage.daemons(Passes::All);
+    eventually(async || ours.remove_journal(&journal, cred, *dir, b"db-journal").await.ok()).await;
+    outage.master(Passes::Nothing);
+    assert_eq!(outage.read(other, database.ino).await, "new.");
 }

@@ -121,5 +121,6 @@ def test_the_end_of_a_dormant_session_releases_everything(cluster, end):
 
     assert holder.error_of(os.write, locked, b"late") == "EIO"
     assert holder.error_of(os.pread, unnamed, 1, 0) in ("EIO", "ESTALE")
+    assert holder.error_of(os.fsync, unnamed) in ("EIO", "ESTALE")
     assert other(can_lock, "locked", "flock")
     assert other(read_file, "locked") == b"before"

@@ -156,6 +156,19 @@ impl World {
 }
 
 #[test]
+fn only_the_dormant_record_of_an_open_session_is_removed() {
+    let w = World::new();
+    let [open, ended] = [w.open_session(), 4711].map(|session| keys::dormant(SessionId(session)));
+    let record = v1::DormantRow { nonce: 1, ..v1::DormantRow::default() };
+    for key in [&open, &ended] {
+        w.put_raw(key.clone(), Some(record.encode_to_vec()));
+    }
+
+    w.heals("both open and dormant", &["the dormant record of open session"]);
+    assert!(of_table(&rows(&w.kv), tag::DORMANT).into_keys().eq([ended]));
+}
+
+#[test]
 fn intact_rows_are_not_modified() {
     let s = sample();
     let findings = s.w.findings();
