@@ -288,6 +288,17 @@ class Takeover(unittest.TestCase):
         self.assertFalse((self.place / "dir/gone").exists())
         self.assertEqual([path.name for path in (self.place / "dir").iterdir()], ["here"])
 
+    def test_directory_that_moved_elsewhere(self):
+        """The kernel still has its former name, although the old process has invalidated that."""
+        self.mount()
+        for path in ("new/job", "ready", "done"):
+            (self.place / path).mkdir(parents=True)
+        (self.place / "new/job/input").write_text("x")
+        (self.other / "new/job").rename(self.other / "ready/job")
+        self.take_over()
+        (self.place / "ready/job").rename(self.place / "done/job")
+        self.assertEqual((self.other / "done/job/input").read_text(), "x")
+
     def test_blocked_lock_waiters(self):
         self.mount()
         local = self.open("local")

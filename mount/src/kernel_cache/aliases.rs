@@ -167,6 +167,13 @@ impl AliasTable {
         self.lock().by_inode.get(&ino)?.iter().rev().find(|alias| wanted(&alias.name)).cloned()
     }
 
+    /// An inode's aliases under which the kernel has received no other inode since.
+    pub fn bound_to(&self, ino: InodeNo) -> Vec<Alias> {
+        let state = self.lock();
+        let aliases = state.by_inode.get(&ino).into_iter().flatten();
+        aliases.filter(|alias| state.by_name.get(&alias.key) == Some(&ino)).cloned().collect()
+    }
+
     /// The kernel has forgotten an inode.
     pub fn forget(&self, ino: InodeNo) {
         let mut state = self.lock();

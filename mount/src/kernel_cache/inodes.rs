@@ -377,15 +377,23 @@ impl InodeTable {
             let shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
             saved.extend(shard.iter().map(|(ino, known)| {
                 let InodeEntry { lookups, is_dir, has_pages, gives_rights, size, .. } = *known;
-                let names = self.names.names_of(*ino).into_iter();
-                let names = names
-                    .map(|(parent, name, left)| SavedName { parent: parent.get(), name, left })
-                    .collect();
+                let names = self.names_to_save(*ino, is_dir);
                 let owner = known.owner.map(|(uid, settled_at)| (uid, settled_at <= now));
                 SavedInode { ino: ino.get(), lookups, is_dir, has_pages, gives_rights, size, owner, names }
             }));
         }
         saved
+    }
+
+    /// The names that the kernel may cache. It keeps a directory at its place beyond their time-outs, which
+    /// matters if another client moves it.
+    fn names_to_save(&self, ino: InodeNo, is_dir: bool) -> Vec<SavedName> {
+        let mut names = self.names.names_of(ino);
+        if is_dir && names.is_empty() {
+            let expired = self.aliases.bound_to(ino).into_iter();
+            names.extend(expired.map(|alias| (alias.dir, alias.name.into(), Duration::ZERO)));
+        }
+        names.into_iter().map(|(parent, name, left)| SavedName { parent: parent.get(), name, left }).collect()
     }
 
     /// Adds the inodes that the previous process saved.
