@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import shutil
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -94,8 +95,9 @@ class Mount(Node):
         self.path.mkdir(parents=True)
         self.is_hard = "hard" in options
         self.workers = []
-        command = [programs / "dfs-mount", "--foreground", "-o", ",".join(options), self.path]
-        super().__init__(cluster, name, command)
+        self.pid_file = cluster.work / f"{name}.pid"
+        flags = ["--foreground", "--pid-file", self.pid_file, "-o", ",".join(options)]
+        super().__init__(cluster, name, [programs / "dfs-mount", *flags, self.path])
 
     def start(self):
         def is_mounted():
@@ -115,6 +117,14 @@ class Mount(Node):
             worker.kill(killed_at)
         if mounted(str(self.path)):
             run("umount", "--internal-only", "--no-canonicalize", "--lazy", self.path)
+
+    def take_over(self):
+        """Replaces the mount's process, once. Faults cannot pause or kill the new one."""
+        command = [self.cluster.programs / "dfs-mount", "--takeover", self.path]
+        wait_until(f"{self.name} is taken over", lambda: run(*command, check=False).returncode == 0)
+        self.cluster.cleanup.callback(os.kill, int(self.pid_file.read_text()), signal.SIGKILL)
+        assert self.process.wait(PATIENCE) == 0
+        self.process = None
 
     def actor(self, **environment):
         """A new process whose working directory is the root of this mount."""

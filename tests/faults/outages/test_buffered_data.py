@@ -1,6 +1,7 @@
 """Data that cannot be flushed costs no session, and is stored when the cluster returns."""
 
 import os
+import shutil
 import time
 from contextlib import ExitStack
 
@@ -9,7 +10,7 @@ import pytest
 from ..harness.calls import can_lock, create, lock, read_file, sync
 from ..harness.cluster import wait_until
 from ..harness.faults import cut, pause
-from .writers import append_until_error, copy_until_error
+from .writers import append_until_error, copy_until_error, mkdir_until_error
 
 # Longer than a session or a recall lasts, and shorter than the timeout.
 STALL_SECONDS = 35
@@ -105,3 +106,26 @@ def test_accepted_data_outlasts_the_timeout(cluster):
     stored.remove(b"other")
     # A write that failed may have taken effect.
     assert lines in (stored, stored[:-1])
+
+
+def test_every_descriptor_of_a_directory_learns_of_a_refusal_across_a_takeover(cluster):
+    cluster.start()
+    mount = cluster.mount()
+    other = cluster.mount().actor()
+    maker = mount.actor()
+    syncer = mount.actor()
+    syncer(os.mkdir, "jobs")
+    first, second = (syncer(os.open, "jobs", os.O_RDONLY) for _ in range(2))
+    maker.begin(mkdir_until_error, "jobs")
+    time.sleep(1)
+
+    with cut(mount):
+        other(shutil.rmtree, "jobs")
+    maker.result()
+    refusal = syncer.error_of(os.fsync, first)
+    assert refusal in ("ENOENT", "ESTALE")
+    wait_until("every deferred error is reported", lambda: not syncer.error_of(os.fsync, first))
+
+    mount.take_over()
+    assert syncer.error_of(os.fsync, second) == refusal
+    syncer(os.fsync, second)

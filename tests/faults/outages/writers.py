@@ -30,3 +30,10 @@ def append_until_error(fd, seconds):
             lines.append(line)
             time.sleep(0.1)
     return lines
+
+
+def mkdir_until_error(directory):
+    with contextlib.suppress(OSError):
+        for number in itertools.count():
+            os.mkdir(f"{directory}/{number}")
+            time.sleep(0.002)

@@ -54,6 +54,11 @@ impl CloseError {
         *self.deferred() = DeferredError { by_close: error.clone(), by_fsync: error };
     }
 
+    /// Takes the error for the fsync of a directory, whose close reports nothing.
+    pub fn take(&self) -> Option<FsError> {
+        std::mem::take(&mut *self.deferred()).by_fsync
+    }
+
     /// Reports the result of a close. `respond` returns whether a program received it.
     pub fn close(&self, closed: FsResult<()>, respond: impl FnOnce(FsResult<()>) -> bool) -> bool {
         if closed.is_err() {

@@ -7,6 +7,7 @@
 //! drops its cached ACLs for those that it receives. If it already has most of them, the first reply holds only `.` and
 //! `..`. The kernel then continues without requesting attributes.
 
+use super::close_state::CloseError;
 use crate::fuse::convert::{file_attr, file_type};
 use crate::fuse::interrupt::ErrorReply;
 use crate::fuse::invalidation::{LISTING, LeasedName};
@@ -39,7 +40,7 @@ pub struct Dir {
     listed: std::sync::Mutex<Option<Instant>>,
     /// The opener's credentials. They decide access for every reader of the handle.
     pub cred: Cred,
-    pub failures: dfs_client::FailureCursor,
+    pub failures: CloseError,
     page: Mutex<Page>,
     reader: std::sync::Mutex<DirReader>,
 }
@@ -84,7 +85,7 @@ impl Dir {
     pub fn new(ino: InodeNo, cred: Cred, reader: DirReader) -> Self {
         let nowhere = Page { position: u64::MAX, after: u64::MAX, ..Page::default() };
         Self {
-            failures: dfs_client::FailureCursor::default(),
+            failures: CloseError::default(),
             ino,
             listed: std::sync::Mutex::default(),
             cred,

@@ -56,12 +56,7 @@ impl MountState {
 
     fn snapshot(&self, client: ClientSnapshot, lock_waits: Vec<LockWait>) -> MountSnapshot {
         let (files, next_file_handle) = self.files.save(|handle, file| self.save_file(handle, file));
-        let (dirs, next_dir_handle) = self.dirs.save(|handle, dir| takeover::DirHandle {
-            handle,
-            ino: dir.ino.get(),
-            cred: Some(dir.cred.clone()),
-            noatime: self.atime.is_noatime_dir(fuser::FileHandle(handle)),
-        });
+        let (dirs, next_dir_handle) = self.dirs.save(|handle, dir| self.save_dir(handle, dir));
         MountSnapshot {
             client: Some(client),
             connection: self.connection.get().copied(),
@@ -86,6 +81,17 @@ impl MountState {
             close_error,
             fsync_error,
             failed_write: file.refusal.save(),
+        }
+    }
+
+    fn save_dir(&self, handle: u64, dir: &Dir) -> takeover::DirHandle {
+        let [_, fsync_error] = dir.failures.catch_up(&self.client, dir.ino).save();
+        takeover::DirHandle {
+            handle,
+            ino: dir.ino.get(),
+            cred: Some(dir.cred.clone()),
+            noatime: self.atime.is_noatime_dir(fuser::FileHandle(handle)),
+            fsync_error,
         }
     }
 
@@ -116,7 +122,10 @@ impl MountState {
         self.listings.answers(ino, &mut reader, None);
         self.atime
             .dir_opened(fuser::FileHandle(saved.handle), if saved.noatime { libc::O_NOATIME } else { 0 });
-        Dir::new(ino, saved.cred.unwrap_or_default(), reader)
+
+        let mut dir = Dir::new(ino, saved.cred.unwrap_or_default(), reader);
+        dir.failures = CloseError::restore([None, saved.fsync_error]);
+        dir
     }
 }
 
