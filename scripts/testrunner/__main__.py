@@ -77,7 +77,7 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     with timed(report, "build"):
         if scenarios.NEED_PREVIOUS_RELEASE.intersection(chosen):
             env["DFS_OLD_BIN_DIR"] = os.environ.get("DFS_OLD_BIN_DIR") or str(cargo.released_programs(scenarios.PREVIOUS_RELEASE))
-        env |= faults.build(suites)
+        env |= faults.build(selected)
         cargo.adopt()
         if "unit" in selected or "sim" in selected or (need_programs and not programs and not full):
             tests = list(rust_tests(cargo.build_tests(), selected, processors))

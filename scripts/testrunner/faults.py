@@ -40,7 +40,7 @@ def install() -> None:
 
 def build(selected: list[str]) -> dict[str, str]:
     """Builds the old release if a part needs it, and returns the variable that names its programs."""
-    if OLD_MOUNTS not in selected:
+    if not {OLD_MOUNTS, scenarios.UPGRADE_FROM_LEVEL_6}.intersection(selected):
         return {}
     variable = "DFS_OLD_MOUNT_BIN_DIR"
     return {variable: os.path.abspath(os.environ.get(variable) or cargo.released_programs(OLD_RELEASE))}

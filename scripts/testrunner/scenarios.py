@@ -10,6 +10,7 @@ FAMILIES = ["cluster", "posix"]
 # The release that some scenarios run beside this one. Building it is too slow for the gate.
 PREVIOUS_RELEASE = "9fe006f"
 NEED_PREVIOUS_RELEASE = {"cluster/feature_level", "cluster/rolling_upgrade", "cluster/wiped_master_mixed"}
+UPGRADE_FROM_LEVEL_6 = "cluster/rolling_upgrade_level_6"
 
 # The gate has no time for these. Each maps to a scenario of the same family that it runs.
 FULL_ONLY = {
@@ -62,6 +63,7 @@ LOADS = {
     "posix/promises": 0.5,
     "posix/callers": 1,
     "cluster/rolling_upgrade": 1,
+    UPGRADE_FROM_LEVEL_6: 1,
     "cluster/slow_follower": 1,
     "posix/stress": 1,
     "cluster/chaos": 1,
@@ -119,7 +121,7 @@ def names(*, full: bool) -> list[str]:
     scripts = (script for family in FAMILIES for script in (ROOT / "tests" / family).glob("*.sh"))
     found = {f"{script.parent.name}/{script.stem}" for script in scripts if not script.stem.endswith("lib")}
     if not full:
-        found -= NEED_PREVIOUS_RELEASE | FULL_ONLY.keys()
+        found -= NEED_PREVIOUS_RELEASE | {UPGRADE_FROM_LEVEL_6} | FULL_ONLY.keys()
     return [name for name in LOADS if name in found] + sorted(found - LOADS.keys())
 
 

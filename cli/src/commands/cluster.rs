@@ -35,12 +35,17 @@ pub async fn run(context: &Context, command: Command) -> Result {
 async fn upgrade(context: &Context, key: &KeyFile) -> Result {
     let reply = key.order(context, async |mut master, by| {
         let request = UpgradeRequest { now_ms: by.now_ms(), proof: by.sign("upgrade cluster", 0) };
-        master.upgrade(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => Status::failed_precondition(
-                "cannot raise the feature level: this master leads and supports only level 1; upgrade its dfs-master",
-            ),
+        let reply = master.upgrade(request).await.map_err(|status| match status.code() {
+            Code::Unimplemented => leader_is_old(1),
             _ => status,
-        })
+        })?;
+
+        // An older leader reports success at its own newest level.
+        let UpgradeReply { previous_level, level } = *reply.get_ref();
+        if level == previous_level && level < FeatureLevel::NEWEST.get() {
+            return Err(leader_is_old(level));
+        }
+        Ok(reply)
     });
     let UpgradeReply { previous_level, level } = reply.await?.into_inner();
     let raised = level > previous_level;
@@ -52,6 +57,12 @@ async fn upgrade(context: &Context, key: &KeyFile) -> Result {
     context
         .output
         .summary(&json!({"level": level, "previous_level": previous_level, "raised": raised}), &line)
+}
+
+fn leader_is_old(level: u32) -> Status {
+    Status::failed_precondition(format!(
+        "cannot raise the feature level: this master leads and supports only level {level}; upgrade its dfs-master"
+    ))
 }
 
 /// Whether `dfs cluster upgrade` would raise the level now.
