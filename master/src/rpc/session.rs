@@ -190,6 +190,9 @@ async fn attach(
         (Arc::new(SessionLink::new(Arc::clone(&namespace), session, rule, actor, generation, replaced)), last)
     };
     namespace.reclaim(last);
+    if let Some(predecessor) = &predecessor {
+        namespace.contest_inherited(predecessor, &locks).await?;
+    }
     let observer = RequestObserver::new(Arc::clone(&term.monitor), Arc::clone(&link));
     observer.reclaimed(readers).await?;
     // Encryption may have been enabled since the first check, while this session's level was unknown.

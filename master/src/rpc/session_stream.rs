@@ -132,13 +132,6 @@ impl Connection {
                 frame = self.inbound.message(), if !self.closing => {
                     match frame {
                         Ok(Some(frame)) => {
-                            if let Some(predecessor) = &self.predecessor {
-                                let SessionLink { namespace, session, .. } = &*self.link;
-                                let logged = namespace.contest_inherited(*session, predecessor);
-                                if let Err(why) = Box::pin(logged).await {
-                                    return Some(Ok(gone(why)));
-                                }
-                            }
                             if let Err(status) = self.accept(frame) {
                                 return Some(Err(status));
                             }

@@ -263,7 +263,7 @@ pub(super) fn dormant_sessions(term: &Subsystems) -> Vec<SessionStatus> {
         host: row.host.clone(),
         last_seen_ms: now_ms.saturating_sub(row.since_ms) + silent_before_ms,
         opens: row.open_count,
-        locks: row.locks.iter().filter(|lock| dormant.is_uncontested(row, lock)).count() as u64,
+        locks: row.locks.iter().filter(|lock| dormant.is_uncontested(*id, lock)).count() as u64,
         identity: row.identity_name.clone(),
         dormant: true,
         ..SessionStatus::default()

@@ -104,10 +104,11 @@ async fn a_lock_that_one_client_has_inherited_is_lost_to_another_dormant_one() {
     becomes(&master, &second, Some(true)).await;
     let hello = Hello { nonce: 3, ..returning(&second, [files[0]]) };
     serve(master.address(), hello.clone()).await;
-    let mut second = serve(master.address(), hello).await;
+    let second = serve(master.address(), hello).await;
     assert_eq!(second.welcome.kept_locks, [files[0]], "a lost welcome costs no lock");
-    assert_eq!(lock(&mut second, files[0], Type::Unlock).await, ErrorCode::ErrorOk);
+    master.shutdown().await;
 
+    let master = start(dir.path()).await;
     let first = serve(master.address(), returning(&first, files)).await;
     assert_eq!(first.welcome.kept_locks, [files[1]]);
     master.shutdown().await;

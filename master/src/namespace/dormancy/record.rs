@@ -60,12 +60,12 @@ pub fn may_conflict(row: &DormantRow, lock: &LockSpan) -> bool {
 }
 
 /// Whether these grants have cost the session all its locks on a file, whichever it lists when it returns.
-/// `new_grants`: how many of them are not inherited.
-pub fn has_forfeited(row: &DormantRow, ino: u64, grants: &[LockSpan], new_grants: usize) -> bool {
+/// `requested`: how many of them are not inherited.
+pub fn has_forfeited(row: &DormantRow, ino: u64, grants: &[LockSpan], requested: usize) -> bool {
     match knowledge(row, ino) {
         Knowledge::Exact(_) => grants.iter().any(|grant| may_conflict(row, grant)),
         Knowledge::Delegated => false,
-        Knowledge::Unknown => new_grants >= GRANTS_WHILE_UNKNOWN,
+        Knowledge::Unknown => requested >= GRANTS_WHILE_UNKNOWN,
     }
 }
 

@@ -19,6 +19,8 @@ const FILES_MAX: usize = 65_536;
 const ALL_FILES: InodeNo = InodeNo(0);
 /// Beyond this many grants on one file, the two closest ones are merged.
 const GRANTS_MAX: usize = 64;
+/// The most files whose grants are logged together.
+const CONTESTED_AT_ONCE: usize = 256;
 /// The most rows of each kind that one command removes.
 const REMOVED_AT_ONCE: usize = 1024;
 
@@ -93,24 +95,24 @@ impl DormantSessions {
     }
 
     /// The logged grants on a file since a session became dormant. None: it has lost the file's locks.
-    fn grants_against(&self, row: &DormantRow, ino: u64) -> Option<Vec<LockSpan>> {
-        let logged = |ino: InodeNo| {
-            let grants = self.contested.get(&ino).into_iter().flat_map(|file| &file.grants);
-            grants.filter(|grant| grant.at_ms >= row.since_ms)
-        };
+    fn grants_against(&self, id: SessionId, ino: u64) -> Option<Vec<LockSpan>> {
+        let row = self.records.get(&id)?;
+        let counts = |grant: &&Grant| grant.at_ms >= row.since_ms && grant.predecessor != id.get();
+        let logged = |ino| self.contested.get(&ino).into_iter().flat_map(all_grants).filter(counts);
         let lost_all = ino < row.unknown_below && logged(ALL_FILES).next().is_some();
 
         let grants: Vec<_> = logged(InodeNo(ino)).map(|grant| span_of(ino, grant)).collect();
-        let new_grants = logged(InodeNo(ino)).filter(|grant| !grant.inherited).count();
-        (!lost_all && !record::has_forfeited(row, ino, &grants, new_grants)).then_some(grants)
+        let file = self.contested.get(&InodeNo(ino));
+        let requested = file.map_or(0, |file| file.grants.iter().filter(counts).count());
+        (!lost_all && !record::has_forfeited(row, ino, &grants, requested)).then_some(grants)
     }
 
     /// The sessions that could still inherit a lock that conflicts with this one.
     fn rivals<'t>(&'t self, lock: &'t LockSpan, origin: Origin) -> impl Iterator<Item = &'t DormantRow> {
         let is_new = |grants: Vec<LockSpan>| !grants.iter().any(|grant| covers(grant, lock));
-        let others = self.records.iter().filter(move |(id, _)| origin != Origin::Predecessor(**id));
-        others.map(|(_, row)| row).filter(move |row| {
-            record::may_conflict(row, lock) && self.grants_against(row, lock.ino).is_some_and(is_new)
+        self.records.iter().filter_map(move |(id, row)| {
+            let may_conflict = origin != Origin::Predecessor(*id) && record::may_conflict(row, lock);
+            (may_conflict && self.grants_against(*id, lock.ino).is_some_and(is_new)).then_some(row)
         })
     }
 
@@ -119,26 +121,22 @@ impl DormantSessions {
         self.rivals(&record::whole_file(ino), Origin::Request).next().is_none()
     }
 
-    /// The next row that must be logged before a grant is sent. None: it may be sent.
-    pub fn contest(&self, lock: &LockSpan, origin: Origin, now: Duration) -> Option<Contest> {
-        let rival = self.rivals(lock, origin).next()?;
-        let is_full = self.contested.len() >= FILES_MAX && lock.ino < rival.unknown_below;
-        let lock = if is_full { record::whole_file(ALL_FILES) } else { *lock };
+    /// The next rows that must be logged before these grants are sent. Empty: they may be sent.
+    pub fn contests(&self, locks: &[LockSpan], origin: Origin, now: Duration) -> Vec<Contest> {
+        let mut rows = BTreeMap::new();
+        for lock in locks {
+            let Some(rival) = self.rivals(lock, origin).next() else { continue };
+            let is_full = self.contested.len() >= FILES_MAX && lock.ino < rival.unknown_below;
+            let lock = if is_full { record::whole_file(ALL_FILES) } else { *lock };
 
-        let mut row = self.contested.get(&InodeNo(lock.ino)).cloned().unwrap_or_default();
-        row.grants.retain(|grant| span_of(lock.ino, grant) != lock);
-        let at_ms = self.clock_ms(now).max(rival.since_ms);
-        row.grants.push(Grant {
-            start: lock.start,
-            end: lock.end,
-            exclusive: lock.exclusive,
-            at_ms,
-            inherited: origin != Origin::Request,
-        });
-        if row.grants.len() > GRANTS_MAX {
-            merge_closest(&mut row.grants);
+            let stored = || self.contested.get(&InodeNo(lock.ino)).cloned().unwrap_or_default();
+            let at_ms = self.clock_ms(now).max(rival.since_ms);
+            add_grant(rows.entry(lock.ino).or_insert_with(stored), &lock, origin, at_ms);
+            if rows.len() == CONTESTED_AT_ONCE {
+                break;
+            }
         }
-        Some(Contest { ino: lock.ino, row: Some(row) })
+        rows.into_iter().map(|(ino, row)| Contest { ino, row: Some(row) }).collect()
     }
 
     pub fn contest_logged(&mut self, contest: Contest) {
@@ -146,9 +144,9 @@ impl DormantSessions {
     }
 
     /// Whether the log shows no grant that conflicts with a lock of a returning client.
-    pub fn is_uncontested(&self, row: &DormantRow, lock: &LockSpan) -> bool {
-        let grants = self.grants_against(row, lock.ino);
-        grants.is_some_and(|grants| {
+    pub fn is_uncontested(&self, id: SessionId, lock: &LockSpan) -> bool {
+        let grants = self.grants_against(id, lock.ino);
+        grants.zip(self.records.get(&id)).is_some_and(|(grants, row)| {
             !grants.iter().chain(&row.locks_of_others).any(|other| conflict(other, lock))
         })
     }
@@ -167,7 +165,7 @@ impl DormantSessions {
         });
 
         let oldest_ms = by_age.first().map_or(u64::MAX, |(since_ms, _)| *since_ms);
-        let is_obsolete = |row: &ContestedRow| row.grants.iter().all(|grant| grant.at_ms < oldest_ms);
+        let is_obsolete = |row: &ContestedRow| all_grants(row).all(|grant| grant.at_ms < oldest_ms);
         let contested = self.contested.iter().filter(|(_, row)| is_obsolete(row)).map(|(ino, _)| ino.get());
         Remove {
             sessions: sessions.take(REMOVED_AT_ONCE).collect(),
@@ -194,6 +192,24 @@ fn span_of(ino: u64, grant: &Grant) -> LockSpan {
     LockSpan { ino, start: grant.start, end: grant.end, exclusive: grant.exclusive }
 }
 
+fn all_grants(row: &ContestedRow) -> impl Iterator<Item = &Grant> {
+    row.grants.iter().chain(&row.inherited)
+}
+
+/// Inherited locks have their own list, so that they never undo a forfeit by replacing a requested grant.
+fn add_grant(row: &mut ContestedRow, lock: &LockSpan, origin: Origin, at_ms: u64) {
+    let (grants, predecessor) = match origin {
+        Origin::Request => (&mut row.grants, 0),
+        Origin::Predecessor(id) => (&mut row.inherited, id.get()),
+    };
+
+    grants.retain(|grant| span_of(lock.ino, grant) != *lock || grant.predecessor != predecessor);
+    grants.push(Grant { start: lock.start, end: lock.end, exclusive: lock.exclusive, at_ms, predecessor });
+    if grants.len() > GRANTS_MAX {
+        merge_closest(grants);
+    }
+}
+
 fn merge_closest(grants: &mut Vec<Grant>) {
     grants.sort_by_key(|grant| grant.start);
     let gap_before = |at: &usize| grants[*at].start.saturating_sub(grants[at - 1].end);
@@ -203,7 +219,9 @@ fn merge_closest(grants: &mut Vec<Grant>) {
     let first = &mut grants[at - 1];
     first.end = first.end.max(second.end);
     first.exclusive |= second.exclusive;
-    first.inherited &= second.inherited;
+    if first.predecessor != second.predecessor {
+        first.predecessor = 0;
+    }
     first.at_ms = first.at_ms.max(second.at_ms);
 }
 
@@ -213,6 +231,8 @@ mod tests {
     use proptest::prelude::*;
 
     const FILE: u64 = 7;
+    const FIRST: SessionId = SessionId(1);
+    const SECOND: SessionId = SessionId(2);
     const NOW: Duration = Duration::from_secs(100);
 
     fn lock(start: u64, end: u64, exclusive: bool) -> LockSpan {
@@ -221,18 +241,25 @@ mod tests {
 
     fn table_with(row: &DormantRow) -> DormantSessions {
         let mut table = DormantSessions::default();
-        table.add(SessionId(1), row.clone());
+        table.add(FIRST, row.clone());
         table
     }
 
     /// Returns how many commands the grant needed.
     fn grant(table: &mut DormantSessions, lock: LockSpan) -> usize {
         let mut logged = 0;
-        while let Some(contest) = table.contest(&lock, Origin::Request, NOW) {
+        while let Some(contest) = table.contests(&[lock], Origin::Request, NOW).pop() {
             table.contest_logged(contest);
             logged += 1;
         }
         logged
+    }
+
+    /// The locks of one file need one command.
+    fn inherit(table: &mut DormantSessions, locks: &[LockSpan], from: SessionId) {
+        let [contest] = table.contests(locks, Origin::Predecessor(from), NOW).try_into().unwrap();
+        table.contest_logged(contest);
+        assert!(table.contests(locks, Origin::Predecessor(from), NOW).is_empty());
     }
 
     #[test]
@@ -241,11 +268,11 @@ mod tests {
         let row = DormantRow { locks: vec![held], ..DormantRow::default() };
         let mut table = table_with(&row);
         assert_eq!(grant(&mut table, lock(0, 9, false)) + grant(&mut table, lock(10, 19, true)), 0);
-        assert!(table.is_uncontested(&row, &held) && !table.have_no_locks_on(InodeNo(FILE)));
+        assert!(table.is_uncontested(FIRST, &held) && !table.have_no_locks_on(InodeNo(FILE)));
 
         assert_eq!(grant(&mut table, lock(9, 9, true)), 1);
         assert_eq!(grant(&mut table, lock(0, 0, true)), 0);
-        assert!(!table.is_uncontested(&row, &held) && table.have_no_locks_on(InodeNo(FILE)));
+        assert!(!table.is_uncontested(FIRST, &held) && table.have_no_locks_on(InodeNo(FILE)));
     }
 
     #[test]
@@ -253,27 +280,40 @@ mod tests {
         let early = DormantRow { delegated: vec![FILE], ..DormantRow::default() };
         let mut table = table_with(&early);
         assert_eq!(grant(&mut table, lock(0, 9, true)), 1);
-        assert!(table.is_uncontested(&early, &lock(10, 19, true)));
+        assert!(table.is_uncontested(FIRST, &lock(10, 19, true)));
 
         let late = DormantRow { since_ms: table.clock_ms(NOW) + 1, ..early };
-        table.add(SessionId(2), late.clone());
-        assert!(table.is_uncontested(&late, &lock(0, 9, true)));
+        table.add(SECOND, late);
+        assert!(table.is_uncontested(SECOND, &lock(0, 9, true)));
         assert_eq!(grant(&mut table, lock(0, 9, true)), 1);
-        assert!(!table.is_uncontested(&late, &lock(0, 9, true)));
+        assert!(!table.is_uncontested(SECOND, &lock(0, 9, true)));
     }
 
     #[test]
-    fn inherited_locks_cost_other_sessions_only_their_conflicting_ones() {
+    fn inherited_locks_cost_only_other_sessions_and_only_their_conflicting_locks() {
         let row = DormantRow { unknown_below: u64::MAX, ..DormantRow::default() };
         let mut table = table_with(&row);
-        assert!(table.contest(&lock(0, 0, true), Origin::Predecessor(SessionId(1)), NOW).is_none());
+        let locks: Vec<_> = (0..100).map(|byte| lock(byte, byte, true)).collect();
+        assert!(table.contests(&locks, Origin::Predecessor(FIRST), NOW).is_empty());
 
-        for byte in 0..20 {
-            let contest = table.contest(&lock(byte, byte, true), Origin::Predecessor(SessionId(2)), NOW);
-            table.contest_logged(contest.unwrap());
-        }
-        assert!(!table.is_uncontested(&row, &lock(19, 19, true)));
-        assert!(table.is_uncontested(&row, &lock(20, 20, true)));
+        table.add(SECOND, row);
+        inherit(&mut table, &locks, SECOND);
+        assert!(
+            locks.iter().all(|lock| table.is_uncontested(SECOND, lock) && !table.is_uncontested(FIRST, lock))
+        );
+        assert!(table.is_uncontested(FIRST, &lock(100, 100, true)));
+    }
+
+    #[test]
+    fn an_inherited_lock_does_not_undo_a_forfeit() {
+        let row = DormantRow { unknown_below: u64::MAX, ..DormantRow::default() };
+        let mut table = table_with(&row);
+        let logged = [0, 1, 2, 3, 4, 5].map(|byte| grant(&mut table, lock(byte, byte, true)));
+        assert_eq!(logged, [1, 1, 1, 1, 1, 0]);
+
+        table.add(SECOND, DormantRow { since_ms: table.clock_ms(NOW) + 1, ..row });
+        inherit(&mut table, &[lock(0, 0, true)], SessionId(3));
+        assert!(!table.is_uncontested(FIRST, &lock(5, 5, true)));
     }
 
     #[test]
@@ -282,10 +322,10 @@ mod tests {
         let mut table = table_with(&row);
         let on = |ino| LockSpan { ino, ..lock(0, 0, true) };
         assert!((2..FILES_MAX as u64 + 2).all(|ino| grant(&mut table, on(ino)) == 1));
-        assert!(table.is_uncontested(&row, &on(1)));
+        assert!(table.is_uncontested(FIRST, &on(1)));
 
         assert_eq!([grant(&mut table, on(1 << 20)), grant(&mut table, on(1 << 21))], [1, 0]);
-        assert!(!table.is_uncontested(&row, &on(1)));
+        assert!(!table.is_uncontested(FIRST, &on(1)));
     }
 
     #[test]
@@ -319,7 +359,7 @@ mod tests {
                 prop_assert!(granted.iter().all(|lock| grant(&mut table, *lock) <= 1));
                 prop_assert!(table.contested.values().all(|row| row.grants.len() <= GRANTS_MAX));
                 for lost in held.iter().filter(|held| granted.iter().any(|lock| conflict(held, lock))) {
-                    prop_assert!(!table.is_uncontested(&row, lost));
+                    prop_assert!(!table.is_uncontested(FIRST, lost));
                 }
             }
         }

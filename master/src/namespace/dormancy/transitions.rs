@@ -7,9 +7,10 @@ use crate::namespace::leases::table::Kind;
 use crate::namespace::locks::table::Lock;
 use crate::namespace::state::Namespace;
 use crate::namespace::tables::SessionTables;
-use dfs_proto::v1::dormancy_step::{Begin, Op};
+use dfs_proto::v1::dormancy_step::{Begin, Contest, Op};
 use dfs_proto::v1::{DormancyStep, DormantRow, InodeSpan, LockSpan, Predecessor, system};
 use dfs_proto::{FeatureLevel, InodeNo, SessionId};
+use futures::future::try_join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -73,15 +74,16 @@ impl SessionTables {
         nonce: u64,
         mut locks: Vec<(InodeNo, Lock)>,
     ) -> Vec<(InodeNo, Lock)> {
-        let Some(row) = self.dormant.inheritable(SessionId(predecessor.session), predecessor.nonce) else {
+        let id = SessionId(predecessor.session);
+        if self.dormant.inheritable(id, predecessor.nonce).is_none() {
             return Vec::new();
-        };
+        }
 
         // A session with the same nonce comes from a hello of this client whose welcome was lost.
         let is_foreign = |id| self.sessions.get(&id).is_none_or(|session| session.row.nonce != nonce);
         let is_lost = |(ino, lock): &&(InodeNo, Lock)| {
             let is_taken = self.locks.table.holders(*ino, lock).iter().any(|owner| is_foreign(owner.session));
-            is_taken || !self.dormant.is_uncontested(row, &span_of(*ino, lock))
+            is_taken || !self.dormant.is_uncontested(id, &span_of(*ino, lock))
         };
         let lost: BTreeSet<InodeNo> = locks.iter().filter(is_lost).map(|(ino, _)| *ino).collect();
 
@@ -130,46 +132,46 @@ impl Namespace {
     /// Logs a granted lock if a dormant session may hold a conflicting one. An error must end the stream: the
     /// client then reclaims its locks without this one, and asks again.
     pub async fn contest(&self, ino: InodeNo, lock: &Lock) -> Result<(), NotLeading> {
-        self.log_grant(&span_of(ino, lock), Origin::Request).await
+        self.log_grants(&[span_of(ino, lock)], Origin::Request).await
     }
 
-    /// The same for the locks that a session has inherited. Another dormant client may have held one of them
-    /// before, and still buffer writes under it. Call this once the client has its welcome, because a
-    /// repeated hello would lose the locks to these grants.
+    /// The same for inherited locks, before the welcome. Another dormant client may have held one of them
+    /// earlier, and still buffer writes under it.
     pub async fn contest_inherited(
         &self,
-        heir: SessionId,
         predecessor: &Predecessor,
+        locks: &[(InodeNo, Lock)],
     ) -> Result<(), NotLeading> {
-        let id = SessionId(predecessor.session);
-        if self.tables().dormant.inheritable(id, predecessor.nonce).is_none() {
-            return Ok(());
-        }
-
-        let locks: Vec<_> =
-            self.tables().locks.table.held_by(heir).map(|(ino, lock)| span_of(ino, lock)).collect();
-        for lock in &locks {
-            self.log_grant(lock, Origin::Predecessor(id)).await?;
-        }
-        Ok(())
+        let locks: Vec<_> = locks.iter().map(|(ino, lock)| span_of(*ino, lock)).collect();
+        self.log_grants(&locks, Origin::Predecessor(SessionId(predecessor.session))).await
     }
 
-    async fn log_grant(&self, lock: &LockSpan, origin: Origin) -> Result<(), NotLeading> {
-        let next_contest = || self.tables().dormant.contest(lock, origin, self.now());
-        while next_contest().is_some() {
+    async fn log_grants(&self, locks: &[LockSpan], origin: Origin) -> Result<(), NotLeading> {
+        let contests = || self.tables().dormant.contests(locks, origin, self.now());
+        while !contests().is_empty() {
             let turn = self.contest_turn.lock().await;
-            let Some(contest) = next_contest() else { break };
+            let logged =
+                try_join_all(contests().into_iter().map(|contest| self.log_contest(contest))).await?;
+            drop(turn);
 
-            let command = self.dormancy_step(Op::Contest(contest.clone()));
-            if let Err(error) = self.leader.master.system(command).await? {
-                tracing::warn!(ino = lock.ino, %error, "a lock cannot be taken from a dormant session yet");
-                drop(turn);
+            if logged.contains(&false) {
                 tokio::time::sleep(REFUSED_PAUSE).await;
                 return Err(NotLeading::default());
             }
-            self.tables().dormant.contest_logged(contest);
         }
         Ok(())
+    }
+
+    /// False: the log has refused it.
+    async fn log_contest(&self, contest: Contest) -> Result<bool, NotLeading> {
+        let command = self.dormancy_step(Op::Contest(contest.clone()));
+        if let Err(error) = self.leader.master.system(command).await? {
+            tracing::warn!(ino = contest.ino, %error, "a lock cannot be taken from a dormant session yet");
+            return Ok(false);
+        }
+
+        self.tables().dormant.contest_logged(contest);
+        Ok(true)
     }
 
     /// Waits until a session that was refused has its record, if its client has locks to inherit. Bounded:
