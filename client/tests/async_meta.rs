@@ -400,14 +400,19 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
     let (cred, read) = (root(), OpenFlags { read: true, ..OpenFlags::default() });
     let flags = OpenFlags { write: true, ..read };
     // The first files wait, because the client does not know the free space yet.
-    let store = async |from: usize, to: usize| {
+    let store = async |from: usize, to: usize, releases: bool| {
+        let mut unreleased = Vec::new();
         for number in from..to {
             let (temporary, name) = (format!("t{number}"), format!("o{number}"));
             let (made, file) =
                 client.create_open(&cred, new(dir, &temporary, v1::Kind::File), flags).await.expect("made");
             client.write(&file, 0, name.as_bytes(), &Privileges::Keep).await.expect("written");
             client.close(&file).await.expect("closed");
-            client.release(file).await.expect("released");
+            if releases {
+                client.release(file).await.expect("released");
+            } else {
+                unreleased.push(file);
+            }
             let linked = number % 2 == 0;
             if linked {
                 let attr = client.link(&cred, ino(&made.attr), dir, name.as_bytes()).await.expect("linked");
@@ -422,18 +427,27 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
             let attr = client.getattr(ino(&made.attr)).await.expect("there");
             assert_eq!((attr.nlink, attr.size), (1, name.len() as u64));
         }
+        unreleased
     };
-    store(0, 20).await;
-    let (early, requests) = (client.told_early(), client.requests());
-    store(20, 320).await;
+    store(0, 20, true).await;
+
+    // A release is sent when a timer finds its file stored, so it would make the count depend on the time.
+    let requests = client.requests();
+    let unreleased = store(20, 320, false).await;
+    let asked = client.requests() - requests;
+    assert!(asked < 1500, "{asked} requests: more than the changes and the commits");
+    for file in unreleased {
+        client.release(file).await.expect("released");
+    }
+
+    let early = client.told_early();
+    store(320, 620, true).await;
     // Made and linked and removed, or made and renamed, and each has an attribute: 1,050. When a busy machine keeps the master silent
     // for a moment, it is waited for.
     let early = client.told_early() - early;
     assert!(early > 850, "{early} asynchronous");
-    let asked = client.requests() - requests;
-    assert!(asked < 1500, "{asked} requests: more than the changes and the commits");
     client.sync().await.expect("synced");
-    for number in (0..320).rev() {
+    for number in (0..620).rev() {
         let name = format!("o{number}");
         let found = other.lookup(&cred, dir, name.as_bytes()).await.expect("there");
         let file = other.open(&cred, ino(&found), read).await.expect("opened");

@@ -57,10 +57,11 @@ impl FakeMaster {
 
     fn alloc(&self, request: &v1::AllocChunks) -> FsResult<Body> {
         let mut books = self.books.lock().unwrap();
-        let live: Vec<Replica> =
+        let mut live: Vec<Replica> =
             books.nodes.iter().filter(|node| !books.suspects.contains(&node.node)).cloned().collect();
         if live.is_empty() {
-            return Err(ErrorCode::ErrorNoNodes.into());
+            // A real master also uses reported daemons as a last resort. They may only have been slow.
+            live.clone_from(&books.nodes);
         }
         let mut chunks = Vec::new();
         for _ in 0..request.count {

@@ -5,7 +5,9 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_file_comes_back_from_memory_and_from_the_daemons() {
     let cluster = Cluster::start(2, 2, 4 << 20).await;
-    let data = cluster.client();
+    // However slow the machine is, the data must stay in memory until the flush.
+    let data =
+        cluster.client_with(DataConfig { write_behind: Duration::from_secs(3600), ..DataConfig::default() });
     let bytes = pattern(1, (9 << 20) + 12_345);
     write(&data, 7, 0, &bytes, 100_000).await;
     assert_eq!(data.dirty(InodeNo(7)).unwrap().end, bytes.len() as u64);
