@@ -529,3 +529,25 @@ async fn a_journal_stays_until_its_unsynced_database_is_stored() {
     outage.master(Passes::Nothing);
     assert_eq!(outage.read(other, database.ino).await, "new.");
 }
+
+#[tokio::test]
+async fn a_narrower_mode_outlasts_another_clients_changes_of_the_content() {
+    let outage = Outage::start(false).await;
+    let Outage { ours, other, cred, dir, .. } = &outage;
+    outage.warm_up().await;
+    let log = outage.file("log").await;
+    outage.master(Passes::Nothing);
+    for (ino, mode) in [(log.ino, 0o640), (log.ino, 0o600), (*dir, 0o700)] {
+        let chmod = v1::SetAttr { ino: ino.get(), mode: Some(mode), ..v1::SetAttr::default() };
+        ours.setattr(cred, chmod).await.unwrap();
+    }
+    append(ours, &log, "secret.").await;
+
+    outage.elsewhere(&log, None, "theirs.").await;
+    outage.create(other, "theirs").await;
+    outage.master(Passes::All);
+
+    outage.expect(&log, "old.theirs.secret.").await;
+    assert_eq!(other.getattr(log.ino).await.unwrap().mode, 0o600);
+    assert_eq!(other.getattr(*dir).await.unwrap().mode, 0o700);
+}

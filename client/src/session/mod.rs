@@ -328,7 +328,19 @@ impl Session {
         made: v1::Behind,
         pending_op: PendingOp,
     ) -> Option<QueuePosition> {
-        let submitted = self.shared.state().submit_async(cred, change, made, pending_op);
+        self.submit_async(cred, change, made, pending_op, None)
+    }
+
+    /// As [`Session::change_behind`]. With `previous_rights`, a change of mode or owner outlasts a lost lease.
+    pub(crate) fn submit_async(
+        &self,
+        cred: &Cred,
+        change: v1::mutation::Op,
+        made: v1::Behind,
+        pending_op: PendingOp,
+        previous_rights: Option<v1::Rights>,
+    ) -> Option<QueuePosition> {
+        let submitted = self.shared.state().submit_async(cred, change, made, pending_op, previous_rights);
         let (place, surplus) = submitted.ok()?;
         self.shared.wake_soon();
         if let Some(recall) = surplus {

@@ -232,6 +232,7 @@ impl Connection {
                         earlier: request.earlier,
                         behind: request.behind,
                         is_fenced: request.fenced,
+                        previous_rights: request.previous_rights,
                         names_wanted,
                     };
                     // A frame's mutations enter the log together. Otherwise some would need a log entry and a sync of their own.

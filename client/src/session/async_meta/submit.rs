@@ -111,6 +111,7 @@ impl SessionState {
         change: mutation::Op,
         made: v1::Behind,
         pending_op: PendingOp,
+        previous_rights: Option<v1::Rights>,
     ) -> Result<(QueuePosition, Option<LeaseRecall>), MustWait> {
         let since = Instant::now();
         let (touched, born) = tracker::touched(&change, &made);
@@ -140,7 +141,7 @@ impl SessionState {
         if let Some(ino) = tracker::resized(&change) {
             self.async_meta.tracker.resizes(place, ino);
         }
-        let request = in_order(cred, change, made);
+        let request = Request { previous_rights, ..in_order(cred, change, made) };
         let mut pending = PendingRequest::new(request, since);
         (pending.pending_op, pending.place) = (Some(pending_op), Some(place));
         let awaits = pending_op.after_bytes.then_some(pending_op.ino.get());
@@ -352,7 +353,7 @@ mod tests {
     ) -> QueuePosition {
         let (ino, session) = (InodeNo(of), SessionId(3));
         let pending_op = PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes };
-        state.submit_async(&Cred::default(), change, made, pending_op).expect("told").0
+        state.submit_async(&Cred::default(), change, made, pending_op, None).expect("told").0
     }
 
     fn commit(state: &mut SessionState, slices: usize) -> oneshot::Receiver<Response> {
@@ -443,7 +444,7 @@ mod tests {
         let pending_op =
             PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes: false };
         let unlink = mutation::Op::Unlink(v1::Unlink { parent: DIR, ..v1::Unlink::default() });
-        assert!(state.submit_async(&Cred::default(), unlink, made, pending_op).is_err());
+        assert!(state.submit_async(&Cred::default(), unlink, made, pending_op, None).is_err());
     }
 
     #[test]

@@ -569,7 +569,9 @@ impl ClientState {
             ctime: made.made,
             after_bytes,
         };
-        let place = self.session.change_behind(cred, change, made, pending_op)?;
+        let rights = v1::Rights { mode: before.mode, uid: before.uid, gid: before.gid };
+        let previous_rights = matches!(change, mutation::Op::SetAttr(_)).then_some(rights);
+        let place = self.session.submit_async(cred, change, made, pending_op, previous_rights)?;
         self.async_meta.acknowledged.fetch_add(1, Ordering::Relaxed);
         Some(place)
     }

@@ -5,6 +5,7 @@ mod admission;
 pub(crate) mod change;
 mod name_locks;
 pub(crate) mod name_queue;
+mod overtaken;
 mod steps;
 
 use super::leases::table::Kind;
@@ -40,6 +41,7 @@ pub struct RequestFields {
     pub behind: Option<v1::Behind>,
     /// It was made under a lock that is lost.
     pub is_fenced: bool,
+    pub previous_rights: Option<v1::Rights>,
     pub names_wanted: Names,
 }
 
@@ -49,7 +51,16 @@ pub async fn mutate(
     asked: RequestFields,
     mut mutation: Mutation,
 ) -> Result<Done, NotLeading> {
-    let RequestFields { seq, lowest_unanswered, cred, earlier, behind, is_fenced, names_wanted } = asked;
+    let RequestFields {
+        seq,
+        lowest_unanswered,
+        cred,
+        earlier,
+        mut behind,
+        is_fenced,
+        previous_rights,
+        names_wanted,
+    } = asked;
     if earlier.len() > EARLIER_SESSIONS_MAX {
         let error = FsError::new(ErrorCode::ErrorInvalid, format!("{} earlier sessions", earlier.len()));
         return Ok(Done::Reply(reply(seq, failed(error))));
@@ -60,7 +71,8 @@ pub async fn mutate(
         link.namespace.tables().leases.progress(link.session, ino, now);
     }
     // Requests are polled in order of arrival, so they get their turns in that order.
-    let turn = if behind.is_some() { Some(Arc::clone(&link.async_order).lock_owned().await) } else { None };
+    let mut turn =
+        if behind.is_some() { Some(Arc::clone(&link.async_order).lock_owned().await) } else { None };
     // Check only after taking the turn, because an earlier operation may open the file.
     if let Err(error) = check_supported(op, behind.as_ref()).and_then(|()| check_opens(&link, op)) {
         // The operation that opens the file may have been held back too.
@@ -137,11 +149,21 @@ pub async fn mutate(
         return Ok(Done::Reply(reply(seq, failed(error))));
     }
     let is_replayed = !earlier.is_empty();
-    let lost_lease = behind.as_ref().filter(|_| !repeated && (is_replayed || !holds_leases));
-    if lost_lease.is_some_and(|behind| is_overtaken(&link, op, behind, is_replayed)) {
-        let text = "another client has changed the file since its lease was lost";
-        return Ok(Done::Reply(reply(seq, failed(FsError::new(ErrorCode::ErrorConflict, text)))));
+    let mut is_postponed = false;
+    if let Some(behind) = behind.as_mut().filter(|_| !repeated && (is_replayed || !holds_leases)) {
+        let kv = link.namespace.kv();
+        if let Some(time) =
+            previous_rights.and_then(|rights| overtaken::postponed_to(&*kv, op, behind, rights))
+        {
+            behind.made = Some(time);
+            is_postponed = true;
+        } else if overtaken::is_overtaken(&*kv, op, behind, is_replayed) {
+            let text = "another client has changed the file since its lease was lost";
+            return Ok(Done::Reply(reply(seq, failed(FsError::new(ErrorCode::ErrorConflict, text)))));
+        }
     }
+    // The next operation must find the new rights in the state.
+    let _turn_until_applied = turn.take_if(|_| is_postponed);
     let mut appends = Appends::None;
     let (mut creating, mut committing) = (None, None);
     match &mut mutation.op {
@@ -216,22 +238,6 @@ pub async fn mutate(
     let (seen, leases) = change.end(&answer, opening && created);
     link.namespace.chunks.complete(link.holder(), &mut answer, appends);
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases })))
-}
-
-/// Whether an asynchronous operation would overwrite or remove an inode that has changed since it was
-/// acknowledged. After a lost session (`is_replayed`) the state machine checks this for all but `Fallocate`.
-fn is_overtaken(link: &SessionLink, op: &mutation::Op, behind: &v1::Behind, is_replayed: bool) -> bool {
-    let target = match op {
-        mutation::Op::Fallocate(allocate) => Some(InodeNo(allocate.ino)),
-        _ if is_replayed => None,
-        mutation::Op::SetAttr(v1::SetAttr { ino, .. })
-        | mutation::Op::SetXattr(v1::SetXattr { ino, .. })
-        | mutation::Op::RemoveXattr(v1::RemoveXattr { ino, .. }) => Some(InodeNo(*ino)),
-        _ => op.describe().unlinked_inode(behind),
-    };
-
-    let changed = target.and_then(|ino| state::attr(&*link.namespace.kv(), ino).ok()??.ctime);
-    changed.zip(behind.made).is_some_and(|(changed, made)| changed.key() > made.key())
 }
 
 /// Refuses a mutation that must not reach the lease table.
