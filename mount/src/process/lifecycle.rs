@@ -39,6 +39,8 @@ use tokio::sync::oneshot;
 const READ_AHEAD_KIB: u32 = 1024;
 /// How long programs that still use the mount are served once it is being taken away.
 const LINGER: Duration = Duration::from_secs(5);
+/// How long a hard mount that was removed during an outage waits for the cluster, unless it gets a signal.
+const HARD_FLUSH: Duration = Duration::from_hours(24);
 /// The delay between attempts to unmount.
 const UNMOUNT_RETRY: Duration = Duration::from_millis(100);
 /// How long the kernel may take to hand over pages that were written to shared mappings.
@@ -553,8 +555,14 @@ impl Served {
     /// Ends the session. It first flushes for up to `flush_timeout`.
     async fn leave(&self, flush_timeout: Duration, shutdown_requests: &mut ShutdownRequests) -> FsResult<()> {
         if !flush_timeout.is_zero() {
+            let first = !shutdown_requests.requested;
+            let outwaits_outage = first && self.limit.is_none();
+            let flush = async {
+                let synced = if outwaits_outage { self.client.sync_to_end().await } else { Ok(()) };
+                synced.and(self.client.shutdown().await)
+            };
+
             let forced = async {
-                let first = !shutdown_requests.requested;
                 shutdown_requests.next().await;
                 // umount(8) does not wait for what is to be written, and a machine that goes down next must not lose it.
                 if first {
@@ -562,7 +570,7 @@ impl Served {
                 }
             };
             tokio::select! {
-                flushed = tokio::time::timeout(flush_timeout, self.client.shutdown()) => {
+                flushed = tokio::time::timeout(flush_timeout.min(HARD_FLUSH), flush) => {
                     if let Ok(flushed) = flushed {
                         return flushed;
                     }

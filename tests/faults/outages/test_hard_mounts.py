@@ -9,8 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from namespaces import run
+
 from ..harness.calls import create, read_file
-from ..harness.faults import pause
+from ..harness.cluster import wait_until
+from ..harness.faults import cut, pause
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 # The default timeout of 60 s, and time to report it.
@@ -71,3 +74,23 @@ def test_only_a_hard_mount_waits_beyond_the_timeout(cluster):
 
     patient.result()
     assert impatient(read_file, "file-0") == b"before during"
+
+
+def test_a_detached_hard_mount_stores_its_data_after_a_long_outage(cluster):
+    cluster.start()
+    mount = cluster.mount("hard")
+    other = cluster.mount().actor()
+    writer = mount.actor()
+    log = writer(create, "log", b"before ")
+
+    with cut(mount):
+        writer(os.write, log, b"during")
+        writer.kill()
+        run("umount", "--internal-only", "--no-canonicalize", "--lazy", mount.path)
+        wait_until("the mount is gone", lambda: "unmounted" in mount.log.read_text())
+        time.sleep(TIMEOUT_SECONDS)
+        mount.assert_running()
+
+    assert mount.process.wait(60) == 0
+    mount.process = None
+    assert other(read_file, "log") == b"before during"
