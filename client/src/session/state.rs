@@ -179,8 +179,10 @@ impl AsyncOps {
             && !matches!(change, mutation::Op::Commit(_))
         {
             let (touched, born) = tracker::touched(change, &made);
-            // The former holder learns it from its fence. Other users of the directory are not concerned.
-            let concerned = if request.fenced { &[] } else { &touched[..] };
+            // The former holder learns it from its fence, and other users of the directory are not concerned.
+            // But a program makes sure of a rename or a removal by syncing the directory.
+            let takes_name = matches!(change, mutation::Op::Rename(_) | mutation::Op::Unlink(_));
+            let concerned = if request.fenced && !takes_name { &[] } else { &touched[..] };
             self.tracker.refused(concerned, born, error, Instant::now());
 
             if let Some(ino) =

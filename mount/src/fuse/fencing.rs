@@ -1,13 +1,16 @@
 //! Lock fencing for processes. The client fences the descriptors that were open when a lock was lost. This
-//! module also stops what the former holder does by name: changing the file again, or its SQLite journal.
+//! module also stops what the former holder does by name: changing, replacing or removing the file or its
+//! SQLite journal.
 
 use super::caller::Caller;
 use super::state::MountState;
+use crate::kernel_cache::aliases::NameKey;
 use crate::procfs;
 use dfs_client::{Entry, Fence, Journal, OpenFile, OpenFlags};
 use dfs_proto::v1::{self, Cred};
 use dfs_proto::{FsResult, InodeNo};
 use nix::errno::Errno;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// The number that the kernel sends for every process outside this mount's pid namespace.
@@ -67,6 +70,35 @@ impl MountState {
             fence.backdate();
         }
         fence
+    }
+
+    /// The fence for a call that takes a name from a file. None: no lock is involved.
+    pub fn fence_for_name(&self, caller: Caller, dir: InodeNo, name: &[u8]) -> Option<Fence> {
+        if !self.client.relies_on_locks(None) {
+            return None;
+        }
+        let key = NameKey::of(dir, name);
+        let aliases = &self.inodes.aliases;
+
+        // The lock's next holder may have put another file in its place.
+        let has_lost = |ino: &InodeNo| aliases.had_name(*ino, key) && self.is_former_holder(caller, *ino);
+        let lost = self.client.files_with_former_holders().into_iter().find(has_lost);
+        let locked = || aliases.inode_of(key).filter(|ino| self.client.relies_on_locks(Some(*ino)));
+        lost.or_else(locked).map(|ino| self.fence_for(caller, ino))
+    }
+
+    /// Runs a rename or a removal under the fence of one of its names: a raised one, or else the last.
+    pub async fn guard_names<T>(
+        &self,
+        caller: Caller,
+        names: &[(InodeNo, &[u8])],
+        change: impl Future<Output = FsResult<T>> + Unpin,
+    ) -> FsResult<T> {
+        let fences = names.iter().filter_map(|(dir, name)| self.fence_for_name(caller, *dir, name));
+        match fences.max_by_key(Fence::is_raised) {
+            Some(fence) => fence.guard(change).await,
+            None => change.await,
+        }
     }
 
     /// A process closes a fenced descriptor through which `lockers` took locks. The kernel releases an flock
@@ -157,7 +189,9 @@ impl MountState {
         let cred = caller.cred(self);
         match self.journal(caller, &cred, dir, name).await? {
             Some(journal) => Box::pin(self.client.remove_journal(&journal, &cred, dir, name)).await,
-            None => self.client.unlink(&cred, dir, name).await,
+            None => {
+                self.guard_names(caller, &[(dir, name)], pin!(self.client.unlink(&cred, dir, name))).await
+            }
         }
     }
 }

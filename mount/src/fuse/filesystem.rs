@@ -401,8 +401,9 @@ impl Filesystem for Dfs {
     ) {
         let _measured = measure("fsync");
         let ino = self.inode(node);
+        let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            fs.fsync(ino, handle, answer).await;
+            fs.fsync(caller, ino, handle, answer).await;
         });
     }
 

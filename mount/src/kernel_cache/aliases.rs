@@ -167,6 +167,16 @@ impl AliasTable {
         self.lock().by_inode.get(&ino)?.iter().rev().find(|alias| wanted(&alias.name)).cloned()
     }
 
+    /// The inode that the kernel last received under a name.
+    pub fn inode_of(&self, key: NameKey) -> Option<InodeNo> {
+        self.lock().by_name.get(&key).copied()
+    }
+
+    /// Whether the kernel has received an inode under a name, which may stand for another one by now.
+    pub fn had_name(&self, ino: InodeNo, key: NameKey) -> bool {
+        self.lock().find(ino, key).is_some()
+    }
+
     /// An inode's aliases under which the kernel has received no other inode since.
     pub fn bound_to(&self, ino: InodeNo) -> Vec<Alias> {
         let state = self.lock();

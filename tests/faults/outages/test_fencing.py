@@ -94,6 +94,10 @@ exec 9<counter; flock 9; echo locked; read -r
 echo stale >counter || echo refused
 for _ in 1 2; do echo stale >>counter || echo refused; done
 truncate -s 0 counter || echo refused
+sync counter || echo refused
+echo stale >new; mv new counter || echo refused
+mv counter old || echo refused
+rm counter || echo refused
 exec 9<&-; flock counter sh -c 'echo again >>counter'
 """
 
@@ -110,6 +114,37 @@ def test_a_script_and_its_commands_cannot_change_the_file_by_name(cluster):
         with cut(mount):
             wait_until("the lock is free", lambda: other(can_lock, "counter", "flock"))
         mount.wait_reconnected()
-        assert script.communicate("\n")[0].split() == ["refused"] * 4
+        assert script.communicate("\n")[0].split() == ["refused"] * 8
 
     assert other(read_file, "counter") == b"kept\nagain\n"
+
+
+@pytest.mark.parametrize("renames", ["during_cut", "after_cut"])
+def test_a_former_holder_cannot_replace_the_next_holders_version(cluster, renames):
+    cluster.start()
+    mount = cluster.mount()
+    holder = mount.actor()
+    other = cluster.mount().actor()
+    fd = holder(create, "state", b"old")
+    holder(lock, fd, "fcntl")
+    holder(os.close, holder(create, "ours", b"stale"))
+    # Another client has seen the new version, so its rename waits for the masters.
+    assert other(read_file, "ours") == b"stale"
+    for name in ("ours", "state"):
+        holder(os.stat, name)
+
+    with cut(mount):
+        if renames == "during_cut":
+            holder.begin(os.rename, "ours", "state")
+        wait_until("the lock is free", lambda: other(can_lock, "state", "fcntl"))
+        other(calls.write_file, "theirs", b"kept")
+        other(os.rename, "theirs", "state")
+    mount.wait_reconnected()
+    if renames == "after_cut":
+        holder.begin(os.rename, "ours", "state")
+
+    with pytest.raises(OSError, match="Input/output error"):
+        holder.result()
+    assert other(read_file, "state") == b"kept"
+    holder(os.close, fd)
+    holder(os.rename, "ours", "state")

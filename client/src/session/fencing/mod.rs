@@ -186,6 +186,10 @@ impl Session {
         self.shared.state().fencing.former_holders.get(&ino.get()).cloned().unwrap_or_default()
     }
 
+    pub(crate) fn files_with_former_holders(&self) -> Vec<InodeNo> {
+        self.shared.state().fencing.former_holders.keys().copied().map(InodeNo).collect()
+    }
+
     pub(crate) fn forget_former_holder(&self, ino: InodeNo, owner: u64) {
         if let Some(holders) = self.shared.state().fencing.former_holders.get_mut(&ino.get()) {
             holders.remove(&owner);

@@ -50,6 +50,18 @@ impl Client {
         if self.has_lost_locks_on(ino) { self.inner.session.former_holders(ino) } else { BTreeMap::new() }
     }
 
+    /// The files that may have [former holders](Client::former_holders).
+    #[must_use]
+    pub fn files_with_former_holders(&self) -> Vec<InodeNo> {
+        self.inner.session.files_with_former_holders()
+    }
+
+    /// Whether a program holds locks on a file, or has lost some and not closed it. None: on any file.
+    #[must_use]
+    pub fn relies_on_locks(&self, ino: Option<InodeNo>) -> bool {
+        self.inner.session.relies_on_locks(ino)
+    }
+
     /// Refuses a former holder, and waits until a lock request cannot overtake a deferred unlock or give away
     /// a range that buffered writes rely on.
     pub(super) async fn admit_lock(&self, lock: &v1::Lock) -> FsResult<()> {

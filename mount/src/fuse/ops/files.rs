@@ -487,13 +487,21 @@ impl MountState {
         });
     }
 
-    pub async fn fsync(self: &Arc<Self>, ino: InodeNo, handle: FileHandle, answer: Responder<ReplyEmpty>) {
+    pub async fn fsync(
+        self: &Arc<Self>,
+        caller: Caller,
+        ino: InodeNo,
+        handle: FileHandle,
+        answer: Responder<ReplyEmpty>,
+    ) {
         let file = self.files.get(handle);
+        // A former holder may have opened the file once more, as sync(1) does.
+        let check_fences = |file: &File| file.open.fence().check().and(self.fence_for(caller, ino).check());
         let respond = |synced: FsResult<()>| match &file {
             Some(file) => file
                 .closed_with
                 .catch_up(&self.client, ino)
-                .fsync(synced, |synced| answer.deliver(self, ino, synced.and(file.open.fence().check()))),
+                .fsync(synced, |synced| answer.deliver(self, ino, synced.and(check_fences(file)))),
             None => answer.deliver(self, ino, synced),
         };
         self.client.fsync_for(ino, respond).await;

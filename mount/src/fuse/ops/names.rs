@@ -12,6 +12,7 @@ use dfs_proto::{FsResult, InodeNo};
 use fuser::{Errno, Owner, RenameFlags, ReplyEmpty, ReplyEntry, Request};
 use std::ffi::OsStr;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 
 impl Dfs {
     /// Changes names in a directory if that needs no wait, not even for the caller's groups (root's are irrelevant).
@@ -43,7 +44,7 @@ impl Dfs {
         reply: ReplyEmpty,
     ) {
         let remove = |client: &Client, cred: &Cred| {
-            if Journal::is_name(name) {
+            if Journal::is_name(name) || self.0.fence_for_name(Caller::of(request), parent, name).is_some() {
                 return None;
             }
             client.remove_at_once(cred, parent, name, directory)?;
@@ -129,13 +130,19 @@ impl Dfs {
             };
             let moved = [known(parent, &child), exchange.then(|| known(new_parent, &new_child)).flatten()];
             let rename = async {
-                let renamed = if whiteout {
-                    client
-                        .rename_with_whiteout(&cred, parent, &child, new_parent, &new_child, no_replace)
-                        .await
-                } else {
-                    client.rename(&cred, parent, &child, new_parent, &new_child, no_replace, exchange).await
+                let change = async {
+                    if whiteout {
+                        client
+                            .rename_with_whiteout(&cred, parent, &child, new_parent, &new_child, no_replace)
+                            .await
+                    } else {
+                        client
+                            .rename(&cred, parent, &child, new_parent, &new_child, no_replace, exchange)
+                            .await
+                    }
                 };
+                let names = [(parent, &child[..]), (new_parent, &new_child[..])];
+                let renamed = fs.guard_names(caller, &names, pin!(change)).await;
                 fs.changed_by(
                     caller.thread,
                     [parent, new_parent].into_iter().chain(moved.into_iter().flatten()),
