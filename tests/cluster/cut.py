@@ -443,7 +443,7 @@ def judge(kind, programs, there, cut, mended, long):
     for function, name in ((reader, "version"), (opener, "version"), (sizer, "size"), (lister, "names")):
         check_versions(kind, function.__name__, logs[function], made[name])
     locked = logs[locker][0][3]
-    assert locked == (errno.EAGAIN if long else None), f"the lock of the {kind} mount: {code(locked)}"
+    assert locked == (errno.EIO if long else None), f"the lock of the {kind} mount: {code(locked)}"
     assert logs[holder_of_clean] == b"later", "an open file does not go on"
     seen = {}
     for name in ("lost", "kept", "clean"):
