@@ -76,7 +76,7 @@ impl MountState {
         match mounts.iter().filter(|mount| flag(mount)).count() {
             0 => mounts.is_empty() && self.atime.noatime,
             with_flag if with_flag == mounts.len() => true,
-            _ => procfs::opened_through(thread, node.0, &mounts).is_some_and(|mount| flag(&mount)),
+            _ => procfs::opened_through(thread, node.0, &mounts).next().is_some_and(|mount| flag(&mount)),
         }
     }
 }

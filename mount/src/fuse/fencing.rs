@@ -10,6 +10,7 @@ use dfs_client::{Entry, Fence, Journal, OpenFile, OpenFlags};
 use dfs_proto::v1::{self, Cred};
 use dfs_proto::{FsResult, InodeNo};
 use nix::errno::Errno;
+use std::cell::Cell;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -57,8 +58,18 @@ impl MountState {
         let is_reopened = self
             .files
             .any(|file| file.open.ino == ino && file.open.flags.write && !file.open.fence().is_raised());
+
+        // The thread may also have descriptors from after the loss: its own, or one with a new lock.
+        let sound = Cell::new(0);
+        self.files.each(|file| {
+            let may_be_its = || is_thread_of(thread, file.opener) || !file.lockers.save().is_empty();
+            if file.open.ino == ino && !file.open.fence().is_raised() && may_be_its() {
+                sound.set(sound.get() + 1);
+            }
+        });
+
         let is_open = |node: fuser::INodeNo| {
-            procfs::opened_through(thread, node.0, &self.mounts.seen_by(thread)).is_some()
+            procfs::opened_through(thread, node.0, &self.mounts.seen_by(thread)).count() > sound.get()
         };
         !is_reopened && self.inodes.node(ino).is_ok_and(is_open)
     }

@@ -149,18 +149,19 @@ fn parse_mount(line: &str, device: &str) -> Option<MountFlags> {
     })
 }
 
-/// The one of `mounts` through which a thread has opened the inode with this `st_ino`. Needs Linux 5.14.
-#[must_use]
-pub fn opened_through(thread: u32, st_ino: u64, mounts: &[MountFlags]) -> Option<MountFlags> {
-    let mount_of = |descriptor: u32| {
+/// For each of a thread's descriptors of the inode with this `st_ino`, the one of `mounts` through which it
+/// was opened. Needs Linux 5.14.
+pub fn opened_through(thread: u32, st_ino: u64, mounts: &[MountFlags]) -> impl Iterator<Item = MountFlags> {
+    let mount_of = move |descriptor: u32| {
         let info = text(thread, &format!("fdinfo/{descriptor}"))?;
         let number = |key| field(&info, key)?.parse::<u64>().ok();
         let id = number("mnt_id:").filter(|_| number("ino:") == Some(st_ino))?;
         mounts.iter().find(|mount| mount.id == id).copied()
     };
     // Not `/proc/TID/syscall`: reading it waits for a thread in execve(2), which may be waiting for this mount.
-    let entries = std::fs::read_dir(instance::path(thread, "fdinfo")?).ok()?.take(DESCRIPTORS_MAX);
-    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).find_map(mount_of)
+    let listing = instance::path(thread, "fdinfo").and_then(|path| std::fs::read_dir(path).ok());
+    let entries = listing.into_iter().flatten().take(DESCRIPTORS_MAX);
+    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(mount_of)
 }
 
 #[cfg(test)]

@@ -114,6 +114,8 @@ def test_a_script_and_its_commands_cannot_change_the_file_by_name(cluster):
         with cut(mount):
             wait_until("the lock is free", lambda: other(can_lock, "counter", "flock"))
         mount.wait_reconnected()
+        for bystander in (["sync"], ["flock", "counter", "sync"]):
+            subprocess.run([*bystander, "counter"], cwd=mount.path, check=True, timeout=60)
         assert script.communicate("\n")[0].split() == ["refused"] * 8
 
     assert other(read_file, "counter") == b"kept\nagain\n"
