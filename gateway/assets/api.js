@@ -37,6 +37,8 @@ export async function request(url, options) {
 export const get = async (name, values = {}) => (await request(`/api/${name}?${query(values)}`)).json();
 /** @param {string} name @param {Values} [values] */
 export const post = async (name, values = {}) =>
-  (await request(`/api/${name}`, { method: "POST", headers: { [CSRF_HEADER]: "1" }, body: query(values) })).json();
+  (
+    await request(`/api/${name}`, { method: "POST", headers: { [CSRF_HEADER]: "1" }, body: query(values) })
+  ).json();
 /** @param {Values} values */
 export const contentUrl = (values) => `/api/content?${query(values)}`;

@@ -1,19 +1,58 @@
 // The page Trash, and the lists of versions and snapshots.
 
 import { contentUrl, decodePath, encodePath, get, join, post } from "./api.js";
-import { badge, button, card, dialog, field, h, heading, icon, link, notify, pager, reload, size, table, time } from "./ui.js";
+import {
+  badge,
+  button,
+  card,
+  dialog,
+  field,
+  h,
+  heading,
+  icon,
+  link,
+  notify,
+  pager,
+  reload,
+  size,
+  table,
+  time,
+} from "./ui.js";
 
 /** @param {import("./ui.js").Route} route */
 export async function trash(route) {
   const listing = await get("trash", { path: route.path, offset: route.options.offset });
   const rows = listing.entries.map((/** @type {any} */ { id, name, path, dir, size: bytes, deleted }) => {
-    const restore = () => post("restore-trash", { path, id: !dir && id }).then(() => notify(`Restored ${name}.`)).finally(reload);
-    return [h("span.name", {}, icon(dir ? "files" : "file"), name), !dir && size(bytes), time(deleted), button("Restore", restore)];
+    const restore = () =>
+      post("restore-trash", { path, id: !dir && id })
+        .then(() => notify(`Restored ${name}.`))
+        .finally(reload);
+    return [
+      h("span.name", {}, icon(dir ? "files" : "file"), name),
+      !dir && size(bytes),
+      time(deleted),
+      button("Restore", restore),
+    ];
   });
-  return h("div.stack", {},
+  return h(
+    "div.stack",
+    {},
     heading("Trash", route),
-    card("", table([["Path", "wide"], ["Size", "right"], ["Deleted", "optional.faint"], ["Actions", "right"]], rows, "The trash is empty.")),
-    pager(route, listing));
+    card(
+      "",
+      table(
+        [
+          ["Path", "wide"],
+          ["Size", "right"],
+          ["Deleted", "optional.faint"],
+          ["Actions", "right"],
+        ],
+        rows,
+        "The trash is empty.",
+      ),
+    ),
+    pager(route, listing),
+  );
 }
 
 const closeDialogs = () => document.querySelectorAll("dialog").forEach((open) => open.close());
@@ -21,22 +60,51 @@ const closeDialogs = () => document.querySelectorAll("dialog").forEach((open) =>
 /** A file's versions, or a folder's snapshots. @param {string} path */
 export async function historyOf(path) {
   const { dir, entries } = await get("history", { path });
-  const change = (/** @type {string} */ call, /** @type {string} */ id, /** @type {string} */ done) => post(call, { path, id }).then(closeDialogs).then(() => notify(done));
-  const effect = dir ? "Changed and deleted files return to their state in the snapshot. Newer files stay." : "The current content is kept as a version.";
+  const change = (/** @type {string} */ call, /** @type {string} */ id, /** @type {string} */ done) =>
+    post(call, { path, id })
+      .then(closeDialogs)
+      .then(() => notify(done));
+  const effect = dir
+    ? "Changed and deleted files return to their state in the snapshot. Newer files stay."
+    : "The current content is kept as a version.";
   const rows = entries.map((/** @type {any} */ { id, name, created, locked_until: locked, size: bytes }) => [
-    dir ? h("a", { href: link("files", join(path, `.snapshots/${id}`)), onclick: closeDialogs }, name)
+    dir
+      ? h("a", { href: link("files", join(path, `.snapshots/${id}`)), onclick: closeDialogs }, name)
       : h("a", { href: contentUrl({ path, id }), download: "" }, `Version ${name} (${size(bytes)})`),
     time(created),
     [
-      button("Restore", () => dialog(`Restore ${dir ? "snapshot" : "version"} ${name}?`, effect, "Restore", () => change("restore", id, "Restored."))),
-      dir && (locked > Date.now() ? badge("", "locked")
-        : button("Delete", () => dialog(`Delete snapshot ${name}?`, "This cannot be undone.", "Delete", () => change("delete-snapshot", id, "Snapshot deleted.")))),
+      button("Restore", () =>
+        dialog(`Restore ${dir ? "snapshot" : "version"} ${name}?`, effect, "Restore", () =>
+          change("restore", id, "Restored."),
+        ),
+      ),
+      dir &&
+        (locked > Date.now()
+          ? badge("", "locked")
+          : button("Delete", () =>
+              dialog(`Delete snapshot ${name}?`, "This cannot be undone.", "Delete", () =>
+                change("delete-snapshot", id, "Snapshot deleted."),
+              ),
+            )),
     ],
   ]);
-  const take = () => dialog("Take a snapshot", field("Name", "name", { required: true, value: new Date().toISOString().slice(0, 10) }), "Take",
-    ({ name }) => change("create-snapshot", encodePath(name), "Snapshot taken."));
+  const take = () =>
+    dialog(
+      "Take a snapshot",
+      field("Name", "name", { required: true, value: new Date().toISOString().slice(0, 10) }),
+      "Take",
+      ({ name }) => change("create-snapshot", encodePath(name), "Snapshot taken."),
+    );
   return [
-    table([["Name", "wide"], ["Taken", "faint"], ["Actions", "right"]], rows, dir ? "This folder has no snapshots." : "No versions of this file are kept."),
+    table(
+      [
+        ["Name", "wide"],
+        ["Taken", "faint"],
+        ["Actions", "right"],
+      ],
+      rows,
+      dir ? "This folder has no snapshots." : "No versions of this file are kept.",
+    ),
     dir && h("p", {}, button("Take a snapshot", take)),
   ];
 }

@@ -33,7 +33,9 @@ const ICONS = {
  */
 export function h(selector, attributes = {}, ...children) {
   const [tag, ...classes] = selector.split(".");
-  const node = SVG.includes(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
+  const node = SVG.includes(tag)
+    ? document.createElementNS("http://www.w3.org/2000/svg", tag)
+    : document.createElement(tag);
   node.classList.add(...classes.filter(Boolean));
   for (const [name, value] of Object.entries(attributes)) {
     if (name.startsWith("on")) node.addEventListener(name.slice(2), value);
@@ -56,7 +58,8 @@ export const link = (page, path, options = {}) => `#${page}${path}?${query(optio
 export const reload = () => dispatchEvent(new Event("reload"));
 
 /** @param {string} name */
-export const icon = (name) => h("svg.icon", { viewBox: "0 0 24 24", "aria-hidden": "true" }, h("path", { d: ICONS[name] }));
+export const icon = (name) =>
+  h("svg.icon", { viewBox: "0 0 24 24", "aria-hidden": "true" }, h("path", { d: ICONS[name] }));
 /** @param {string} tone @param {string} text */
 export const badge = (tone, text) => h(`span.badge.${tone}`, {}, text);
 /** @param {number} value @param {number} max @param {string} label */
@@ -64,14 +67,20 @@ export const bar = (value, max, label) => h("progress", { value, max: max || 1, 
 /** @param {string} title @param {...any} content */
 export const card = (title, ...content) => h("section.card", {}, title && h("h2", {}, title), content);
 /** @param {string} label @param {string} value @param {...any} more */
-export const tile = (label, value, ...more) => card("", h("small", {}, label), h("strong", {}, value), h("small", {}, more));
+export const tile = (label, value, ...more) =>
+  card("", h("small", {}, label), h("strong", {}, value), h("small", {}, more));
 /** @param {unknown} error */
-export const errorBox = (error) => h("div.banner.bad", { role: "alert" }, error instanceof Error ? error.message : error);
+export const errorBox = (error) =>
+  h("div.banner.bad", { role: "alert" }, error instanceof Error ? error.message : error);
 
 /** Shows a text for a moment, or an error until it is dismissed. @param {unknown} message */
 export function notify(message) {
   const isError = message instanceof Error;
-  const notice = h(`div.banner.row.${isError ? "bad" : "good"}`, {}, h("span.grow", {}, isError ? message.message : message));
+  const notice = h(
+    `div.banner.row.${isError ? "bad" : "good"}`,
+    {},
+    h("span.grow", {}, isError ? message.message : message),
+  );
   notice.append(iconButton("close", "Dismiss", () => notice.remove()));
   document.getElementById("notices")?.append(notice);
   if (!isError) setTimeout(() => notice.remove(), NOTICE_MS);
@@ -80,39 +89,84 @@ export function notify(message) {
 /** @param {() => unknown} action */
 const reporting = (action) => () => Promise.resolve().then(action).catch(notify);
 /** @param {any} label @param {() => unknown} action @param {string} [style] */
-export const button = (label, action, style = "") => h(`button.${style}`, { type: "button", onclick: reporting(action) }, label);
+export const button = (label, action, style = "") =>
+  h(`button.${style}`, { type: "button", onclick: reporting(action) }, label);
 /** @param {string} name @param {string} title @param {() => unknown} action */
-export const iconButton = (name, title, action) => h("button.quiet", { type: "button", title, "aria-label": title, onclick: reporting(action) }, icon(name));
+export const iconButton = (name, title, action) =>
+  h("button.quiet", { type: "button", title, "aria-label": title, onclick: reporting(action) }, icon(name));
 
 /** @param {([any, string] | string)[]} columns a heading, or a heading and its cells' classes @param {any[][]} rows @param {string} empty */
 export function table(columns, rows, empty) {
   const all = columns.map((column) => (Array.isArray(column) ? column : [column, ""]));
-  const head = h("thead", {}, h("tr", {}, all.map(([heading, style]) => h(`th.${style}`, { scope: "col" }, heading))));
-  const body = h("tbody", {}, rows.map((row) => h("tr", {}, row.map((cell, at) => h(`td.${all[at][1]}`, {}, cell)))));
+  const head = h(
+    "thead",
+    {},
+    h(
+      "tr",
+      {},
+      all.map(([heading, style]) => h(`th.${style}`, { scope: "col" }, heading)),
+    ),
+  );
+  const body = h(
+    "tbody",
+    {},
+    rows.map((row) =>
+      h(
+        "tr",
+        {},
+        row.map((cell, at) => h(`td.${all[at][1]}`, {}, cell)),
+      ),
+    ),
+  );
   return rows.length ? h("div.scroll", {}, h("table", {}, head, body)) : h("p.empty", {}, empty);
 }
 
 /** @param {Route} route @param {{total: number, page: number}} listing */
 export function pager({ page: name, path, options }, { total, page }) {
   const offset = Number(options.offset ?? 0);
-  const to = (/** @type {string} */ label, /** @type {number} */ offset) => h("a.button", { href: link(name, path, { ...options, offset }) }, label);
-  const shown = h("span.faint", {}, `${offset + 1} to ${Math.min(total, offset + page)} of ${total.toLocaleString()}`);
-  return (total > page || offset > 0) && h("div.row.end", {}, shown, offset > 0 && to("Previous", Math.max(0, offset - page)), offset + page < total && to("Next", offset + page));
+  const to = (/** @type {string} */ label, /** @type {number} */ offset) =>
+    h("a.button", { href: link(name, path, { ...options, offset }) }, label);
+  const shown = h(
+    "span.faint",
+    {},
+    `${offset + 1} to ${Math.min(total, offset + page)} of ${total.toLocaleString()}`,
+  );
+  return (
+    (total > page || offset > 0) &&
+    h(
+      "div.row.end",
+      {},
+      shown,
+      offset > 0 && to("Previous", Math.max(0, offset - page)),
+      offset + page < total && to("Next", offset + page),
+    )
+  );
 }
 
 /** The page's heading, with a link for each folder of its path. @param {string} title @param {Route} route */
 export function heading(title, { page, path }) {
   const names = path.split("/").filter(Boolean);
   const parts = [title, ...names.map(decodePath)];
-  const above = parts.slice(0, -1).map((name, at) => [h("a", { href: link(page, `/${names.slice(0, at).join("/")}`) }, name), h("span.faint", {}, " / ")]);
+  const above = parts
+    .slice(0, -1)
+    .map((name, at) => [
+      h("a", { href: link(page, `/${names.slice(0, at).join("/")}`) }, name),
+      h("span.faint", {}, " / "),
+    ]);
   return h("h1", {}, above, parts.at(-1));
 }
 
 /** @param {string} label @param {string} name @param {Record<string, any>} [attributes] */
 export const field = (label, name, attributes = {}) =>
-  h(`label.${attributes.type ?? ""}`, {}, h("span", {}, label), h("input", { name, spellcheck: "false", autocomplete: "off", ...attributes }));
+  h(
+    `label.${attributes.type ?? ""}`,
+    {},
+    h("span", {}, label),
+    h("input", { name, spellcheck: "false", autocomplete: "off", ...attributes }),
+  );
 /** @param {string} label @param {string} value */
-export const copyable = (label, value) => field(label, "", { value, readonly: true, onfocus: (/** @type {any} */ event) => event.target.select() });
+export const copyable = (label, value) =>
+  field(label, "", { value, readonly: true, onfocus: (/** @type {any} */ event) => event.target.select() });
 
 /** A form that shows the error of its submission. @param {string} style @param {(fields: Fields) => unknown} submit @param {...any} content */
 export function form(style, submit, ...content) {
@@ -143,9 +197,16 @@ export function dialog(title, content, label, action) {
     node.close("done");
     if (action) reload();
   };
-  const buttons = h("div.row.end", {}, button(label ? "Cancel" : "Close", () => node.close()), label && h("button.primary", {}, label));
+  const buttons = h(
+    "div.row.end",
+    {},
+    button(label ? "Cancel" : "Close", () => node.close()),
+    label && h("button.primary", {}, label),
+  );
   node.append(form("stack", submit, h("h2", {}, title), content, buttons));
   document.body.append(node);
   node.showModal();
-  return new Promise((resolve) => node.addEventListener("close", () => resolve(node.returnValue === "done"))).finally(() => node.remove());
+  return new Promise((resolve) =>
+    node.addEventListener("close", () => resolve(node.returnValue === "done")),
+  ).finally(() => node.remove());
 }

@@ -23,29 +23,52 @@ function put(url, file, signal, advance) {
   };
   signal.addEventListener("abort", abort);
   request.send(file);
-  return new Promise((resolve) => (request.onloadend = () => resolve(request))).finally(() => signal.removeEventListener("abort", abort));
+  return new Promise((resolve) => (request.onloadend = () => resolve(request))).finally(() =>
+    signal.removeEventListener("abort", abort),
+  );
 }
 
 /** @param {string} dir @param {Item[]} items @param {boolean} [replace] */
 async function upload(dir, items, replace = false) {
-  const [stop, total, queue] = [new AbortController(), items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0), items.values()];
+  const [stop, total, queue] = [
+    new AbortController(),
+    items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0),
+    items.values(),
+  ];
   const [progress, label] = [bar(0, total, "Upload"), h("span.grow", {}, "Uploading")];
-  const box = card("", h("div.row", {}, label, button("Cancel", () => stop.abort())), progress);
+  const box = card(
+    "",
+    h(
+      "div.row",
+      {},
+      label,
+      button("Cancel", () => stop.abort()),
+    ),
+    progress,
+  );
   const /** @type {Item[]} */ existing = [];
   const /** @type {string[]} */ failures = [];
   let done = 0;
-  const advance = (/** @type {number} */ bytes) => (label.textContent = `Uploading: ${size((progress.value += bytes))} of ${size(total)}`);
+  const advance = (/** @type {number} */ bytes) =>
+    (label.textContent = `Uploading: ${size((progress.value += bytes))} of ${size(total)}`);
   const send = async (/** @type {Item} */ item) => {
     const path = join(dir, encodePath(item.name));
     if (!item.file) return post("mkdir", { path, parents: true });
     // Asking first saves sending a large file twice.
     if (!replace && (await fetch(contentUrl({ path }), { method: "HEAD" })).ok) return existing.push(item);
-    const { status, responseText } = await put(contentUrl({ path, replace }), item.file, stop.signal, advance);
+    const { status, responseText } = await put(
+      contentUrl({ path, replace }),
+      item.file,
+      stop.signal,
+      advance,
+    );
     if (status !== 200) throw new Error(responseText || "The upload was interrupted.");
     return done++;
   };
   const work = async () => {
-    for (const item of queue) if (!stop.signal.aborted) await send(item).catch((error) => failures.push(`${item.name}: ${error.message}`));
+    for (const item of queue)
+      if (!stop.signal.aborted)
+        await send(item).catch((error) => failures.push(`${item.name}: ${error.message}`));
   };
   const warn = (/** @type {Event} */ event) => event.preventDefault();
   document.getElementById("notices")?.append(box);
@@ -57,21 +80,30 @@ async function upload(dir, items, replace = false) {
   if (failures.length) notify(new Error(`${failures.length} not uploaded. ${failures[0]}`));
   reload();
   const more = existing.length > 1 ? ` and ${existing.length - 1} more` : "";
-  if (existing.length && (await dialog("Replace existing files?", existing[0].name + more, "Replace"))) await upload(dir, existing, true);
+  if (existing.length && (await dialog("Replace existing files?", existing[0].name + more, "Replace")))
+    await upload(dir, existing, true);
 }
 
 /** @param {string} dir @param {boolean} ofFolder */
 export function uploadButton(dir, ofFolder) {
   const input = h("input", { type: "file", hidden: true, multiple: true, webkitdirectory: ofFolder });
-  input.onchange = () => upload(dir, [...input.files].map((file) => ({ name: file.webkitRelativePath || file.name, file })));
-  return [input, button(ofFolder ? "Upload folder" : "Upload files", () => input.click(), ofFolder ? "" : "primary")];
+  input.onchange = () =>
+    upload(
+      dir,
+      [...input.files].map((file) => ({ name: file.webkitRelativePath || file.name, file })),
+    );
+  return [
+    input,
+    button(ofFolder ? "Upload folder" : "Upload files", () => input.click(), ofFolder ? "" : "primary"),
+  ];
 }
 
 /** @param {any} entry a file, or an entry of the File and Directory Entries API @returns {Promise<Item[]>} */
 async function itemsOf(entry) {
   if (entry instanceof File) return [{ name: entry.name, file: entry }];
   const name = entry.fullPath.slice(1);
-  if (entry.isFile) return [{ name, file: await new Promise((resolve, reject) => entry.file(resolve, reject)) }];
+  if (entry.isFile)
+    return [{ name, file: await new Promise((resolve, reject) => entry.file(resolve, reject)) }];
   const [reader, found] = [entry.createReader(), /** @type {Item[][]} */ ([])];
   for (;;) {
     const batch = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
@@ -89,8 +121,12 @@ export function acceptDrops(area, dir) {
   area.ondrop = (event) => {
     event.preventDefault();
     area.classList.remove("over");
-    const entries = [...(event.dataTransfer?.items ?? [])].map((item) => item.webkitGetAsEntry() ?? item.getAsFile()).filter(Boolean);
-    Promise.all(entries.map(itemsOf)).then((items) => upload(dir, items.flat())).catch(notify);
+    const entries = [...(event.dataTransfer?.items ?? [])]
+      .map((item) => item.webkitGetAsEntry() ?? item.getAsFile())
+      .filter(Boolean);
+    Promise.all(entries.map(itemsOf))
+      .then((items) => upload(dir, items.flat()))
+      .catch(notify);
   };
   return area;
 }
