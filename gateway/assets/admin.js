@@ -20,7 +20,13 @@ import {
   time,
 } from "./ui.js";
 
-/** @param {string} name @param {{access_key: string, secret_key: string, credential?: string}} keys */
+/** @import { Keys, QuotaUsage } from "./responses.js" */
+/** @import { Route } from "./ui.js" */
+
+/**
+ * @param {string} name
+ * @param {Keys} keys
+ */
 function showKeys(name, { access_key: access, secret_key: secret, credential }) {
   const file =
     credential &&
@@ -54,7 +60,7 @@ const createIdentity = () =>
 
 export async function identities() {
   const rows = (await get("identities")).map(
-    (/** @type {any} */ { name, role, path, user, read_only: readOnly, expires, active, revoked }) => [
+    ({ name, role, path, user, read_only: readOnly, expires, active, revoked }) => [
       name,
       [role, user && ` ${user}`, readOnly && ", read-only"],
       role !== "chunkd" && (path || "/"),
@@ -73,6 +79,7 @@ export async function identities() {
       ],
     ],
   );
+
   return h(
     "div.stack",
     {},
@@ -95,7 +102,10 @@ export async function identities() {
   );
 }
 
-/** @param {string} path @param {{bytes_limit?: number, files_limit?: number}} [old] */
+/**
+ * @param {string} path
+ * @param {Partial<QuotaUsage>} [old]
+ */
 const setQuota = (path, old = {}) =>
   dialog(
     `Quota of ${decodePath(path)}`,
@@ -129,16 +139,18 @@ const setPolicy = (path) =>
     (fields) => post("policy", { path, ...fields }),
   );
 
-/** @param {import("./ui.js").Route} route */
+/** @param {Route} route */
 export async function storage(route) {
   const { path } = route;
   const [policy, snapshots] = await Promise.all([get("storage", { path }), historyOf(path)]);
-  const /** @type {any[]} */ quotas = policy.quotas;
-  const usage = (
-    /** @type {number} */ used,
-    /** @type {number | null} */ limit,
-    /** @type {(value: number) => string} */ format,
-  ) =>
+  const { quotas } = policy;
+
+  /**
+   * @param {number} used
+   * @param {number | null} limit
+   * @param {(value: number) => string} format
+   */
+  const usage = (used, limit, format) =>
     limit === null ? format(used) : [`${format(used)} of ${format(limit)}`, bar(used, limit, "Quota in use")];
   const rows = quotas.map((quota) => [
     h("a", { href: link("storage", quota.path) }, quota.name),
@@ -153,6 +165,7 @@ export async function storage(route) {
     h("input", { name: "folder", "aria-label": "Folder", value: decodePath(path) }),
     h("button", {}, "Open folder"),
   );
+
   return h(
     "div.stack",
     {},

@@ -7,7 +7,7 @@ import { files, space } from "./files.js";
 import { trash } from "./history.js";
 import { errorBox, field, form, h, icon, iconButton, link } from "./ui.js";
 
-/** @typedef {import("./ui.js").Route} Route */
+/** @import { Route } from "./ui.js" */
 
 const [sidebar, main] = ["sidebar", "page"].map(
   (id) => /** @type {HTMLElement} */ (document.getElementById(id)),
@@ -51,12 +51,14 @@ async function show() {
   shown.abort();
   const { signal } = (shown = new AbortController());
   const [, name, path, options] = location.hash.match(/^#?(\w*)(\/[^?]*)?\??(.*)/) ?? [];
+
   try {
     const user = await get("session");
     signal.throwIfAborted();
     /** @type {Record<string, (route: Route) => Promise<Node>>} */
     const pages = { files, space, trash, ...(user.admin && { cluster, audit, identities, storage }) };
     const page = Object.hasOwn(pages, name) ? name : "files";
+
     document.title = `${title(page)} · dfs`;
     sidebar.hidden = false;
     sidebar.replaceChildren(
@@ -83,6 +85,7 @@ async function show() {
         iconButton("leave", "Sign out", () => post("sign-out").then(signIn)),
       ),
     );
+
     const content = await pages[page]({
       page,
       path: path ?? "/",

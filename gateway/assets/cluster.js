@@ -19,7 +19,8 @@ import {
   time,
 } from "./ui.js";
 
-/** @typedef {import("./ui.js").Route} Route */
+/** @import { Activity, AuditRecord, Cluster } from "./responses.js" */
+/** @import { Route } from "./ui.js" */
 
 const REFRESH_MS = 2000;
 const SAMPLES = 60;
@@ -33,7 +34,12 @@ const TONES = {
   dead: "bad",
 };
 
-/** @param {string} title @param {Record<string, number>[]} samples @param {string[]} keys @param {(value: number) => string} format */
+/**
+ * @param {string} title
+ * @param {Activity[]} samples
+ * @param {(keyof Activity)[]} keys
+ * @param {(value: number) => string} format
+ */
 function chart(title, samples, keys, format) {
   const peak = Math.max(0, ...samples.flatMap((sample) => keys.map((key) => sample[key])));
   const series = keys.map((key, number) => {
@@ -49,6 +55,7 @@ function chart(title, samples, keys, format) {
       h("polyline", { points }),
     );
   });
+
   return card(
     "",
     h(
@@ -81,22 +88,21 @@ function chart(title, samples, keys, format) {
   );
 }
 
-/** @param {any} state */
+/** @param {Cluster} state */
 function summary(state) {
-  const [up, whole] = [
-    state.nodes.filter((/** @type {any} */ node) => node.state === "up").length,
-    state.chunks - state.under_replicated,
-  ];
+  const up = state.nodes.filter((node) => node.state === "up").length;
+  const whole = state.chunks - state.under_replicated;
   const repair = state.under_replicated
     ? `${state.under_replicated} chunks to repair, ${size(state.repair_rate)}/s`
     : "Nothing to repair";
-  const alerts = state.alerts.map((/** @type {any} */ alert) => [
+  const alerts = state.alerts.map((alert) => [
     badge("bad", alert.rule),
     time(alert.time),
     alert.identity || alert.address,
     alert.path,
     button("Clear", () => post("clear-alert", { id: alert.id })),
   ]);
+
   return [
     h(
       `div.banner.row.${TONES[state.health]}`,
@@ -139,7 +145,10 @@ function summary(state) {
   ];
 }
 
-/** Shown once some data is erasure-coded or tiered, or waits for it. @param {{forms: any[], conversions: any[]}} state */
+/**
+ * Shown once some data is erasure-coded or tiered, or waits for it.
+ * @param {Cluster} state
+ */
 function storageForms({ forms, conversions }) {
   const usage = forms.map(({ name, data, local, tier }) => [name, size(data), size(local), size(tier)]);
   const jobs = conversions
@@ -149,6 +158,7 @@ function storageForms({ forms, conversions }) {
       [`${size(converted)} of ${size(converted + waiting)}`, bar(converted, converted + waiting, name)],
       error ? badge("bad", "delayed") : badge(waiting ? "" : "good", waiting ? "running" : "done"),
     ]);
+
   return (
     (jobs.length > 0 || forms.some((form) => form.name !== "replicas")) &&
     h(
@@ -163,41 +173,41 @@ function storageForms({ forms, conversions }) {
   );
 }
 
-/** @param {any} state */
+/** @param {Cluster} state */
 function members(state) {
-  const nodes = state.nodes
-    .map((/** @type {any} */ { id, host, address, state, draining, chunks, used, free }) => [
-      host,
-      address,
-      [badge(TONES[state], state), draining && badge("", chunks ? "draining" : "drained")],
-      chunks.toLocaleString(),
-      size(used),
-      size(free),
-      draining
-        ? button("Undrain", () => post("undrain", { id }))
-        : button("Drain", () =>
-            dialog(
-              `Drain ${host}?`,
-              "Its replicas move to the other chunk daemons, and it gets no new ones.",
-              "Drain",
-              () => post("drain", { id }),
-            ),
+  const byHost = [...state.nodes].sort((a, b) => a.host.localeCompare(b.host));
+  const nodes = byHost.map(({ id, host, address, state, draining, chunks, used, free }) => [
+    host,
+    address,
+    [badge(TONES[state], state), draining && badge("", chunks ? "draining" : "drained")],
+    chunks.toLocaleString(),
+    size(used),
+    size(free),
+    draining
+      ? button("Undrain", () => post("undrain", { id }))
+      : button("Drain", () =>
+          dialog(
+            `Drain ${host}?`,
+            "Its replicas move to the other chunk daemons, and it gets no new ones.",
+            "Drain",
+            () => post("drain", { id }),
           ),
-    ])
-    .sort((/** @type {string[]} */ a, /** @type {string[]} */ b) => a[0].localeCompare(b[0]));
-  const masters = state.masters.map((/** @type {any} */ { id, address, leader, voter, silent }) => [
+        ),
+  ]);
+  const masters = state.masters.map(({ id, address, leader, voter, silent }) => [
     id,
     address,
     silent
       ? badge("bad", "down")
       : badge(leader ? "good" : "", leader ? "leader" : voter ? "follower" : "learner"),
   ]);
-  const clients = state.clients.map((/** @type {any} */ client) => [
+  const clients = state.clients.map((client) => [
     client.name,
     client.host,
     client.identity,
     client.dormant ? badge("", "dormant") : client.requests.toLocaleString(),
   ]);
+
   return [
     storageForms(state),
     card(
@@ -228,17 +238,19 @@ function members(state) {
     state.warnings.length > 0 &&
       card(
         "Warnings",
-        state.warnings.map((/** @type {string} */ warning) => h("p", {}, warning)),
+        state.warnings.map((warning) => h("p", {}, warning)),
       ),
   ];
 }
 
-/** Replaces an area's content if it has changed, and keeps the keyboard's focus. @param {HTMLElement} area @param {any} content */
+/**
+ * Replaces an area's content if it has changed, and keeps the keyboard's focus.
+ * @param {HTMLElement} area
+ * @param {unknown} content
+ */
 function update(area, content) {
-  const [next, focused] = [
-    h("div", {}, content),
-    [...area.querySelectorAll("button")].findIndex((one) => one === document.activeElement),
-  ];
+  const next = h("div", {}, content);
+  const focused = [...area.querySelectorAll("button")].findIndex((one) => one === document.activeElement);
   if (next.innerHTML === area.innerHTML) return;
   area.replaceChildren(...next.childNodes);
   area.querySelectorAll("button")[focused]?.focus({ preventScroll: true });
@@ -247,7 +259,8 @@ function update(area, content) {
 /** @param {Route} route */
 export async function cluster({ signal }) {
   const [top, charts, bottom] = [h("div.stack"), h("div.grid"), h("div.stack")];
-  let /** @type {Record<string, number>[]} */ samples = [];
+  let /** @type {Activity[]} */ samples = [];
+
   const refresh = async () => {
     update(charts, [
       chart("Throughput", samples, ["read", "written"], (bytes) => `${size(bytes)}/s`),
@@ -262,6 +275,7 @@ export async function cluster({ signal }) {
       update(bottom, []);
     }
   };
+
   const follow = async () => {
     while (!signal.aborted) {
       // The gateway answers when it has measured for two seconds.
@@ -272,8 +286,10 @@ export async function cluster({ signal }) {
       if (!signal.aborted) await refresh();
     }
   };
+
   await refresh();
   follow();
+
   return h("div.stack", {}, h("h1", {}, "Cluster"), top, charts, bottom);
 }
 
@@ -289,7 +305,8 @@ export async function audit({ options: { below = "", identity = "", op = "", sin
     field("Within", "since", { value: since, size: 6 }),
     h("button.primary", {}, "Search"),
   );
-  const row = (/** @type {any} */ record) => [
+
+  const row = (/** @type {AuditRecord} */ record) => [
     time(record.time),
     record.identity,
     record.uid,
@@ -308,5 +325,6 @@ export async function audit({ options: { below = "", identity = "", op = "", sin
       ),
     errorBox,
   );
+
   return h("div.stack", {}, h("h1", {}, "Audit"), card("", search), results);
 }

@@ -22,8 +22,8 @@ import {
 } from "./ui.js";
 import { acceptDrops, uploadButton } from "./upload.js";
 
-/** @typedef {import("./ui.js").Route} Route */
-/** @typedef {{name: string, path: string, dir: boolean, size: number, modified: number}} Entry */
+/** @import { Entry } from "./responses.js" */
+/** @import { Route } from "./ui.js" */
 
 const PREVIEW_BYTES = 256 << 10;
 const NAME = { required: true, pattern: "[^\\/]+", title: "A name without a slash" };
@@ -34,6 +34,7 @@ async function preview({ name, path, size: bytes }) {
   const download = h("a", { href: url, download: "" }, `Download (${size(bytes)})`);
   if (/\.(png|jpe?g|gif|webp|avif|bmp|svg)$/i.test(name))
     return dialog(name, [h("img", { src: url, alt: name }), download]);
+
   const text = await (await request(url, { headers: { Range: `bytes=0-${PREVIEW_BYTES - 1}` } })).text();
   const shown = [
     h("pre", { tabindex: 0 }, text),
@@ -60,7 +61,10 @@ const share = ({ name, path }) =>
     },
   );
 
-/** @param {Entry} entry @param {boolean} writable */
+/**
+ * @param {Entry} entry
+ * @param {boolean} writable
+ */
 function actions(entry, writable) {
   const { name, path, dir } = entry;
   const rename = () =>
@@ -75,13 +79,12 @@ function actions(entry, writable) {
       (fields) =>
         post("move", { path, to: join(`/${encodePath(fields.folder)}`, path.split("/").at(-1) ?? "") }),
     );
+  const subject = dir ? "The folder and all its contents go" : "The file goes";
   const remove = () =>
-    dialog(
-      `Delete ${name}?`,
-      `${dir ? "The folder and all its contents go" : "The file goes"} to the trash, unless that is turned off here.`,
-      "Delete",
-      () => post("delete", { path }),
+    dialog(`Delete ${name}?`, `${subject} to the trash, unless that is turned off here.`, "Delete", () =>
+      post("delete", { path }),
     );
+
   return [
     !dir &&
       h(
@@ -99,7 +102,10 @@ function actions(entry, writable) {
   ];
 }
 
-/** @param {string} page @param {Entry} entry */
+/**
+ * @param {string} page
+ * @param {Entry} entry
+ */
 const nameCell = (page, entry) =>
   entry.dir
     ? h("a.name", { href: link(page, entry.path) }, icon("files"), entry.name)
@@ -113,6 +119,7 @@ export async function files(route) {
     user,
   } = route;
   const listing = await get("files", { path, sort, descending, offset });
+
   const sorter = (/** @type {string} */ label, key = label.toLowerCase()) =>
     h(
       "a",
@@ -120,7 +127,7 @@ export async function files(route) {
       label,
       key === sort && (descending ? " ↓" : " ↑"),
     );
-  const rows = listing.entries.map((/** @type {Entry} */ entry) => [
+  const rows = listing.entries.map((entry) => [
     nameCell("files", entry),
     !entry.dir && size(entry.size),
     time(entry.modified),
@@ -130,6 +137,7 @@ export async function files(route) {
     dialog("New folder", field("Name", "name", NAME), "Create", ({ name }) =>
       post("mkdir", { path: join(path, encodePath(name)) }),
     );
+
   const page = h(
     "div.stack.drop",
     {},
@@ -165,8 +173,9 @@ export async function files(route) {
 /** @param {Route} route */
 export async function space(route) {
   const usage = await get("usage", { path: route.path });
-  const /** @type {Entry[]} */ largest = usage.largest;
-  const row = (/** @type {any} */ name, /** @type {number} */ bytes) => [
+  const { largest } = usage;
+
+  const row = (/** @type {unknown} */ name, /** @type {number} */ bytes) => [
     name,
     bar(bytes, usage.bytes, "Share of the folder"),
     size(bytes),
@@ -177,6 +186,7 @@ export async function space(route) {
     ...largest.map((entry) => row(nameCell("space", entry), entry.size)),
     ...(rest > 0 ? [row("Everything else", rest)] : []),
   ];
+
   return h(
     "div.stack",
     {},

@@ -19,10 +19,13 @@ import {
   time,
 } from "./ui.js";
 
-/** @param {import("./ui.js").Route} route */
+/** @import { Commands } from "./responses.js" */
+/** @import { Route } from "./ui.js" */
+
+/** @param {Route} route */
 export async function trash(route) {
   const listing = await get("trash", { path: route.path, offset: route.options.offset });
-  const rows = listing.entries.map((/** @type {any} */ { id, name, path, dir, size: bytes, deleted }) => {
+  const rows = listing.entries.map(({ id, name, path, dir, size: bytes, deleted }) => {
     const restore = () =>
       post("restore-trash", { path, id: !dir && id })
         .then(() => notify(`Restored ${name}.`))
@@ -34,6 +37,7 @@ export async function trash(route) {
       button("Restore", restore),
     ];
   });
+
   return h(
     "div.stack",
     {},
@@ -57,17 +61,26 @@ export async function trash(route) {
 
 const closeDialogs = () => document.querySelectorAll("dialog").forEach((open) => open.close());
 
-/** A file's versions, or a folder's snapshots. @param {string} path */
+/**
+ * A file's versions, or a folder's snapshots.
+ * @param {string} path
+ */
 export async function historyOf(path) {
   const { dir, entries } = await get("history", { path });
-  const change = (/** @type {string} */ call, /** @type {string} */ id, /** @type {string} */ done) =>
+
+  /**
+   * @param {keyof Commands} call
+   * @param {string} id
+   * @param {string} done
+   */
+  const change = (call, id, done) =>
     post(call, { path, id })
       .then(closeDialogs)
       .then(() => notify(done));
   const effect = dir
     ? "Changed and deleted files return to their state in the snapshot. Newer files stay."
     : "The current content is kept as a version.";
-  const rows = entries.map((/** @type {any} */ { id, name, created, locked_until: locked, size: bytes }) => [
+  const rows = entries.map(({ id, name, created, locked_until: locked, size: bytes }) => [
     dir
       ? h("a", { href: link("files", join(path, `.snapshots/${id}`)), onclick: closeDialogs }, name)
       : h("a", { href: contentUrl({ path, id }), download: "" }, `Version ${name} (${size(bytes)})`),
@@ -79,7 +92,7 @@ export async function historyOf(path) {
         ),
       ),
       dir &&
-        (locked > Date.now()
+        ((locked ?? 0) > Date.now()
           ? badge("", "locked")
           : button("Delete", () =>
               dialog(`Delete snapshot ${name}?`, "This cannot be undone.", "Delete", () =>
@@ -95,6 +108,7 @@ export async function historyOf(path) {
       "Take",
       ({ name }) => change("create-snapshot", encodePath(name), "Snapshot taken."),
     );
+
   return [
     table(
       [

@@ -2,8 +2,9 @@
 
 import { decodePath, query } from "./api.js";
 
+/** @import { Session } from "./responses.js" */
 /** @typedef {Record<string, string>} Fields */
-/** @typedef {{page: string, path: string, options: Fields, user: {name: string, admin: boolean, read_only: boolean}, signal: AbortSignal}} Route */
+/** @typedef {{page: string, path: string, options: Fields, user: Session, signal: AbortSignal}} Route */
 
 const SVG = ["svg", "path", "g", "polyline", "polygon"];
 const NOTICE_MS = 5000;
@@ -29,7 +30,10 @@ const ICONS = {
 
 /**
  * An element, as in `h("a.button", {href}, "text")`.
- * @param {string} selector @param {Record<string, any>} [attributes] @param {...any} children @returns {any}
+ * @param {string} selector
+ * @param {Record<string, any>} [attributes]
+ * @param {...any} children
+ * @returns {any}
  */
 export function h(selector, attributes = {}, ...children) {
   const [tag, ...classes] = selector.split(".");
@@ -51,29 +55,58 @@ export function size(bytes) {
   const value = bytes / 1024 ** power;
   return power > 0 ? `${value.toFixed(value < 100 ? 1 : 0)} ${"KMGTPE"[power - 1]}iB` : `${bytes} B`;
 }
-/** @param {number} ms */
-export const time = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
-/** @param {string} page @param {string} path @param {import("./api.js").Values} [options] */
+
+/** @param {number | null} ms */
+export const time = (ms) =>
+  new Date(ms ?? 0).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
+
+/**
+ * @param {string} page
+ * @param {string} path
+ * @param {import("./api.js").Values} [options]
+ */
 export const link = (page, path, options = {}) => `#${page}${path}?${query(options)}`.replace(/\?$/, "");
 export const reload = () => dispatchEvent(new Event("reload"));
 
 /** @param {string} name */
 export const icon = (name) =>
   h("svg.icon", { viewBox: "0 0 24 24", "aria-hidden": "true" }, h("path", { d: ICONS[name] }));
-/** @param {string} tone @param {string} text */
+
+/**
+ * @param {string} tone
+ * @param {string} text
+ */
 export const badge = (tone, text) => h(`span.badge.${tone}`, {}, text);
-/** @param {number} value @param {number} max @param {string} label */
+
+/**
+ * @param {number} value
+ * @param {number} max
+ * @param {string} label
+ */
 export const bar = (value, max, label) => h("progress", { value, max: max || 1, "aria-label": label });
-/** @param {string} title @param {...any} content */
+
+/**
+ * @param {string} title
+ * @param {...unknown} content
+ */
 export const card = (title, ...content) => h("section.card", {}, title && h("h2", {}, title), content);
-/** @param {string} label @param {string} value @param {...any} more */
+
+/**
+ * @param {string} label
+ * @param {string | number} value
+ * @param {...unknown} more
+ */
 export const tile = (label, value, ...more) =>
   card("", h("small", {}, label), h("strong", {}, value), h("small", {}, more));
+
 /** @param {unknown} error */
 export const errorBox = (error) =>
   h("div.banner.bad", { role: "alert" }, error instanceof Error ? error.message : error);
 
-/** Shows a text for a moment, or an error until it is dismissed. @param {unknown} message */
+/**
+ * Shows a text for a moment, or an error until it is dismissed.
+ * @param {unknown} message
+ */
 export function notify(message) {
   const isError = message instanceof Error;
   const notice = h(
@@ -88,14 +121,28 @@ export function notify(message) {
 
 /** @param {() => unknown} action */
 const reporting = (action) => () => Promise.resolve().then(action).catch(notify);
-/** @param {any} label @param {() => unknown} action @param {string} [style] */
+
+/**
+ * @param {unknown} label
+ * @param {() => unknown} action
+ * @param {string} [style]
+ */
 export const button = (label, action, style = "") =>
   h(`button.${style}`, { type: "button", onclick: reporting(action) }, label);
-/** @param {string} name @param {string} title @param {() => unknown} action */
+
+/**
+ * @param {string} name
+ * @param {string} title
+ * @param {() => unknown} action
+ */
 export const iconButton = (name, title, action) =>
   h("button.quiet", { type: "button", title, "aria-label": title, onclick: reporting(action) }, icon(name));
 
-/** @param {([any, string] | string)[]} columns a heading, or a heading and its cells' classes @param {any[][]} rows @param {string} empty */
+/**
+ * @param {([unknown, string] | string)[]} columns a heading, or a heading and its cells' classes
+ * @param {unknown[][]} rows
+ * @param {string} empty
+ */
 export function table(columns, rows, empty) {
   const all = columns.map((column) => (Array.isArray(column) ? column : [column, ""]));
   const head = h(
@@ -121,7 +168,10 @@ export function table(columns, rows, empty) {
   return rows.length ? h("div.scroll", {}, h("table", {}, head, body)) : h("p.empty", {}, empty);
 }
 
-/** @param {Route} route @param {{total: number, page: number}} listing */
+/**
+ * @param {Route} route
+ * @param {{total: number, page: number}} listing
+ */
 export function pager({ page: name, path, options }, { total, page }) {
   const offset = Number(options.offset ?? 0);
   const to = (/** @type {string} */ label, /** @type {number} */ offset) =>
@@ -143,7 +193,11 @@ export function pager({ page: name, path, options }, { total, page }) {
   );
 }
 
-/** The page's heading, with a link for each folder of its path. @param {string} title @param {Route} route */
+/**
+ * The page's heading, with a link for each folder of its path.
+ * @param {string} title
+ * @param {Route} route
+ */
 export function heading(title, { page, path }) {
   const names = path.split("/").filter(Boolean);
   const parts = [title, ...names.map(decodePath)];
@@ -156,7 +210,11 @@ export function heading(title, { page, path }) {
   return h("h1", {}, above, parts.at(-1));
 }
 
-/** @param {string} label @param {string} name @param {Record<string, any>} [attributes] */
+/**
+ * @param {string} label
+ * @param {string} name
+ * @param {Record<string, any>} [attributes]
+ */
 export const field = (label, name, attributes = {}) =>
   h(
     `label.${attributes.type ?? ""}`,
@@ -164,11 +222,20 @@ export const field = (label, name, attributes = {}) =>
     h("span", {}, label),
     h("input", { name, spellcheck: "false", autocomplete: "off", ...attributes }),
   );
-/** @param {string} label @param {string} value */
+
+/**
+ * @param {string} label
+ * @param {string} value
+ */
 export const copyable = (label, value) =>
   field(label, "", { value, readonly: true, onfocus: (/** @type {any} */ event) => event.target.select() });
 
-/** A form that shows the error of its submission. @param {string} style @param {(fields: Fields) => unknown} submit @param {...any} content */
+/**
+ * A form that shows the error of its submission.
+ * @param {string} style
+ * @param {(fields: Fields) => unknown} submit
+ * @param {...unknown} content
+ */
 export function form(style, submit, ...content) {
   const node = h(`form.${style}`, {}, content);
   node.addEventListener("submit", async (/** @type {Event} */ event) => {
@@ -188,7 +255,11 @@ export function form(style, submit, ...content) {
 
 /**
  * A modal dialog. Resolves when it closes, to whether its action was taken.
- * @param {string} title @param {any} content @param {string} [label] @param {(fields: Fields) => unknown} [action] @returns {Promise<boolean>}
+ * @param {string} title
+ * @param {unknown} content
+ * @param {string} [label]
+ * @param {(fields: Fields) => unknown} [action]
+ * @returns {Promise<boolean>}
  */
 export function dialog(title, content, label, action) {
   const node = h("dialog", { "aria-label": title });

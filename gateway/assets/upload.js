@@ -9,7 +9,11 @@ const PARALLEL = 4;
 
 /**
  * `fetch` reports no progress of an upload.
- * @param {string} url @param {File} file @param {AbortSignal} signal @param {(bytes: number) => void} advance @returns {Promise<XMLHttpRequest>}
+ * @param {string} url
+ * @param {File} file
+ * @param {AbortSignal} signal
+ * @param {(bytes: number) => void} advance
+ * @returns {Promise<XMLHttpRequest>}
  */
 function put(url, file, signal, advance) {
   const request = new XMLHttpRequest();
@@ -28,14 +32,17 @@ function put(url, file, signal, advance) {
   );
 }
 
-/** @param {string} dir @param {Item[]} items @param {boolean} [replace] */
+/**
+ * @param {string} dir
+ * @param {Item[]} items
+ * @param {boolean} [replace]
+ */
 async function upload(dir, items, replace = false) {
-  const [stop, total, queue] = [
-    new AbortController(),
-    items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0),
-    items.values(),
-  ];
-  const [progress, label] = [bar(0, total, "Upload"), h("span.grow", {}, "Uploading")];
+  const stop = new AbortController();
+  const total = items.reduce((sum, { file }) => sum + (file?.size ?? 0), 0);
+  const queue = items.values();
+  const progress = bar(0, total, "Upload");
+  const label = h("span.grow", {}, "Uploading");
   const box = card(
     "",
     h(
@@ -49,6 +56,7 @@ async function upload(dir, items, replace = false) {
   const /** @type {Item[]} */ existing = [];
   const /** @type {string[]} */ failures = [];
   let done = 0;
+
   const advance = (/** @type {number} */ bytes) =>
     (label.textContent = `Uploading: ${size((progress.value += bytes))} of ${size(total)}`);
   const send = async (/** @type {Item} */ item) => {
@@ -70,21 +78,27 @@ async function upload(dir, items, replace = false) {
       if (!stop.signal.aborted)
         await send(item).catch((error) => failures.push(`${item.name}: ${error.message}`));
   };
+
   const warn = (/** @type {Event} */ event) => event.preventDefault();
   document.getElementById("notices")?.append(box);
   addEventListener("beforeunload", warn);
   await Promise.all(Array.from({ length: PARALLEL }, work));
   removeEventListener("beforeunload", warn);
   box.remove();
+
   if (done) notify(`Uploaded ${done} ${done === 1 ? "file" : "files"}.`);
   if (failures.length) notify(new Error(`${failures.length} not uploaded. ${failures[0]}`));
   reload();
+
   const more = existing.length > 1 ? ` and ${existing.length - 1} more` : "";
   if (existing.length && (await dialog("Replace existing files?", existing[0].name + more, "Replace")))
     await upload(dir, existing, true);
 }
 
-/** @param {string} dir @param {boolean} ofFolder */
+/**
+ * @param {string} dir
+ * @param {boolean} ofFolder
+ */
 export function uploadButton(dir, ofFolder) {
   const input = h("input", { type: "file", hidden: true, multiple: true, webkitdirectory: ofFolder });
   input.onchange = () =>
@@ -98,13 +112,18 @@ export function uploadButton(dir, ofFolder) {
   ];
 }
 
-/** @param {any} entry a file, or an entry of the File and Directory Entries API @returns {Promise<Item[]>} */
+/**
+ * @param {any} entry a file, or an entry of the File and Directory Entries API
+ * @returns {Promise<Item[]>}
+ */
 async function itemsOf(entry) {
   if (entry instanceof File) return [{ name: entry.name, file: entry }];
   const name = entry.fullPath.slice(1);
   if (entry.isFile)
     return [{ name, file: await new Promise((resolve, reject) => entry.file(resolve, reject)) }];
-  const [reader, found] = [entry.createReader(), /** @type {Item[][]} */ ([])];
+
+  const reader = entry.createReader();
+  const /** @type {Item[][]} */ found = [];
   for (;;) {
     const batch = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
     if (!batch.length) return found.length ? found.flat() : [{ name }];
@@ -112,7 +131,10 @@ async function itemsOf(entry) {
   }
 }
 
-/** @param {HTMLElement} area @param {string} dir */
+/**
+ * @param {HTMLElement} area
+ * @param {string} dir
+ */
 export function acceptDrops(area, dir) {
   area.ondragover = area.ondragleave = (event) => {
     event.preventDefault();
