@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from .harness import record
-from .harness.schedule import LANES, plan
+from . import record
 from .programs import Git, JobQueue, SharedLog, Sqlite
 from .programs.program import double_winners
+from .schedule import LANES, plan
 
 
 @pytest.mark.parametrize("kind", [Sqlite, Git, JobQueue, SharedLog])

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from .harness.calls import LOCK_KINDS, can_lock, create, lock, read_file, write_file
-from .harness.faults import cut, dormant, replace_leader
+from harness.calls import LOCK_KINDS, can_lock, create, lock, read_file, write_file
+from harness.faults import cut, dormant, replace_leader
 
 
 @pytest.fixture

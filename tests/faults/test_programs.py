@@ -8,12 +8,13 @@ import os
 import pickle
 import time
 
-from .harness.cluster import need, wait_until
-from .harness.faults import dormant
-from .harness.record import of_kind
-from .harness.schedule import LANES, Schedule
-from .harness.worker import Worker
+from harness.basics import need, wait_for
+from harness.faults import dormant
+
 from .programs import PROGRAMS, Sqlite
+from .record import of_kind
+from .schedule import LANES, Schedule
+from .worker import Worker
 
 SEED = int(os.environ.get("DFS_FAULT_SEED", 1))
 IS_SHORT = os.environ.get("DFS_TEST_SIZE") == "short"
@@ -123,5 +124,5 @@ def test_programs_lose_nothing(cluster):
     (cluster.logs / "violations.log").write_text("\n".join(violations))
     assert len(violations) == 0
 
-    wait_until("the replicas are repaired", lambda: not cluster.status()["under_replicated"], PHASE_SECONDS)
+    wait_for("the replicas are repaired", lambda: not cluster.status()["under_replicated"], PHASE_SECONDS)
     cluster.dfs("fsck", "--deep")

@@ -7,9 +7,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from ..harness.calls import can_lock, create, lock, read_file, sync
-from ..harness.cluster import wait_until
-from ..harness.faults import cut, pause
+from harness.basics import wait_for
+from harness.calls import can_lock, create, lock, read_file, sync
+from harness.faults import cut, pause
+
 from .writers import append_until_error, copy_until_error, mkdir_until_error
 
 # Longer than a session or a recall lasts, and shorter than the timeout.
@@ -95,7 +96,7 @@ def test_accepted_data_outlasts_the_timeout(cluster):
         time.sleep(max(0, end - time.monotonic()))
     mount.wait_reconnected()
 
-    wait_until("the data is stored without an fsync", lambda: other(read_file, "written") == b"before during")
+    wait_for("the data is stored without an fsync", lambda: other(read_file, "written") == b"before during")
     writer(os.fsync, written)
     writer(sync, ".")
     print(f"{len(closed)} files were closed and {len(lines)} lines appended")
@@ -124,7 +125,7 @@ def test_every_descriptor_of_a_directory_learns_of_a_refusal_across_a_takeover(c
     maker.result()
     refusal = syncer.error_of(os.fsync, first)
     assert refusal in ("ENOENT", "ESTALE")
-    wait_until("every deferred error is reported", lambda: not syncer.error_of(os.fsync, first))
+    wait_for("every deferred error is reported", lambda: not syncer.error_of(os.fsync, first))
 
     mount.take_over()
     assert syncer.error_of(os.fsync, second) == refusal

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from ..harness.calls import EXCLUSIVE, LOCK_KINDS, SHARED, UNLOCK, can_lock, create, lock, read_file
-from ..harness.cluster import wait_until
-from ..harness.faults import cut, dormant
+from harness.basics import wait_for
+from harness.calls import EXCLUSIVE, LOCK_KINDS, SHARED, UNLOCK, can_lock, create, lock, read_file
+from harness.faults import cut, dormant
 
 DATA = bytes(range(256)) * 1024
 ELECTIONS = pytest.mark.parametrize("election", [None, "before", "after"])
@@ -90,7 +90,7 @@ def test_unnamed_files_survive(cluster, election):
         assert holder(os.pread, fd, 2 * len(DATA), 0) == DATA + b"more", name
         assert holder(os.fstat, fd).st_nlink == 0, name
         holder(os.close, fd)
-    wait_until("the closed files are deleted", lambda: cluster.status()["orphans"] == 0, interval=2)
+    wait_for("the closed files are deleted", lambda: cluster.status()["orphans"] == 0, interval=2)
 
 
 @pytest.mark.parametrize("end", ["evict", "dormant_s"])
@@ -114,8 +114,8 @@ def test_the_end_of_a_dormant_session_releases_everything(cluster, end):
         if end == "evict":
             cluster.dfs("client", "evict", str(session))
             assert not mount.sessions(dormant=True)
-        wait_until("the session has ended", lambda: not mount.sessions(dormant=True), interval=2)
-        wait_until("its unnamed file is deleted", lambda: cluster.status()["orphans"] == 0, interval=2)
+        wait_for("the session has ended", lambda: not mount.sessions(dormant=True), interval=2)
+        wait_for("its unnamed file is deleted", lambda: cluster.status()["orphans"] == 0, interval=2)
         assert other(can_lock, "locked", "flock")
     mount.wait_reconnected()
 

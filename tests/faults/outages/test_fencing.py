@@ -6,10 +6,10 @@ import time
 
 import pytest
 
-from ..harness import calls
-from ..harness.calls import LOCK_KINDS, SHARED, UNLOCK, can_lock, create, lock, read_file
-from ..harness.cluster import wait_until
-from ..harness.faults import cut, replace_leader
+from harness import calls
+from harness.basics import wait_for
+from harness.calls import LOCK_KINDS, SHARED, UNLOCK, can_lock, create, lock, read_file
+from harness.faults import cut, replace_leader
 
 OLD = b"o" * 16384
 NEW = b"new" + OLD[3:]
@@ -56,7 +56,7 @@ def test_a_lost_lock_is_fenced(cluster, kind, election):
         holder(os.pwrite, files["dir/changed"], b"stale", 4096)
         holder(calls.write_mapped, files["dir/mapped"], b"stale")
 
-        wait_until("the lock is free", lambda: other(can_lock, "dir/clean", kind))
+        wait_for("the lock is free", lambda: other(can_lock, "dir/clean", kind))
         assert time.monotonic() - began < HANDOVER_SECONDS
         assert all(other(can_lock, name, kind) for name in files)
         other(os.close, other(create, "dir/changed", b"new"))
@@ -72,7 +72,7 @@ def test_a_lost_lock_is_fenced(cluster, kind, election):
 
         holder(lock, fd, kind, UNLOCK)
         assert_fenced(holder, fd, kind, f"{name}, after the unlock")
-        wait_until(f"the log names {name}", lambda name=name: name in mount.log.read_text(), seconds=20)
+        wait_for(f"the log names {name}", lambda name=name: name in mount.log.read_text(), seconds=20)
 
     for name, fd in files.items():
         holder(calls.unmap, fd)
@@ -112,7 +112,7 @@ def test_a_script_and_its_commands_cannot_change_the_file_by_name(cluster):
     with subprocess.Popen(["timeout", "-s", "KILL", "180", "bash", "-c", SCRIPT], cwd=mount.path, **pipes) as script:
         assert script.stdout.readline() == "locked\n"
         with cut(mount):
-            wait_until("the lock is free", lambda: other(can_lock, "counter", "flock"))
+            wait_for("the lock is free", lambda: other(can_lock, "counter", "flock"))
         mount.wait_reconnected()
         for bystander in (["sync"], ["flock", "counter", "sync"]):
             subprocess.run([*bystander, "counter"], cwd=mount.path, check=True, timeout=60)
@@ -138,7 +138,7 @@ def test_a_former_holder_cannot_replace_the_next_holders_version(cluster, rename
     with cut(mount):
         if renames == "during_cut":
             holder.begin(os.rename, "ours", "state")
-        wait_until("the lock is free", lambda: other(can_lock, "state", "fcntl"))
+        wait_for("the lock is free", lambda: other(can_lock, "state", "fcntl"))
         other(calls.write_file, "theirs", b"kept")
         other(os.rename, "theirs", "state")
     mount.wait_reconnected()

@@ -9,11 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.basics import wait_for
+from harness.calls import create, read_file
+from harness.faults import cut, pause
 from namespaces import run
-
-from ..harness.calls import create, read_file
-from ..harness.cluster import wait_until
-from ..harness.faults import cut, pause
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 # The default timeout of 60 s, and time to report it.
@@ -87,7 +86,7 @@ def test_a_detached_hard_mount_stores_its_data_after_a_long_outage(cluster):
         writer(os.write, log, b"during")
         writer.kill()
         run("umount", "--internal-only", "--no-canonicalize", "--lazy", mount.path)
-        wait_until("the mount is gone", lambda: "unmounted" in mount.log.read_text())
+        wait_for("the mount is gone", lambda: "unmounted" in mount.log.read_text())
         time.sleep(TIMEOUT_SECONDS)
         mount.assert_running()
 

@@ -5,11 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.basics import need
+from harness.calls import create
+from harness.faults import kill, pause
 from namespaces import run
-
-from ..harness.calls import create
-from ..harness.cluster import need
-from ..harness.faults import kill, pause
 
 STREAMS = 4
 # A slow node moves a megabyte a second, so the streams outlast the load.

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from harness.basics import is_stopped, need, wait_for
+from harness.calls import sync
+from harness.faults import cut
 from namespaces import run
 
-from ..harness.calls import sync
-from ..harness.cluster import is_stopped, need, wait_until
-from ..harness.faults import cut
 from .sqlite_calls import INSERT, close, commit, create, execute, journal
 
 
@@ -30,7 +30,7 @@ def stop_at_each_call(mount):
     for step, (name, writer) in enumerate(writers.items()):
         writer.begin(commit, name, step)
     pids = [writer.process.pid for writer in writers.values()]
-    wait_until("every writer has stopped", lambda: all(map(is_stopped, pids)), interval=0.02)
+    wait_for("every writer has stopped", lambda: all(map(is_stopped, pids)), interval=0.02)
     return writers
 
 

@@ -5,7 +5,7 @@ import itertools
 import os
 import time
 
-from ..harness.calls import write_file
+from harness.calls import write_file
 
 
 def copy_until_error(directory):

@@ -7,7 +7,8 @@ import time
 import traceback
 from pathlib import Path
 
-from ..harness import calls
+from harness import calls
+
 from . import PROGRAMS
 
 

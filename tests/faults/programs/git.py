@@ -7,7 +7,8 @@ lock file behind. It is never safe to remove, so the workers go on with the next
 import os
 import re
 
-from ..harness import calls
+from harness import calls
+
 from .program import CommandError, Program, double_winners, losses, output_of
 
 SETTINGS = {

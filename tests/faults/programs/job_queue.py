@@ -7,8 +7,9 @@ import os
 import time
 from collections import Counter
 
-from ..harness import calls
-from ..harness.record import of_kind, promised
+from harness import calls
+
+from ..record import of_kind, promised
 from .program import Program, double_winners, losses
 
 

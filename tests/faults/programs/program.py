@@ -6,7 +6,7 @@ import random
 import subprocess
 from collections import defaultdict
 
-from ..harness.record import Recorder, promised
+from ..record import Recorder, promised
 
 
 class CommandError(Exception):

@@ -5,7 +5,7 @@ import time
 import zlib
 from collections import defaultdict
 
-from ..harness.record import promised
+from ..record import promised
 from .program import Program, losses
 
 

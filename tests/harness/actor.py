@@ -13,11 +13,11 @@ import sys
 
 # Seconds after which something that should happen counts as hung.
 PATIENCE = 120
-TESTS = os.path.abspath(f"{__file__}/../../..")
+TESTS = os.path.abspath(f"{__file__}/../..")
 
 
 def python_module(name):
-    """The command that runs a module of this package, without the slow import of site packages."""
+    """The command that runs a module below tests/, without the slow import of site packages."""
     return ["env", f"PYTHONPATH={TESTS}", sys.executable, "-B", "-S", "-P", "-m", name]
 
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 
-from . import faults
+from harness import faults
 
 # The faults for each of the cluster's lists of nodes.
 LANES = {

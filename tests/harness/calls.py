@@ -1,4 +1,4 @@
-"""File operations for actors and programs."""
+"""File operations for tests, actors and programs."""
 
 import fcntl
 import mmap
@@ -21,6 +21,13 @@ def write_file(path, data):
     """Writes and closes, without fsync."""
     with open(path, "wb") as file:
         file.write(data)
+
+
+def write_synced(path, data):
+    with open(path, "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
 
 
 def create(path, data=b"", flags=os.O_CREAT):

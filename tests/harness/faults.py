@@ -1,11 +1,11 @@
-"""Faults. Each lasts for a `with` block, and fails unless it took effect."""
+"""Faults of a NetworkedCluster. Each lasts for a `with` block, and fails unless it took effect."""
 
 import signal
 from contextlib import contextmanager
 
 from namespaces import IN, OUT
 
-from .cluster import is_stopped, wait_until
+from .basics import is_stopped, wait_for
 
 
 @contextmanager
@@ -19,7 +19,7 @@ def cut(node, peers=()):
 
     network.cut(node.name, rules)
     yield
-    wait_until(f"the cut of {node.name} drops a packet", lambda: any(network.dropped(node.name)))
+    wait_for(f"the cut of {node.name} drops a packet", lambda: any(network.dropped(node.name)))
     network.mend(node.name)
 
 
@@ -27,7 +27,7 @@ def cut(node, peers=()):
 def pause(node):
     node.assert_running()
     node.process.send_signal(signal.SIGSTOP)
-    wait_until(f"{node.name} is stopped", lambda: is_stopped(node.process.pid), interval=0.01)
+    wait_for(f"{node.name} is stopped", lambda: is_stopped(node.process.pid), interval=0.01)
     yield
     node.process.send_signal(signal.SIGCONT)
 

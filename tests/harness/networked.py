@@ -3,48 +3,19 @@
 import contextlib
 import json
 import os
-import shutil
 import signal
 import subprocess
 import time
-from pathlib import Path
-
-import pytest
 
 import namespaces
-from namespaces import PORT, mounted, run
+from namespaces import PORT
 
 from .actor import PATIENCE, Actor
+from .basics import PROGRAMS, detach, mounted, need, run, wait_for
+from .settings import write_settings
 
 # The `dfs` command runs on the last of these machines, which no fault reaches.
 CLIENTS = ["ka", "kb", "kc", "admin"]
-
-
-def need(*programs):
-    for program in programs:
-        if not shutil.which(program):
-            pytest.skip(f"{program} is not installed")
-
-
-def wait_until(what, condition, seconds=PATIENCE, interval=0.5):
-    """Returns the condition's first true value. It polls slowly, because many tests wait at once."""
-    deadline = time.monotonic() + seconds
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
-        time.sleep(interval)
-    return value
-
-
-def is_stopped(pid):
-    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
-
-
-def toml(value):
-    if isinstance(value, dict):
-        return "{" + ", ".join(f"{key} = {toml(item)}" for key, item in value.items()) + "}"
-    if isinstance(value, list):
-        return "[" + ", ".join(map(toml, value)) + "]"
-    return json.dumps(value, default=str)
 
 
 class Node:
@@ -105,7 +76,7 @@ class Mount(Node):
             return mounted(str(self.path))
 
         super().start()
-        wait_until(f"{self.name} is mounted", is_mounted, seconds=300, interval=0.1)
+        wait_for(f"{self.name} is mounted", is_mounted, seconds=300, interval=0.1)
         for worker in self.workers:
             worker.start()
 
@@ -116,12 +87,12 @@ class Mount(Node):
         for worker in self.workers:
             worker.kill(killed_at)
         if mounted(str(self.path)):
-            run("umount", "--internal-only", "--no-canonicalize", "--lazy", self.path)
+            detach(self.path)
 
     def take_over(self):
         """Replaces the mount's process, once. Faults cannot pause or kill the new one."""
         command = [self.cluster.programs / "dfs-mount", "--takeover", self.path]
-        wait_until(f"{self.name} is taken over", lambda: run(*command, check=False).returncode == 0)
+        wait_for(f"{self.name} is taken over", lambda: run(*command, check=False).returncode == 0)
         self.cluster.cleanup.callback(os.kill, int(self.pid_file.read_text()), signal.SIGKILL)
         assert self.process.wait(PATIENCE) == 0
         self.process = None
@@ -138,28 +109,31 @@ class Mount(Node):
         return [row["session"] for row in own if row.get("dormant", False) == dormant]
 
     def wait_expired(self):
-        wait_until(f"{self.name} has no live session", lambda: not self.sessions(), interval=2)
+        wait_for(f"{self.name} has no live session", lambda: not self.sessions(), interval=2)
 
     def wait_reconnected(self):
-        wait_until(f"{self.name} has a live session", self.sessions, interval=1)
+        wait_for(f"{self.name} has a live session", self.sessions, interval=1)
         self.actor()(os.mkdir, f"reconnected-{time.monotonic_ns()}")
 
 
-class Cluster:
-    def __init__(self, work):
-        self.work = work
-        self.logs = work / "log"
-        self.programs = Path(os.environ["DFS_BIN_DIR"]).resolve()
+class NetworkedCluster:
+    def __init__(self, sandbox):
+        need("nft", "nsenter")
+        self.work = sandbox.work / "cluster"
+        self.logs = self.work / "log"
+        self.programs = PROGRAMS
         self.network = None
         self.masters = []
         self.chunkds = []
         self.mounts = []
         self.cleanup = contextlib.ExitStack()
+        sandbox.cleanup.callback(self.close)
+        sandbox.log_directories.append(self.logs)
         # Nothing of the caller's own dfs settings may apply.
         self.environment = {
             "PATH": os.environ["PATH"],
-            "HOME": str(work),
-            "XDG_STATE_HOME": str(work / "state"),
+            "HOME": str(self.work),
+            "XDG_STATE_HOME": str(self.work / "state"),
             "NO_COLOR": "1",
             "RUST_LOG": os.environ.get("DFS_LOG", "info"),
         }
@@ -202,9 +176,7 @@ class Cluster:
         return f"{self.network.address[name]}:{PORT}"
 
     def _configure(self, name, settings):
-        path = self.work / f"{name}.toml"
-        path.write_text("".join(f"{key} = {toml(value)}\n" for key, value in settings.items()))
-        return path
+        return write_settings(self.work / f"{name}.toml", settings)
 
     def _server(self, program, name, settings):
         config = self._configure(name, {"listen": self.address(name)} | settings)
@@ -230,7 +202,7 @@ class Cluster:
             done = self.dfs("--json", "status", "--clients", check=False)
             return done.returncode == 0 and json.loads(done.stdout)
 
-        return wait_until("a leader answers", ask)
+        return wait_for("a leader answers", ask)
 
     def leader(self):
         return next(self.masters[row["id"] - 1] for row in self.status()["masters"] if row["leader"])
@@ -241,7 +213,7 @@ class Cluster:
                 node.assert_running()
             return self.dfs("status", "--ready", str(len(self.chunkds)), check=False).returncode == 0
 
-        wait_until("every chunk daemon is up", is_ready)
+        wait_for("every chunk daemon is up", is_ready)
 
     def crashes(self):
         """The nodes that exited or panicked by themselves."""

@@ -6,10 +6,10 @@ import signal
 import subprocess
 import time
 
-from namespaces import run
+from harness.actor import PATIENCE, python_module
+from harness.basics import run
 
 from . import record
-from .actor import PATIENCE, python_module
 
 RECOVERY_SECONDS = 240
 

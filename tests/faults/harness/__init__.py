@@ -1,1 +1,0 @@
-"""What all fault tests share: a cluster, its faults, and processes that use its mounts."""

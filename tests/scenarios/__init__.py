@@ -1,0 +1,1 @@
+"""Tests of the real programs, in a folder for each feature."""

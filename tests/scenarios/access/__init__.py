@@ -1,0 +1,1 @@
+"""Authentication, identities and encryption."""

@@ -1,0 +1,1 @@
+"""What programs get from mounts that can inspect them fully, in part or not at all."""

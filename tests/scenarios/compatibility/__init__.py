@@ -1,0 +1,1 @@
+"""Earlier releases: their data, their output, and upgrades from them."""

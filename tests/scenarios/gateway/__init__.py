@@ -1,0 +1,1 @@
+"""S3, WebDAV and the console."""

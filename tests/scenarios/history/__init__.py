@@ -1,0 +1,1 @@
+"""Snapshots, trash, versions and quotas."""

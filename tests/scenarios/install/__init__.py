@@ -1,0 +1,1 @@
+"""Packages, containers and builds from source."""

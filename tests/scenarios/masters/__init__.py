@@ -1,0 +1,1 @@
+"""The group of masters and its storage."""

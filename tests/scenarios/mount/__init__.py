@@ -1,0 +1,1 @@
+"""The mount and its kernel interface."""

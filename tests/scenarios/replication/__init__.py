@@ -1,0 +1,1 @@
+"""Replicas and the disks of chunk daemons."""
