@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import tomllib
 import unittest
 from collections.abc import Collection, Iterator
 from pathlib import Path
@@ -17,6 +18,8 @@ ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(os.environ.get("DFS_BIN_DIR") or ROOT / "target/release")
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SETTINGS = ROOT / "docs/reference/settings.md"
+FORMATS = ROOT / "docs/FORMATS.md"
+CHANGELOG = ROOT / "CHANGELOG.md"
 CODE_SPAN = re.compile(r"`([^`]+)`")
 
 
@@ -112,6 +115,15 @@ def in_source(message: str) -> bool:
     return any(longest in text and pattern.search(text) for text in product_source().values())
 
 
+def releases_by_commit() -> dict[str, str]:
+    rows = re.findall(r"^\| (\d+\.\d+\.\d+) \| ([0-9a-f]{7}) \|", prose(FORMATS), re.MULTILINE)
+    return {commit: release for release, commit in rows}
+
+
+def release_commits_in(text: str) -> list[str]:
+    return [commit for commit in releases_by_commit() if commit in text]
+
+
 def accepted_keys(name: str) -> set[str]:
     """The keys that the program lists when it rejects an unknown one."""
     with tempfile.TemporaryDirectory() as folder:
@@ -170,8 +182,24 @@ class Manual(unittest.TestCase):
         self.assert_same(accepted_mount_options(), documented)
 
     def test_links_resolve(self) -> None:
-        found = [(page, link) for page in [*PAGES, ROOT / "CHANGELOG.md"] for link in links(page)]
+        found = [(page, link) for page in [*PAGES, CHANGELOG] for link in links(page)]
         self.assert_none([f"{page.relative_to(ROOT)}: broken link {link}" for page, link in found if not resolves(page, link)], found)
+
+    def test_only_the_formats_page_names_the_commits_of_releases(self) -> None:
+        releases = releases_by_commit()
+        problems = [
+            f"{page.relative_to(ROOT)}: write {releases[commit]} instead of {commit}"
+            for page in {*PAGES, CHANGELOG} - {FORMATS}
+            for commit in release_commits_in(page.read_text(encoding="utf-8"))
+        ]
+        self.assert_none(problems, releases)
+
+    def test_the_formats_page_lists_every_release(self) -> None:
+        listed = column(prose(FORMATS), "Release")
+        self.assertCountEqual(listed, re.findall(r"^## (\d\S+)", prose(CHANGELOG), re.MULTILINE))
+
+        manifest = tomllib.loads((ROOT / "Cargo.toml").read_text(encoding="utf-8"))
+        self.assertIn(manifest["workspace"]["package"]["version"], listed)
 
     def test_quoted_paths_exist(self) -> None:
         found = [(page, path) for page in PAGES for path in paths(page)]
@@ -203,6 +231,8 @@ class Manual(unittest.TestCase):
             self.assertEqual(exists(path), good, path)
         for message, good in [("unknown option '<name>'", True), ("unknown <name> option", False), ("unknown option 'name'", False)]:
             self.assertEqual(in_source(message), good, message)
+        self.assertEqual(release_commits_in("`git archive 9fe006fe`, #release-e8adc1a"), ["9fe006f", "e8adc1a"])
+        self.assertEqual(release_commits_in("release 0.1.0"), [])
 
 
 if __name__ == "__main__":
