@@ -163,7 +163,7 @@ class Manual(unittest.TestCase):
             self.fail("\n" + "\n".join(sorted(set(problems))))
 
     def test_generated_pages_are_current(self) -> None:
-        done = run(sys.executable, ROOT / "scripts/generate-reference", "--check")
+        done = run(sys.executable, "-B", ROOT / "scripts/generate-reference", "--check")
         self.assertEqual(done.returncode, 0, f"\n{done.stdout}{done.stderr}")
 
     def test_settings_are_those_of_the_programs(self) -> None:
