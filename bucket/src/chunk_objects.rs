@@ -104,8 +104,8 @@ mod tests {
     #[test]
     fn the_format_is_pinned_and_detects_damage_and_misplacement() {
         let offset = OBJECT_PAYLOAD + BLOCK;
-        let (objects, mut stored) =
-            (ChunkObjects { history: "h".to_owned(), owner: 1, chunk: 26, length: offset + 3 }, Vec::new());
+        let objects = ChunkObjects { history: "h".to_owned(), owner: 1, chunk: 26, length: offset + 3 };
+        let mut stored = Vec::new();
         assert_eq!(objects.name(offset), "h/0000000000000001/chunks-v1/000000000000001a.1");
         assert_eq!(
             (chunk_of("000000000000001a.1"), chunk_of("1a.1"), chunk_of("000000000000001a.old")),

@@ -43,8 +43,8 @@ impl Bucket {
         bytes: u64,
         attempt: impl Fn() -> F,
     ) -> FsResult<T> {
-        let (bound, mut pauses) =
-            (LATENCY_MAX + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN), BACKOFF_MS.into_iter());
+        let bound = LATENCY_MAX + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let mut pauses = BACKOFF_MS.into_iter();
         loop {
             match (within(bound, attempt()).await, pauses.next()) {
                 (Err(error), Some(pause)) if error.code == ErrorCode::ErrorUnavailable => {

@@ -98,7 +98,8 @@ impl ObjectStore for S3 {
     }
 
     async fn list(&self, directory: &str, after: &str) -> FsResult<Vec<String>> {
-        let (start, directory) = (self.path(&format!("{directory}/{after}"))?, self.path(directory)?);
+        let start = self.path(&format!("{directory}/{after}"))?;
+        let directory = self.path(directory)?;
         let objects = if after.is_empty() {
             self.client.list(Some(&directory))
         } else {

@@ -92,7 +92,9 @@ impl ControlStream {
     }
 
     async fn attach_for_ever(&self) {
-        let (mut next, mut redirects, mut hint) = (0, 0, None);
+        let mut next = 0;
+        let mut redirects = 0;
+        let mut hint = None;
         let mut pause_ms = PAUSE_MS.0;
         let mut last_error = String::new();
         loop {
@@ -374,7 +376,8 @@ impl ControlStream {
             }
             let Some(order) = frame.order else { continue };
             let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { continue };
-            let (control, frames) = (self.clone(), frames.clone());
+            let control = self.clone();
+            let frames = frames.clone();
             tokio::spawn(async move {
                 let mut slot = Some(slot);
                 let mut work = pin!(control.execute(order));
@@ -454,7 +457,8 @@ fn response(CommandOutcome { epoch, length, digest, sealed }: CommandOutcome) ->
 }
 
 fn check_version(version: u32) -> FsResult<()> {
-    let (chosen, ours) = (version.max(1), Versions::SUPPORTED);
+    let chosen = version.max(1);
+    let ours = Versions::SUPPORTED;
     if ours.contains(chosen) {
         return Ok(());
     }

@@ -84,7 +84,8 @@ impl Daemon {
 
     async fn begin(env: Env, config: Config) -> Result<Self, StartError> {
         let (access, env) = Access::open(env, &config)?;
-        let (cluster, access) = (access.cluster_id.clone(), Arc::new(access));
+        let cluster = access.cluster_id.clone();
+        let access = Arc::new(access);
         // Before anything is claimed: a start on a port in use creates no data directory.
         let listener =
             env.net.listen(&config.listen).await.map_err(|error| {
@@ -102,7 +103,8 @@ impl Daemon {
                     .to_owned();
             return Err(StartError::Failed(text));
         }
-        let (claiming, id) = (env.clone(), cluster.clone());
+        let claiming = env.clone();
+        let id = cluster.clone();
         let mut claim = env
             .blocking(move || Ok(data_dir::identity::claim(&claiming, &paths, &id)))
             .await
@@ -154,9 +156,11 @@ impl Daemon {
             host: config.host.unwrap_or_else(hostname),
             rack: config.rack,
         };
-        let (masters, terms) = (config.masters, Arc::new(claim.terms));
+        let masters = config.masters;
+        let terms = Arc::new(claim.terms);
         let renewer = Renewer::new(&env, &masters);
-        let (learned_masters, attached) = (Arc::default(), Arc::default());
+        let learned_masters = Arc::default();
+        let attached = Arc::default();
         let history = Arc::new(claim.history);
         let control = ControlStream {
             env,
@@ -171,7 +175,8 @@ impl Daemon {
             awaiting_admission: Arc::clone(&awaiting_admission),
             attached: Arc::clone(&attached),
         };
-        let (scrubbed, mut stopped) = (store.clone(), stopping.clone());
+        let scrubbed = store.clone();
+        let mut stopped = stopping.clone();
         let scrub = async move {
             tokio::select! {
                 _ = join(scrubbed.drop_spares(), scrubbed.scrub(config.scrub_bandwidth.get())) => {}

@@ -21,8 +21,9 @@ impl Source for Metrics {
     }
 
     fn scrape(&self, scrape: &mut Scrape) {
-        let (dirs, counters, [reads, writes]) =
-            (&self.store.0.dirs, &self.store.0.counters, self.store.usage());
+        let dirs = &self.store.0.dirs;
+        let counters = &self.store.0.counters;
+        let [reads, writes] = self.store.usage();
         let space = dirs.totals();
         scrape.gauges(
             "chunkd_info",

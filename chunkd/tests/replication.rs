@@ -16,7 +16,9 @@ async fn pipelined_appends_of_several_chunks_are_on_all_three() {
     let daemons: [_; 3] = start_all(dir.path()).await;
     let mut client = Client::connect(&daemons[0]).await;
     let forward = [&daemons[1], &daemons[2]];
-    let (chunks, records, length) = ([1, 2, 3], 40, 100_000);
+    let chunks = [1, 2, 3];
+    let records = 40;
+    let length = 100_000;
     let mut requests = Vec::new();
     for record in 0..records {
         for chunk in chunks {

@@ -23,7 +23,8 @@ fn systemd_hears_that_it_is_starting_before_it_is_ready() {
         .env("NOTIFY_SOCKET", file("notify"))
         .spawn()
         .expect("started");
-    let (mut notifications, mut bytes) = (Vec::new(), [0; 4096]);
+    let mut notifications = Vec::new();
+    let mut bytes = [0; 4096];
     while let Ok(length) = systemd.recv(&mut bytes) {
         notifications.push(String::from_utf8_lossy(&bytes[..length]).into_owned());
         if notifications.last().is_some_and(|last| last.contains("READY=1")) {

@@ -476,7 +476,9 @@ mod tests {
         fn a_footer_survives_and_no_flipped_bit_is_accepted(
             lengths in proptest::collection::vec(1_u32..5000, 0..50), bit: proptest::sample::Index,
         ) {
-            let (mut offset, mut position, mut index) = (0, 64, Vec::new());
+            let mut offset = 0;
+            let mut position = 64;
+            let mut index = Vec::new();
             for length in lengths {
                 let entry = Entry { offset, position, length };
                 (offset, position) = (entry.end(), entry.end_position());

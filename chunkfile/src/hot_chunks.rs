@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn what_did_not_stay_in_memory_is_not_brought_again_soon() {
-        let (prefetches, pause) = (HotChunks::default(), Duration::from_millis(1));
+        let prefetches = HotChunks::default();
+        let pause = Duration::from_millis(1);
         assert!(!prefetches.has(&0));
         prefetches.begun(0, Duration::ZERO);
         assert!(prefetches.has(&0) && !prefetches.has(&1));

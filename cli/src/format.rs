@@ -64,7 +64,8 @@ pub fn size(bytes: u64) -> String {
     if bytes < 1024 {
         return bytes.to_string();
     }
-    let (mut unit, mut scale) = (0, 1024_u128);
+    let mut unit = 0;
+    let mut scale = 1024_u128;
     let bytes = u128::from(bytes);
     while bytes > scale * 1023 && unit + 1 < UNITS.len() {
         scale *= 1024;
@@ -113,7 +114,8 @@ fn zone_offset_s(seconds: i64) -> i64 {
 /// Date and time of day of seconds since 1970 in the proleptic Gregorian calendar (Howard Hinnant, "chrono-Compatible
 /// Low-Level Date Algorithms", `civil_from_days`).
 fn civil(seconds: i64) -> (String, String) {
-    let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
+    let days = seconds.div_euclid(86_400);
+    let second = seconds.rem_euclid(86_400);
     let z = days + 719_468;
     let era = z.div_euclid(146_097);
     let day_of_era = z.rem_euclid(146_097);

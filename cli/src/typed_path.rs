@@ -50,7 +50,8 @@ impl Remote {
 if is_in_shell_dir && self.is_absent(&join(&current, path)).await {
                 return Ok(shell);
             }
-            let (here, there) = (format::name(&shell), format::name(&current));
+            let here = format::name(&shell);
+            let there = format::name(&current);
             let line = format!("relative paths start at {there}, but the shell is in {here}: give an absolute path, or run dfs cd \"$PWD\"");
             if self.refuses_ambiguity {
                 return Err(CliError::Usage(line));
@@ -162,7 +163,8 @@ fn stays_inside(point: &Path, path: &Path) -> bool {
 }
 
 fn identify(point: &Path) -> Option<InodeIdentity> {
-    let (dir, mut bytes) = (std::fs::File::open(point).ok()?, [0; IDENTITY_LEN]);
+    let dir = std::fs::File::open(point).ok()?;
+    let mut bytes = [0; IDENTITY_LEN];
     // SAFETY: the request's number includes the buffer's length, and FUSE writes no more than that.
     let result = unsafe { libc::ioctl(dir.as_raw_fd(), libc::Ioctl::from(IDENTIFY), bytes.as_mut_ptr()) };
     (result == 0).then_some(InodeIdentity(bytes))

@@ -31,7 +31,8 @@ async fn own_dir(client: &Client, name: &str) -> InodeNo {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn asynchronous_results_match_what_the_masters_apply() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     let top = own_dir(&client, "d").await;
     let mut random = SmallRng::seed_from_u64(7);
     // Where, under which name, what; directories are never moved.
@@ -39,7 +40,8 @@ async fn asynchronous_results_match_what_the_masters_apply() {
     let mut names: BTreeMap<(InodeNo, String), (InodeNo, bool)> = BTreeMap::new();
     let mut xattrs: BTreeMap<(InodeNo, String), String> = BTreeMap::new();
     let cred = root();
-    let (mut refused, rounds) = (0, 1500);
+    let mut refused = 0;
+    let rounds = 1500;
     for round in 0..rounds {
         let dir = dirs[random.random_range(0..dirs.len())];
         let name = format!("n{}", random.random_range(0..12));
@@ -109,7 +111,8 @@ async fn asynchronous_results_match_what_the_masters_apply() {
                 names.insert((dir, name), (what, false));
             }
             (10, Some((_, (what, _)))) => {
-                let (xattr, value) = (format!("trusted.{}", round % 3), round.to_string());
+                let xattr = format!("trusted.{}", round % 3);
+                let value = round.to_string();
                 let at = (what, xattr.clone());
                 if random.random_bool(0.3) {
                     let removed = client.removexattr(&cred, what, xattr.as_bytes()).await;
@@ -119,8 +122,8 @@ async fn asynchronous_results_match_what_the_masters_apply() {
                     let only_new = random.random_bool(0.3);
                     let set =
                         client.setxattr(&cred, what, xattr.as_bytes(), value.as_bytes(), only_new, false);
-                    let (set, taken) =
-                        (set.await.map_err(|error| error.code), only_new && xattrs.contains_key(&at));
+                    let set = set.await.map_err(|error| error.code);
+                    let taken = only_new && xattrs.contains_key(&at);
                     assert_eq!(set, if taken { Err(ErrorCode::ErrorExists) } else { Ok(()) });
                     if !taken {
                         xattrs.insert(at, value);
@@ -184,8 +187,8 @@ async fn same_for_both(
         assert_eq!(listed, expected, "in {dir}");
     }
     for what in dirs.iter().copied().chain(names.values().map(|(ino, _)| *ino)) {
-        let (ours, theirs) =
-            (client.getattr(what).await.expect("ours"), other.getattr(what).await.expect("theirs"));
+        let ours = client.getattr(what).await.expect("ours");
+        let theirs = other.getattr(what).await.expect("theirs");
         // Access times go to the master later.
         assert_eq!(ours, Attr { atime: ours.atime, ..theirs });
     }
@@ -194,7 +197,8 @@ async fn same_for_both(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_is_not_made_yet_is_written_closed_read_and_removed() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     let dir = own_dir(&client, "d").await;
     let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
     let before = client.told_early();
@@ -247,9 +251,11 @@ async fn left_behind(cluster: &Cluster, files: u32) -> InodeNo {
 async fn the_rename_of_an_existing_file_waits_for_the_master() {
     let cluster = Cluster::start(Shape::default()).await;
     let dir = left_behind(&cluster, 2500).await;
-    let (cred, client) = (root(), cluster.client().await);
+    let cred = root();
+    let client = cluster.client().await;
     for number in 0..500 {
-        let (old, new) = (format!("f{number}"), format!("r{number}"));
+        let old = format!("f{number}");
+        let new = format!("r{number}");
         // As the kernel does.
         client.lookup(&cred, dir, new.as_bytes()).await.expect_err("free");
         let renamed = client.rename(&cred, dir, old.as_bytes(), dir, new.as_bytes(), false, false);
@@ -264,12 +270,14 @@ async fn the_rename_of_an_existing_file_waits_for_the_master() {
 async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
     const FILES: u64 = 200;
     let cluster = Cluster::start(Shape::default()).await;
-    let (client, cred) = (cluster.client().await, root());
+    let client = cluster.client().await;
+    let cred = root();
     let dir = own_dir(&client, "d").await;
     let write = OpenFlags { write: true, ..OpenFlags::default() };
     let mut early = 0;
     for number in 0..FILES {
-        let (old, name) = (format!("t{number}"), format!("f{number}"));
+        let old = format!("t{number}");
+        let name = format!("f{number}");
         let made = client.create(&cred, new(dir, &old, v1::Kind::File)).await.expect("made");
         let file = client.open(&cred, ino(&made.attr), write).await.expect("opened");
         client.release(file).await.expect("closed");
@@ -299,8 +307,10 @@ async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_the_masters_moved_is_read_without_a_callback_to_its_creator() {
     let cluster = Cluster::start(Shape::default()).await;
-    let (client, cred) = (cluster.client().await, root());
-    let (dir, elsewhere) = (own_dir(&client, "d").await, own_dir(&client, "e").await);
+    let client = cluster.client().await;
+    let cred = root();
+    let dir = own_dir(&client, "d").await;
+    let elsewhere = own_dir(&client, "e").await;
     let made = client.create(&cred, new(dir, "t", v1::Kind::File)).await.expect("made");
     // For this the master is always asked.
     client.rename_with_whiteout(&cred, dir, b"t", elsewhere, b"f", false).await.expect("renamed");
@@ -321,7 +331,9 @@ async fn a_file_that_the_masters_moved_is_read_without_a_callback_to_its_creator
 async fn attributes_of_existing_files_are_set_without_a_query_for_each() {
     let cluster = Cluster::start(Shape::default()).await;
     let dir = left_behind(&cluster, 600).await;
-    let (cred, client, other) = (root(), cluster.client().await, cluster.client().await);
+    let cred = root();
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     // The first response carries no lease: the leader must log a lease hint for the session first.
     while client.cached_attr(dir).is_none() {
         client.getattr(dir).await.expect("there");
@@ -349,9 +361,11 @@ async fn attributes_of_existing_files_are_set_without_a_query_for_each() {
 async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
     const ACCESS: &[u8] = b"system.posix_acl_access";
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     let dir = own_dir(&client, "d").await;
-    let (cred, flags) = (root(), OpenFlags { write: true, ..OpenFlags::default() });
+    let cred = root();
+    let flags = OpenFlags { write: true, ..OpenFlags::default() };
     // Version 2; tag, rights and id of the owner, the group and others.
     let acl = |tags: &[(u16, u16, u32)]| {
         let mut value = 2_u32.to_le_bytes().to_vec();
@@ -395,15 +409,18 @@ async fn an_acl_equivalent_to_a_mode_is_set_without_a_query() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precedes_its_data() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     let dir = own_dir(&client, "d").await;
-    let (cred, read) = (root(), OpenFlags { read: true, ..OpenFlags::default() });
+    let cred = root();
+    let read = OpenFlags { read: true, ..OpenFlags::default() };
     let flags = OpenFlags { write: true, ..read };
     // The first files wait, because the client does not know the free space yet.
     let store = async |from: usize, to: usize, releases: bool| {
         let mut unreleased = Vec::new();
         for number in from..to {
-            let (temporary, name) = (format!("t{number}"), format!("o{number}"));
+            let temporary = format!("t{number}");
+            let name = format!("o{number}");
             let (made, file) =
                 client.create_open(&cred, new(dir, &temporary, v1::Kind::File), flags).await.expect("made");
             client.write(&file, 0, name.as_bytes(), &Privileges::Keep).await.expect("written");
@@ -419,7 +436,8 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
                 assert_eq!((attr.nlink, attr.size), (2, name.len() as u64));
                 client.unlink(&cred, dir, temporary.as_bytes()).await.expect("removed");
             } else {
-                let (old, new) = (temporary.as_bytes(), name.as_bytes());
+                let old = temporary.as_bytes();
+                let new = name.as_bytes();
                 client.rename(&cred, dir, old, dir, new, false, false).await.expect("renamed");
             }
             let of = ino(&made.attr);
@@ -456,10 +474,8 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
             assert_eq!(client.getxattr(&cred, ino(&found), b"trusted.of").await.expect("set"), name);
         }
         other.release(file).await.expect("released");
-        let (ours, theirs) = (
-            client.getattr(ino(&found)).await.expect("ours"),
-            other.getattr(ino(&found)).await.expect("theirs"),
-        );
+        let ours = client.getattr(ino(&found)).await.expect("ours");
+        let theirs = other.getattr(ino(&found)).await.expect("theirs");
         assert_eq!(ours, Attr { atime: ours.atime, ..theirs });
     }
     client.shutdown().await.expect("clean end");
@@ -492,7 +508,8 @@ async fn no_kind_of_change_waits_for_the_masters() {
     const KINDS: usize = 10;
     let cluster = Cluster::start(Shape::default()).await;
     let client = cluster.client().await;
-    let (dir, cred) = (own_dir(&client, "d").await, root());
+    let dir = own_dir(&client, "d").await;
+    let cred = root();
     let mut early = BTreeSet::new();
     // When a busy machine keeps the master silent for a moment, it is waited for.
     for round in 0..100 {
@@ -519,7 +536,8 @@ async fn no_kind_of_change_waits_for_the_masters() {
         did("link");
         client.unlink(&cred, dir, other.as_bytes()).await.expect("removed");
         did("unlink");
-        let (old, name) = (file.as_bytes(), moved.as_bytes());
+        let old = file.as_bytes();
+        let name = moved.as_bytes();
         client.rename(&cred, dir, old, dir, name, false, false).await.expect("renamed");
         did("rename");
         client.create(&cred, new(dir, &sub, v1::Kind::Dir)).await.expect("made");
@@ -571,7 +589,9 @@ async fn at_once<T>(client: &Client, act: impl Fn() -> Option<T>) -> T {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_need_not_wait_is_done_at_once_and_nothing_else() {
     let cluster = Cluster::start(Shape::default()).await;
-    let (client, other, cred) = (cluster.client().await, cluster.client().await, root());
+    let client = cluster.client().await;
+    let other = cluster.client().await;
+    let cred = root();
     let dir = own_dir(&client, "d").await;
     let [kept, gone, denied] = ["kept", "gone", "denied"].map(|name| new(dir, name, v1::Kind::Dir));
     let made = at_once(&client, || client.create_at_once(&cred, &kept)).await;
@@ -592,8 +612,10 @@ async fn what_need_not_wait_is_done_at_once_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_is_open_without_the_master_s_knowledge_lives_on_when_others_remove_it() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
-    let (cred, read) = (root(), OpenFlags { read: true, ..OpenFlags::default() });
+    let client = cluster.client().await;
+    let other = cluster.client().await;
+    let cred = root();
+    let read = OpenFlags { read: true, ..OpenFlags::default() };
     for (name, remover) in [("theirs", &other), ("ours", &client)] {
         let what = new(ROOT, name, v1::Kind::File);
         let flags = OpenFlags { write: true, ..read };
@@ -630,8 +652,10 @@ async fn a_file_unlinked_during_an_open_is_intact_for_the_opener() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
     let client = cluster.client().await;
     let dir = own_dir(&client, "d").await;
-    let (cred, flags) = (root(), OpenFlags { read: true, write: true, ..OpenFlags::default() });
-    let (mut opened, mut asked) = (0, 0);
+    let cred = root();
+    let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
+    let mut opened = 0;
+    let mut asked = 0;
     for number in 0..100 {
         let name = format!("f{number}");
         let (made, file) =

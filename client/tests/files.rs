@@ -123,7 +123,8 @@ async fn appends_land_one_after_the_other() {
     client.write(&first, 0, b"head", &Privileges::Keep).await.expect("written");
     let writers: Vec<_> = (0..4)
         .map(|writer: u8| {
-            let (client, ino) = (client.clone(), first.ino);
+            let client = client.clone();
+            let ino = first.ino;
             tokio::spawn(async move {
                 let file = client.open(&root(), ino, APPEND).await.expect("open");
                 for _ in 0..50 {
@@ -174,7 +175,8 @@ async fn truncation_holes_and_seeks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_others_make_immutable_is_written_again_when_it_is_so_no_more() {
     let cluster = cluster(1 << 20).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     let file = create(&client, "f").await;
     for flags in [0x10, 0, 0x10, 0] {
         let change = v1::SetAttr { ino: file.ino.get(), flags: Some(flags), ..v1::SetAttr::default() };
@@ -188,7 +190,8 @@ async fn what_others_make_immutable_is_written_again_when_it_is_so_no_more() {
 async fn allocation_and_copies_by_reference() {
     let cluster = cluster(1 << 20).await;
     let client = cluster.client().await;
-    let (from, to) = (create(&client, "from").await, create(&client, "to").await);
+    let from = create(&client, "from").await;
+    let to = create(&client, "to").await;
     let data = pattern(300_000);
     write(&client, &from, 0, &data).await;
     let copied = client.copy_range(&root(), &from, 0, &to, 5, data.len() as u64).await.expect("copied");
@@ -239,7 +242,8 @@ async fn more_than_is_free_is_not_allocated() {
     let file = create(&client, "f").await;
     write(&client, &file, 0, b"by now the masters know a daemon").await;
     client.flush(&file).await.expect("flushed");
-    let (free, cred) = (client.statfs().await.expect("space").free_bytes, root());
+    let free = client.statfs().await.expect("space").free_bytes;
+    let cred = root();
     let allocate = |length, punch| client.fallocate(&cred, &file, 0, length, true, punch, false);
     allocate(free / 2, false).await.expect("there is room");
     // Other daemons may bring as much again meanwhile.
@@ -316,7 +320,9 @@ async fn times_and_modes_follow_writes_and_are_kept_when_set() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn truncating_to_the_current_size_updates_the_times_without_waiting() {
     let cluster = cluster(1 << 20).await;
-    let (client, other, cred) = (cluster.client().await, cluster.client().await, root());
+    let client = cluster.client().await;
+    let other = cluster.client().await;
+    let cred = root();
     let file = create(&client, "f").await;
     let old = Some(v1::Timestamp { seconds: 1_000_000_000, nanos: 5 });
     let age = v1::SetAttr { ino: file.ino.get(), mtime: old, ..v1::SetAttr::default() };
@@ -351,7 +357,8 @@ async fn truncating_to_the_current_size_updates_the_times_without_waiting() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_access_time_that_is_set_outlives_earlier_reads_elsewhere() {
     let cluster = cluster(1 << 20).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     let file = create(&client, "f").await;
     write(&client, &file, 0, b"x").await;
     client.flush(&file).await.expect("flushed");
@@ -372,7 +379,8 @@ async fn an_access_time_that_is_set_outlives_earlier_reads_elsewhere() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_by_squashed_root_clears_privileges() {
     let cluster = Cluster::start(Shape { chunkds: 2, squash: true, ..Shape::default() }).await;
-    let (client, owner) = (cluster.client().await, user(1000));
+    let client = cluster.client().await;
+    let owner = user(1000);
     let (_, file) = client.create_open(&owner, new(ROOT, "f", v1::Kind::File), WRITE).await.expect("f");
     let (_, source) = client.create_open(&owner, new(ROOT, "g", v1::Kind::File), WRITE).await.expect("g");
     write(&client, &source, 0, &pattern(200_000)).await;
@@ -507,7 +515,9 @@ async fn a_lost_chunk_daemon_is_a_pause() {
         write(&client, &file, 0, &data[..half]).await;
         client.fsync(file.ino).await.expect("durable");
         let writing = {
-            let (client, file, rest) = (client.clone(), Arc::clone(&file), data[half..].to_vec());
+            let client = client.clone();
+            let file = Arc::clone(&file);
+            let rest = data[half..].to_vec();
             tokio::spawn(async move {
                 for (at, part) in rest.chunks(rest.len() / 20).enumerate() {
                     write(&client, &file, (half + at * (rest.len() / 20)) as u64, part).await;
@@ -571,7 +581,8 @@ async fn a_cold_random_read_in_an_open_file_is_one_message() {
     // Where there is another replica it is asked, too, when one is late.
     let shape = Shape { chunkds: 1, replicas: 1, chunk_size: 16 << 20, ..Shape::default() };
     let cluster = Cluster::start(shape).await;
-    let (writer, data) = (cluster.client().await, pattern(10 << 20));
+    let writer = cluster.client().await;
+    let data = pattern(10 << 20);
     let file = create(&writer, "f").await;
     write(&writer, &file, 0, &data).await;
     writer.release(file).await.expect("closed");
@@ -601,7 +612,8 @@ async fn a_cold_random_read_in_an_open_file_is_one_message() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_written_and_removed_at_once_is_intact_for_other_clients_that_have_it_open() {
     let cluster = cluster(1 << 20).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     for (name, removed_open) in [("closed", false), ("open", true)] {
         let file = create(&client, name).await;
         write(&client, &file, 0, b"first").await;
@@ -630,7 +642,9 @@ struct SlowKernel {
 
 impl Kernel for SlowKernel {
     fn forget(&self, ino: InodeNo) -> BoxFuture<'static, ()> {
-        let (client, done, has_pages) = (self.client.clone(), Arc::clone(&self.done), ino == self.ino);
+        let client = self.client.clone();
+        let done = Arc::clone(&self.done);
+        let has_pages = ino == self.ino;
         Box::pin(async move {
             let began = Instant::now();
             while has_pages && began.elapsed() < Duration::from_secs(2) {
@@ -646,7 +660,8 @@ impl Kernel for SlowKernel {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_writer_waits_for_the_last_page_of_a_mapping() {
     let cluster = cluster(1 << 20).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     let file = create(&client, "f").await;
     write(&client, &file, 0, &[0; 4096]).await;
     client.fsync(file.ino).await.expect("synced");

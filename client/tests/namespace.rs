@@ -19,7 +19,8 @@ async fn make(client: &Client, parent: InodeNo, name: &str, kind: v1::Kind) -> A
 }
 
 async fn names(client: &Client, dir: InodeNo) -> BTreeSet<String> {
-    let (mut found, mut cookie) = (BTreeSet::new(), 0);
+    let mut found = BTreeSet::new();
+    let mut cookie = 0;
     loop {
         let page = client.read_dir(&root(), dir, cookie, 100, true).await.expect("a page");
         for entry in &page.entries {
@@ -68,8 +69,8 @@ async fn names_come_move_and_go() {
 async fn rename_exchanges_and_refuses_to_replace() {
     let cluster = Cluster::start(Shape::default()).await;
     let client = cluster.client().await;
-    let (a, b) =
-        (make(&client, ROOT, "a", v1::Kind::File).await, make(&client, ROOT, "b", v1::Kind::Dir).await);
+    let a = make(&client, ROOT, "a", v1::Kind::File).await;
+    let b = make(&client, ROOT, "b", v1::Kind::Dir).await;
     let error = client.rename(&root(), ROOT, b"a", ROOT, b"b", true, false).await.expect_err("there");
     assert_eq!(error.code, ErrorCode::ErrorExists);
     client.rename(&root(), ROOT, b"a", ROOT, b"b", false, true).await.expect("exchanged");
@@ -108,7 +109,8 @@ async fn rename_leaves_a_whiteout_that_is_seen_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_known_of_a_directory_is_what_the_master_knows() {
     let cluster = Cluster::start(Shape::default()).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     client.getattr(ROOT).await.expect("root");
     let calls: Vec<_> = (0..50)
         .map(|number| {
@@ -145,7 +147,8 @@ async fn what_is_known_of_a_directory_is_what_the_master_knows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_clients_change_is_seen_after_a_second_at_most() {
     let cluster = Cluster::start(Shape::default()).await;
-    let (client, other) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     assert!(client.lookup(&root(), ROOT, b"new").await.is_err());
     let made = make(&other, ROOT, "new", v1::Kind::File).await;
     tokio::time::sleep(Duration::from_millis(1_050)).await;
@@ -238,7 +241,8 @@ async fn a_large_directory_is_listed_whole() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_conflict_across_clients_and_waiting_can_be_given_up() {
     let cluster = Cluster::start(Shape::default()).await;
-    let (one, two) = (cluster.client().await, cluster.client().await);
+    let one = cluster.client().await;
+    let two = cluster.client().await;
     let file = ino(&make(&one, ROOT, "f", v1::Kind::File).await);
     let lock = |owner: u64, kind: v1::lock::Type, wait: bool| v1::Lock {
         ino: file.get(),
@@ -270,7 +274,8 @@ async fn locks_conflict_across_clients_and_waiting_can_be_given_up() {
     // The last close is asynchronous, but a later request gets the lock.
     let closing = one.closing(file, 1);
     let asked = {
-        let (one, lock) = (one.clone(), lock(2, v1::lock::Type::Write, false));
+        let one = one.clone();
+        let lock = lock(2, v1::lock::Type::Write, false);
         tokio::spawn(async move { one.setlk(file, lock).await })
     };
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -281,7 +286,8 @@ async fn locks_conflict_across_clients_and_waiting_can_be_given_up() {
     // Nor does who only looks for locks find that of a closed file.
     let closing = one.closing(file, 2);
     let asked = {
-        let (one, lock) = (one.clone(), lock(3, v1::lock::Type::Write, false));
+        let one = one.clone();
+        let lock = lock(3, v1::lock::Type::Write, false);
         tokio::spawn(async move { one.getlk(file, lock).await })
     };
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -293,7 +299,8 @@ async fn locks_conflict_across_clients_and_waiting_can_be_given_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_are_delegated_until_another_client_uses_the_file() {
     let cluster = Cluster::start(Shape { chunkds: 2, ..Shape::default() }).await;
-    let (one, two) = (cluster.client().await, cluster.client().await);
+    let one = cluster.client().await;
+    let two = cluster.client().await;
     let file = ino(&make(&one, ROOT, "db", v1::Kind::File).await);
     let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
     let open = one.open(&root(), file, flags).await.expect("opened");
@@ -305,7 +312,8 @@ async fn locks_are_delegated_until_another_client_uses_the_file() {
         r#type: kind.into(),
         ..v1::Lock::default()
     };
-    let (write, unlock) = (v1::lock::Type::Write, v1::lock::Type::Unlock);
+    let write = v1::lock::Type::Write;
+    let unlock = v1::lock::Type::Unlock;
     one.setlk(file, lock(1, 0, write)).await.expect("free");
     let asked = one.requests();
     for at in 1..100 {
@@ -325,7 +333,8 @@ async fn locks_are_delegated_until_another_client_uses_the_file() {
     let held = one.setlk(file, lock(1, 98, write)).await.expect_err("somebody else's");
     assert_eq!(held.code, ErrorCode::ErrorWouldBlock);
     let waiting = {
-        let (two, wanted) = (two.clone(), v1::Lock { wait: true, ..lock(2, 99, write) });
+        let two = two.clone();
+        let wanted = v1::Lock { wait: true, ..lock(2, 99, write) };
         tokio::spawn(async move { two.setlk(file, wanted).await })
     };
     one.release_locks(file, 1).await.expect("released");
@@ -402,7 +411,8 @@ async fn a_client_without_a_master_ends_all_the_same() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statahead_results_are_current_when_the_traversal_reaches_them() {
     let cluster = Cluster::start(Shape::default()).await;
-    let (writer, reader) = (cluster.client().await, cluster.client().await);
+    let writer = cluster.client().await;
+    let reader = cluster.client().await;
     for number in 0..8 {
         let dir = make(&writer, ROOT, &format!("d{number}"), v1::Kind::Dir).await;
         make(&writer, ino(&dir), "old", v1::Kind::Dir).await;

@@ -262,7 +262,8 @@ impl RealFile {
     /// Whether every page of a range is in memory, or on its way there (cachestat(2), Linux 6.5; for who owns the file or may write it).
     fn is_cached(&self, offset: u64, length: u64) -> io::Result<bool> {
         // struct cachestat_range; struct cachestat, which begins with the pages that are there.
-        let (range, mut stat) = ([offset, length], [0_u64; 5]);
+        let range = [offset, length];
+        let mut stat = [0_u64; 5];
         // SAFETY: both are as long as these structures, and outlive the call.
         if unsafe {
             libc::syscall(SYS_CACHESTAT, self.file.as_raw_fd(), range.as_ptr(), stat.as_mut_ptr(), 0)

@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn a_flood_is_one_line_and_the_next_one_says_how_many_there_were() {
-        let (limit, begin) = (LogRateLimit::new(), Instant::now());
+        let limit = LogRateLimit::new();
+        let begin = Instant::now();
         assert_eq!(limit.at(begin), Some(0));
         for _ in 0..1000 {
             assert_eq!(limit.at(begin + PAUSE / 2), None);

@@ -95,9 +95,11 @@ async fn open(
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5) + queued)
         .keep_alive_while_idle(true);
-    let (net, target) = (Arc::clone(&env.net), address.to_owned());
+    let net = Arc::clone(&env.net);
+    let target = address.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
-        let (net, target) = (Arc::clone(&net), target.clone());
+        let net = Arc::clone(&net);
+        let target = target.clone();
         async move {
             let dial = if to_master { net.dial_master(&target) } else { net.dial(&target) };
             dial.await.map(TokioIo::new)

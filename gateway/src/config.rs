@@ -73,7 +73,8 @@ impl Config {
     pub const DEFAULT_PATH: &str = "/etc/dfs/gateway.toml";
 
     pub fn load(path: &Path) -> Result<Self, String> {
-        let (env, overrides) = (Env::real(), Overrides::from_environment("DFS_GATEWAY"));
+        let env = Env::real();
+        let overrides = Overrides::from_environment("DFS_GATEWAY");
         let text = overrides.read(&env, path, Self::DEFAULT_PATH).map_err(|error| error.to_string())?;
         let mut config: Self = overrides.parse(&text).map_err(|error| error.to_string())?;
         config.telemetry = config.telemetry.with_environment()?;

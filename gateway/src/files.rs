@@ -56,7 +56,8 @@ pub fn etag(attr: &Attr) -> String {
 
 /// Creates a directory and those above it. Returns the new ones.
 pub async fn make_dirs(fs: &FileSystem, mut dir: &[u8]) -> FsResult<Vec<Inode>> {
-    let (mut missing, mut made) = (Vec::new(), Vec::new());
+    let mut missing = Vec::new();
+    let mut made = Vec::new();
     while dir != b"/" && found(fs.stat(dir).await)?.is_none() {
         missing.push(dir);
         dir = split(dir).0;
@@ -110,7 +111,8 @@ impl Permissions {
 
     /// A copy of a private file is private too. If its group bits apply to other users, they grant only what everyone had.
     pub async fn restrict(self, copy: &Inode) -> FsResult<()> {
-        let (attr, mut denied) = (copy.attr(), !self.mode & 0o077);
+        let attr = copy.attr();
+        let mut denied = !self.mode & 0o077;
         if attr.gid != self.gid || (self.has_acl && !attr.has_acl) {
             denied |= (denied & 0o007) << 3;
         }

@@ -97,7 +97,8 @@ fn main() -> ExitCode {
 }
 
 async fn serve(config: Config) -> std::io::Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let tenants = tenants::Tenants::new(&config).map_err(std::io::Error::other)?;
     let gateway = Arc::new(Gateway {
         config,

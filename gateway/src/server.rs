@@ -123,7 +123,8 @@ impl Server {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
             address => address,
         };
-        let (mut open, config) = (lock(&self.connections), &self.gateway.config);
+        let mut open = lock(&self.connections);
+        let config = &self.gateway.config;
         if open.values().sum::<usize>() >= config.connections
             || open.get(&address) >= Some(&config.connections_per_address)
         {
@@ -162,13 +163,12 @@ impl Connection {
     }
 
     async fn respond(self: Arc<Self>, request: hyper::Request<Incoming>) -> Response {
-        let (gateway, is_head) = (&self.server.gateway, request.method() == Method::HEAD);
-        let (expects, is_empty) =
-            (request.headers().contains_key(header::EXPECT), request.body().is_end_stream());
-        let (caller, request) = (
-            Caller::new(Arc::clone(gateway), self.address),
-            request.map(|body| request_body::watched(body, gateway, expects)),
-        );
+        let gateway = &self.server.gateway;
+        let is_head = request.method() == Method::HEAD;
+        let expects = request.headers().contains_key(header::EXPECT);
+        let is_empty = request.body().is_end_stream();
+        let caller = Caller::new(Arc::clone(gateway), self.address);
+        let request = request.map(|body| request_body::watched(body, gateway, expects));
         let (mut head, body) = self.dispatch(&caller, request).await.into_parts();
         gateway.metrics.responses[usize::from(head.status.as_u16() / 100).clamp(2, 5) - 2].add(1);
         // Without a 100 Continue, the two sides may disagree on whether a body follows.

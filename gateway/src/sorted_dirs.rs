@@ -42,7 +42,9 @@ impl SortedDirs {
         {
             return Ok(Arc::clone(&cached.names));
         }
-        let (mut names, mut bytes, mut cookie) = (Vec::<Box<[u8]>>::new(), OVERHEAD, Some(0));
+        let mut names = Vec::<Box<[u8]>>::new();
+        let mut bytes = OVERHEAD;
+        let mut cookie = Some(0);
         while let Some(after) = cookie {
             let page = dir.entries(after).await?;
             cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
@@ -65,7 +67,8 @@ impl SortedDirs {
         }
         names.sort_unstable();
         names.dedup();
-        let (names, mut guard) = (Names::from(names), lock(&self.0));
+        let names = Names::from(names);
+        let mut guard = lock(&self.0);
         let (cache, total) = &mut *guard;
         *total = *total + bytes
             - cache

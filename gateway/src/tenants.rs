@@ -79,7 +79,8 @@ impl Tenants {
 
     /// `ErrorNotFound`: the identity is not valid, or is new and may not be looked up.
     async fn get(&self, identity: u64, may_look_up: bool) -> FsResult<Arc<Tenant>> {
-        let (known, began) = (lock(&self.by_identity).get(&identity).cloned(), Instant::now());
+        let known = lock(&self.by_identity).get(&identity).cloned();
+        let began = Instant::now();
         if let Some(tenant) = known {
             if lock(&tenant.confirmed).elapsed() > CONFIRMED {
                 self.refresh(&tenant).await?;
@@ -180,8 +181,8 @@ impl Caller {
         access_key: &str,
         proves: impl FnOnce(&AccessKey) -> bool,
     ) -> Result<Arc<Tenant>, Refusal> {
-        let (tenants, identity) =
-            (&self.gateway.tenants, AccessKey::identity(access_key).ok_or_else(|| self.fail())?);
+        let tenants = &self.gateway.tenants;
+        let identity = AccessKey::identity(access_key).ok_or_else(|| self.fail())?;
         match tenants.get(identity, !tenants.throttle.is_exhausted(self.address)).await {
             Ok(tenant) if proves(&tenant.delegation.access_key()) => {
                 self.tenant.get_or_init(|| Arc::clone(&tenant));

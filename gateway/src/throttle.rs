@@ -25,7 +25,8 @@ impl Throttle {
     }
 
     pub fn record_failure(&self, address: IpAddr) {
-        let (mut buckets, now) = (lock(&self.0), Instant::now());
+        let mut buckets = lock(&self.0);
+        let now = Instant::now();
         let full = buckets.get_or_insert_mut(address, || now);
         *full = now.max(*full) + INTERVAL;
     }

@@ -275,7 +275,8 @@ mod tests {
         ) {
             let mut stamps = Stamps { term: 1, last: Timestamp { seconds: start.0, nanos: start.1 } };
             for (seconds, nanos) in clocks {
-                let (before, clock) = (stamps.last, Timestamp { seconds, nanos });
+                let before = stamps.last;
+                let clock = Timestamp { seconds, nanos };
                 let stamp = stamps.next(clock);
                 prop_assert!(stamp.key() > before.key() && stamp.key() >= clock.key() && stamp.nanos < 1_000_000_000);
             }

@@ -121,7 +121,8 @@ impl Term for Subsystems {
     }
 
     fn spawn_jobs(&self, jobs: &mut JobSet) {
-        let (namespace, chunks) = (|| Arc::clone(&self.namespace), || Arc::clone(&self.chunks));
+        let namespace = || Arc::clone(&self.namespace);
+        let chunks = || Arc::clone(&self.chunks);
         jobs.spawn(SessionExpiry(namespace()));
         jobs.spawn(DormancyUpkeep(namespace()));
         jobs.spawn(HintWriter(namespace()));

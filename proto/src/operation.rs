@@ -277,7 +277,8 @@ impl mutation::Op {
 impl v1::TreeChange {
     fn describe(&self) -> Description<'_> {
         use tree_change::Op;
-        let (ino, op) = (InodeNo(self.ino), self.op.as_ref());
+        let ino = InodeNo(self.ino);
+        let op = self.op.as_ref();
         let deletes = matches!(op, Some(Op::DeleteSnapshot(_) | Op::PurgeTrash(_)));
         Description {
             names: [None, None],
@@ -466,7 +467,8 @@ mod tests {
             let body = Some(command::Body::Mutation(v1::Mutation { op: Some(Op::Commit(commit)) }));
             v1::Command { body, ..Default::default() }.execution().full_disk == FullDisk::Allowed
         };
-        let (confirms, slices) = (Some(v1::Confirmed::default()), vec![v1::CommitSlice::default()]);
+        let confirms = Some(v1::Confirmed::default());
+        let slices = vec![v1::CommitSlice::default()];
         assert!(allowed(v1::Commit { ino: 7, confirms, ..Default::default() }));
         assert!(!allowed(v1::Commit { ino: 7, slices, confirms, ..Default::default() }));
         assert!(!allowed(v1::Commit { ino: 7, ..Default::default() }));

@@ -62,7 +62,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, SizeError> {
 pub fn format_bytes(bytes: u64) -> String {
     for (name, factor) in BINARY {
         if bytes >= factor {
-            let (whole, tenth) = (bytes / factor, u128::from(bytes % factor) * 10 / u128::from(factor));
+            let whole = bytes / factor;
+            let tenth = u128::from(bytes % factor) * 10 / u128::from(factor);
             return if bytes.is_multiple_of(factor) || whole >= 1000 {
                 format!("{whole} {name}")
             } else {

@@ -19,7 +19,8 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 const RETRY: Duration = Duration::from_secs(1);
 
 pub async fn serve(address: SocketAddr, program: Program, source: Arc<dyn Source>) {
-    let (listener, mut connections) = (listen(address).await, VecDeque::<JoinHandle<_>>::new());
+    let listener = listen(address).await;
+    let mut connections = VecDeque::<JoinHandle<_>>::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             sleep(RETRY).await;

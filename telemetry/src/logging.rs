@@ -68,7 +68,8 @@ static CONTROL: OnceLock<Control> = OnceLock::new();
 
 /// Starts the log. Call it once.
 pub fn start(program: Program, settings: &Settings, filter: Filter, destination: Destination) {
-    let (format, has_time) = (settings.log_format, !matches!(destination, Destination::Syslog(_)));
+    let format = settings.log_format;
+    let has_time = !matches!(destination, Destination::Syslog(_));
     // A log that cannot be written has nowhere to report that.
     let sink: Sink = match destination {
         Destination::Stderr => {

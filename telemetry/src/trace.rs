@@ -90,8 +90,9 @@ fn child_of(parent: TraceContext) -> TraceContext {
 
 impl Timing {
     fn end(&self) {
-        let (Self { recorder, name, parent, .. }, took, error) =
-            (self, self.began.elapsed(), self.error.get().copied());
+        let Self { recorder, name, parent, .. } = self;
+        let took = self.began.elapsed();
+        let error = self.error.get().copied();
         recorder.durations.get_or_create(&[("op", name)]).observe(took.as_secs_f64());
         if let Some(error) = error {
             recorder.errors.get_or_create(&[("op", (*name).to_owned()), ("error", error.name())]).inc();
@@ -277,7 +278,9 @@ pub struct Phase {
 impl Drop for Phase {
     fn drop(&mut self) {
         let Some((timing, began)) = &self.began else { return };
-        let (name, took, mut phases) = (self.name, began.elapsed(), lock(&timing.phases));
+        let name = self.name;
+        let took = began.elapsed();
+        let mut phases = lock(&timing.phases);
         match phases.iter_mut().find(|(known, _)| *known == name) {
             Some((_, sum)) => *sum += took,
             None => phases.push((name, took)),

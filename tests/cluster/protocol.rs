@@ -149,7 +149,8 @@ fn fast_clock() -> Env {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_warns_of_the_clocks_of_masters_daemons_and_clients() {
     let cluster = Cluster::start().await;
-    let (dir, address) = (tempfile::tempdir().expect("temporary directory"), cluster.master.address());
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let address = cluster.master.address();
     let channel = connect(&Env::real(), address, Tuning::default()).await.expect("connected");
     let clocks = async || -> Vec<String> {
         let status = AdminClient::new(channel.clone()).status(v1::StatusRequest { sessions: false }).await;
@@ -203,7 +204,8 @@ async fn nobody_reads_or_appends_without_the_masters_token() {
     let get_slices = v1::GetSlices { ino: entry.attr.ino, offset: 0, length: 100, max_slices: 10 };
     let answer = client.master().query(&cred, v1::query::Op::GetSlices(get_slices)).await.expect("a layout");
     let v1::answer::Body::Layout(layout) = answer else { panic!("not a layout: {answer:?}") };
-    let (slice, chunk) = (&layout.slices[0], &layout.chunks[0]);
+    let slice = &layout.slices[0];
+    let chunk = &layout.chunks[0];
 
     let request = v1::ReadRequest {
         id: 1,
@@ -284,9 +286,11 @@ async fn a_chunk_daemon_without_the_key_is_not_let_in() {
 async fn replays_old_epochs_and_absurd_values_change_nothing() {
     let cluster = Cluster::start().await;
     let key = ClusterKey::new(KEY.as_bytes()).expect("long enough");
-    let (chunk, now_ms) = (ChunkId(7_777), Env::real().clock.system_ms());
+    let chunk = ChunkId(7_777);
+    let now_ms = Env::real().clock.system_ms();
     let token = |rights, expiry_ms| Bytes::from(key.issue(SessionId(3), chunk, rights, expiry_ms));
-    let (append, read) = (token(Rights::APPEND, now_ms + 60_000), token(Rights::READ, now_ms + 60_000));
+    let append = token(Rights::APPEND, now_ms + 60_000);
+    let read = token(Rights::READ, now_ms + 60_000);
     let payload = Bytes::from_static(b"written once");
     let first = v1::AppendRequest {
         id: 1,
@@ -407,8 +411,8 @@ impl Cluster {
     /// What an earlier leader has obeyed, or could have, the next one does not.
     async fn replays_end_with_the_term(self, order: v1::GcRequest) {
         let Self { master, chunkd, dir } = self;
-        let (address, key) =
-            (master.address().to_owned(), ClusterKey::new(KEY.as_bytes()).expect("long enough"));
+        let address = master.address().to_owned();
+        let key = ClusterKey::new(KEY.as_bytes()).expect("long enough");
         master.shutdown().await;
         let mut config = dfs_master::Config::new(1, &address, &dir.path().join("master"), key.clone());
         config.replicas = 1;

@@ -183,12 +183,14 @@ impl Side {
                 }
                 Op::Link { from, to, follow } => {
                     let flags = if *follow { libc::AT_SYMLINK_FOLLOW } else { 0 };
-                    let (from, to) = (bytes(from), bytes(to));
+                    let from = bytes(from);
+                    let to = bytes(to);
                     i64::from(libc::linkat(libc::AT_FDCWD, from.as_ptr(), libc::AT_FDCWD, to.as_ptr(), flags))
                 }
                 Op::Unlink { path } => i64::from(libc::unlink(bytes(path).as_ptr())),
                 Op::Rename { from, to, flags } => {
-                    let (from, to) = (bytes(from), bytes(to));
+                    let from = bytes(from);
+                    let to = bytes(to);
                     i64::from(libc::renameat2(
                         libc::AT_FDCWD,
                         from.as_ptr(),
@@ -231,7 +233,8 @@ impl Side {
                 }
                 Op::Utimens { path, atime, mtime, follow } => {
                     let flags = if *follow { 0 } else { libc::AT_SYMLINK_NOFOLLOW };
-                    let (path, times) = (bytes(path), [timespec(*atime), timespec(*mtime)]);
+                    let path = bytes(path);
+                    let times = [timespec(*atime), timespec(*mtime)];
                     let done = libc::utimensat(libc::AT_FDCWD, path.as_ptr(), times.as_ptr(), flags);
                     let mut stat: libc::stat = std::mem::zeroed();
                     if done == 0 && libc::fstatat(libc::AT_FDCWD, path.as_ptr(), &raw mut stat, flags) == 0 {
@@ -300,7 +303,8 @@ impl Side {
                     length.cast_signed(),
                 )),
                 Op::CopyRange { from, from_offset, to, to_offset, length } => {
-                    let (mut at, mut into) = (from_offset.cast_signed(), to_offset.cast_signed());
+                    let mut at = from_offset.cast_signed();
+                    let mut into = to_offset.cast_signed();
                     libc::copy_file_range(
                         self.fd(*from),
                         &raw mut at,
@@ -313,13 +317,16 @@ impl Side {
                 Op::Fsync { slot, data: true } => i64::from(libc::fdatasync(self.fd(*slot))),
                 Op::Fsync { slot, data: false } => i64::from(libc::fsync(self.fd(*slot))),
                 Op::SetXattr { path, name, length, seed, flags, follow } => {
-                    let (path, name, value) = (bytes(path), bytes(name), pattern(*seed, *length));
+                    let path = bytes(path);
+                    let name = bytes(name);
+                    let value = pattern(*seed, *length);
                     let call = if *follow { libc::setxattr } else { libc::lsetxattr };
                     i64::from(call(path.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), *flags))
                 }
                 Op::GetXattr { path, name, buffer_len } => {
                     let mut buffer = vec![0_u8; *buffer_len];
-                    let (path, name) = (bytes(path), bytes(name));
+                    let path = bytes(path);
+                    let name = bytes(name);
                     let n = libc::lgetxattr(
                         path.as_ptr(),
                         name.as_ptr(),
@@ -343,7 +350,9 @@ impl Side {
                     i64::from(libc::lremovexattr(bytes(path).as_ptr(), bytes(name).as_ptr()))
                 }
                 Op::SetAcl { path, default, entries } => {
-                    let (path, value, name) = (bytes(path), acl_bytes(entries), acl_name(*default));
+                    let path = bytes(path);
+                    let value = acl_bytes(entries);
+                    let name = acl_name(*default);
                     i64::from(libc::setxattr(
                         path.as_ptr(),
                         name.as_ptr(),

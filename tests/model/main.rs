@@ -153,7 +153,8 @@ fn walk(root: RawFd, path: &str, all: &mut BTreeMap<String, String>) {
     if kind != libc::S_IFLNK && path.is_ascii() {
         for name in ["user.a", "user.b", "trusted.t", "system.posix_acl_access", "system.posix_acl_default"] {
             let mut value = vec![0_u8; 1024];
-            let (path, name_bytes) = (bytes(&proc_path), bytes(name));
+            let path = bytes(&proc_path);
+            let name_bytes = bytes(name);
             // SAFETY: both strings end with a zero, the buffer is as long as it says.
             let n = unsafe {
                 libc::lgetxattr(path.as_ptr(), name_bytes.as_ptr(), value.as_mut_ptr().cast(), value.len())

@@ -244,7 +244,8 @@ fn xattr_name(rng: &mut StdRng) -> Path {
 fn acl(rng: &mut StdRng) -> Vec<(u16, u16, u32)> {
     let perm = |rng: &mut StdRng| rng.random_range(0_u16..8);
     let mut entries = vec![(0x01, perm(rng), u32::MAX)];
-    let (users, groups) = (rng.random_range(0..3_u32), rng.random_range(0..2_u32));
+    let users = rng.random_range(0..3_u32);
+    let groups = rng.random_range(0..2_u32);
     entries.extend((0..users).map(|n| (0x02, perm(rng), 1001 + n)));
     entries.push((0x04, perm(rng), u32::MAX));
     entries.extend((0..groups).map(|n| (0x08, perm(rng), 2001 + n)));
@@ -344,7 +345,9 @@ pub fn draw(rng: &mut StdRng) -> Op {
             Op::Flock { slot, how: how | libc::LOCK_NB }
         }
         range @ 113..=116 => {
-            let (kind, start, length) = (lock_kind(rng), rng.random_range(0..100), rng.random_range(0..100));
+            let kind = lock_kind(rng);
+            let start = rng.random_range(0..100);
+            let length = rng.random_range(0..100);
             if range == 116 {
                 Op::GetLock { slot, kind, start, length }
             } else {

@@ -19,7 +19,8 @@ pub fn mode(seed: u64) -> Authentication {
 fn credential(seed: u64, role: Role) -> Option<Credential> {
     (seed >= FIRST_SEED).then(|| {
         let authorities = Authorities::new(&world::key(), v1::Authorities::default()).expect("derived");
-        let (now_ms, lifetime_ms) = (world::EPOCH.as_secs() * 1000, CERTIFICATE_LIFETIME_S * 1000);
+        let now_ms = world::EPOCH.as_secs() * 1000;
+        let lifetime_ms = CERTIFICATE_LIFETIME_S * 1000;
         authorities.issue_offline(role.name(), role, now_ms, lifetime_ms, Vec::new()).expect("issued")
     })
 }

@@ -63,7 +63,8 @@ impl State {
 async fn request<T>(effect: impl FnOnce(&mut State) -> FsResult<T>) -> FsResult<T> {
     let latency = state().latency();
     tokio::time::sleep(latency).await;
-    let (mut state, failed) = (state(), |cause| Err(FsError::new(ErrorCode::ErrorUnavailable, cause)));
+    let mut state = state();
+    let failed = |cause| Err(FsError::new(ErrorCode::ErrorUnavailable, cause));
     if state.fires(OUTAGE, 60) {
         state.down_until = now() + Duration::from_secs(3);
     }

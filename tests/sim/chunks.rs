@@ -44,8 +44,10 @@ impl Replica {
     /// Whether its payload is that of another, as far as both go.
     pub fn agrees_with(&self, other: &Self) -> bool {
         let common = self.length.min(other.length);
-        let (mut ours, mut theirs) = (self.pieces(common), other.pieces(common));
-        let (mut one, mut two): (&[u8], &[u8]) = (&[], &[]);
+        let mut ours = self.pieces(common);
+        let mut theirs = other.pieces(common);
+        let mut one: &[u8] = &[];
+        let mut two: &[u8] = &[];
         loop {
             if one.is_empty() {
                 one = ours.next().unwrap_or_default();
@@ -110,7 +112,9 @@ pub fn on_disks(disks: &[(String, SimDisk)]) -> Replicas {
 pub fn parse(chunk: ChunkId, file: &Pages) -> Replica {
     static READINGS: AtomicU64 = AtomicU64::new(0);
     let bytes = file.to_vec();
-    let (mut records, mut length, mut position) = (Vec::new(), 0, FILE_HEADER);
+    let mut records = Vec::new();
+    let mut length = 0;
+    let mut position = FILE_HEADER;
     while let Some(rest) = bytes.get(position..)
         && let Ok(record) = Record::decode(rest, chunk, position as u64)
     {

@@ -71,7 +71,8 @@ async fn log_and_counter(clients: &[Client; 2]) -> Outcome<u64> {
         Ok(clients[side].read(&counters[side], 0, 8).await?[..].try_into().map_or(0, u64::from_le_bytes))
     };
     let increment = async |side: usize, _| {
-        let (client, file) = (&clients[side], &counters[side]);
+        let client = &clients[side];
+        let file = &counters[side];
         let lock = |kind: v1::lock::Type| v1::Lock {
             owner: 1,
             end: 7,
@@ -92,7 +93,8 @@ async fn log_and_counter(clients: &[Client; 2]) -> Outcome<u64> {
 
 async fn directory(clients: &[Client; 2]) -> Outcome<u64> {
     let churn = async |side: usize, number: u64| {
-        let (client, name) = (&clients[side], format!("{side}.{}", number / 2));
+        let client = &clients[side];
+        let name = format!("{side}.{}", number / 2);
         if number.is_multiple_of(2) {
             return Ok(client.create(ROOT, new_file(&name)).await.map(drop)?);
         }
@@ -102,7 +104,8 @@ async fn directory(clients: &[Client; 2]) -> Outcome<u64> {
     let asynchronous: u64 = clients.iter().map(Client::told_early).sum();
     assert!(4 * asynchronous > 3 * changes, "{asynchronous} of {changes} changes were asynchronous");
 
-    let ([maker, remover], names) = (clients, (0..200).map(|number| format!("f{number}")));
+    let [maker, remover] = clients;
+    let names = (0..200).map(|number| format!("f{number}"));
     for name in names.clone() {
         maker.create(ROOT, new_file(&name)).await?;
     }

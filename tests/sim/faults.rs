@@ -210,7 +210,9 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(seed: u64, masters: &[String], chunkds: &[String], clients: &[String]) -> Self {
-        let (masters, chunkds, clients) = (masters.to_vec(), chunkds.to_vec(), clients.to_vec());
+        let masters = masters.to_vec();
+        let chunkds = chunkds.to_vec();
+        let clients = clients.to_vec();
         let next = Duration::from_secs(3);
         let mut random = SmallRng::seed_from_u64(seed);
         // Each kind takes its time: a seed has some of them.
@@ -310,8 +312,8 @@ impl Plan {
             Kind::Throttle => Fault::Throttle { host: Self::one(&mut self.random, &self.masters), pause },
             Kind::Rot => Fault::Rot { host: self.rotting.clone() },
             Kind::Failover => {
-                let (host, client) =
-                    (Self::one(&mut self.random, &self.masters), Self::one(&mut self.random, &self.clients));
+                let host = Self::one(&mut self.random, &self.masters);
+                let client = Self::one(&mut self.random, &self.clients);
                 let others = self.masters.iter().filter(|other| **other != host).cloned().collect();
                 Fault::Failover { host, others, client, pause }
             }

@@ -47,19 +47,21 @@ pub fn must() -> impl Iterator<Item = &'static str> {
 pub fn run(seed: u64) -> Result<Report, Violation> {
     let mut sim = world::network_with_tick(seed, TICK);
     let mut cluster = world::start_cluster_of(&mut sim, seed, world::SESSION_TTL, CHUNKDS);
-    let (masters, disks): (_, Vec<_>) = (cluster.storages(), cluster.disks().collect());
+    let masters = cluster.storages();
+    let disks: Vec<_> = cluster.disks().collect();
     bucket::state().random = SmallRng::seed_from_u64(seed);
     // Only encoding and re-encryption append to a reserved chunk, and the latter reads nothing back.
     for (number, (_, disk)) in (0..).zip(&disks).filter(|_| seed < crate::encryption::FIRST_SEED) {
-        let (master, mut random) =
-            (Arc::clone(&masters[0]), SmallRng::seed_from_u64(seed * CHUNKDS + number));
+        let master = Arc::clone(&masters[0]);
+        let mut random = SmallRng::seed_from_u64(seed * CHUNKDS + number);
         disk.corrupt_fragments(Box::new(move |chunk| {
             dfs_master::state::is_reserved(master.kv(), chunk).expect("the state is in memory")
                 && random.random_ratio(1, 20)
         }));
     }
-    let ((mut env, clocks), name, operations) =
-        (world::client_env(1, seed), world::client_name(1), Rc::new(Cell::new(0)));
+    let (mut env, clocks) = world::client_env(1, seed);
+    let name = world::client_name(1);
+    let operations = Rc::new(Cell::new(0));
     // It is on the machine of a chunk daemon.
     env.disk = Arc::new(disks[0].1.clone());
     let done = Rc::clone(&operations);
@@ -70,10 +72,8 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
         Ok(settle(&env, workload.name_changes().0, workload.model(), &masters, &disks).await?)
     });
     cluster.clients.push((name.clone(), clocks));
-    let (mut plan, mut watch) = (
-        Plan::new(seed, &world::masters(), &cluster.chunkds(), &[name]),
-        Watch::new(cluster.storages(), cluster.disks()),
-    );
+    let mut plan = Plan::new(seed, &world::masters(), &cluster.chunkds(), &[name]);
+    let mut watch = Watch::new(cluster.storages(), cluster.disks());
     strikes::drive(&mut sim, &mut plan, &cluster, &mut watch, seed)?;
     watch.at_end(&BTreeMap::new())?;
     let mut report = world::report(operations.get(), &plan, &sim.elapsed());
@@ -130,7 +130,9 @@ async fn add_tier(env: &Env) {
 }
 
 async fn work(env: &Env, master: &Arc<SimStorage>, seed: u64) -> Result<Workload, Violation> {
-    let (client, cred, mut random) = (client(env).await?, Cred::default(), SmallRng::seed_from_u64(seed));
+    let client = client(env).await?;
+    let cred = Cred::default();
+    let mut random = SmallRng::seed_from_u64(seed);
     let mut workload = Workload::new(client.clone(), master, DIR, seed).await?;
     while turmoil::sim_elapsed() < Some(FAULTS_END) || workload.done < 30 {
         workload.step().await?;
@@ -140,10 +142,8 @@ async fn work(env: &Env, master: &Arc<SimStorage>, seed: u64) -> Result<Workload
         if !(has_daemons && workload.done.is_multiple_of(6)) {
             continue;
         }
-        let (after_s, has_tier) = (
-            random.random_range(0..5_u32).saturating_sub(2),
-            dfs_master::state::forms::tiers::read(master.kv()).is_ok_and(|row| row.last_tier > 0),
-        );
+        let after_s = random.random_range(0..5_u32).saturating_sub(2);
+        let has_tier = dfs_master::state::forms::tiers::read(master.kv()).is_ok_and(|row| row.last_tier > 0);
         let (data, parity) = [(0, 0), (2, 2), (3, 2)][random.random_range(0..3)];
         let tier = TierPolicy {
             tier: (has_tier && random.random()).into(),
@@ -192,7 +192,8 @@ async fn settle(
     masters: &[Arc<SimStorage>],
     disks: &[(String, SimDisk)],
 ) -> Result<(), Violation> {
-    let (client, cred) = (client(env).await?, Cred::default());
+    let client = client(env).await?;
+    let cred = Cred::default();
     for (name, (ino, _)) in model {
         await_empty(&format!("{name} lacks its form"), async || {
             let report = during("query", client.query_tree(&cred, *ino, Topic::Storage, &[]).await)?.storage;

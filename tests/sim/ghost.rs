@@ -46,7 +46,8 @@ impl Control for OldLeader {
             let welcome = NodeWelcome { term: TERM, heartbeat_ms: 0 };
             // It is of the daemon's own cluster history: only its term gives it away.
             let hello = inbound.message().await.ok()??.hello?;
-            let (history, level) = (hello.history, hello.max_level);
+            let history = hello.history;
+            let level = hello.max_level;
             orders
                 .send(Ok(OrderFrame { welcome: Some(welcome), history, level, ..OrderFrame::default() }))
                 .await

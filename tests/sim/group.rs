@@ -274,7 +274,8 @@ fn has_rows(id: u64, kv: &dyn Kv, rows: &[u64]) -> Result<(), Violation> {
 }
 
 async fn run_master(env: dfs_env::Env, config: RaftConfig, load: Rc<RefCell<Load>>) -> turmoil::Result {
-    let (id, listener) = (config.id, env.net.listen(&config.address).await?);
+    let id = config.id;
+    let listener = env.net.listen(&config.address).await?;
     let node = Node::start(env, config).await?;
     load.borrow_mut().running.insert(id, Arc::clone(&node));
     let server = rpc::server(Tuning::default()).add_service(node.service());
@@ -331,7 +332,8 @@ async fn write(node: &Node, load: &RefCell<Load>) {
             load.next_row += 1;
             (load.next_row, bytes)
         };
-        let (address, rack) = (format!("row-{row}:1"), "r".repeat(bytes));
+        let address = format!("row-{row}:1");
+        let rack = "r".repeat(bytes);
         let op =
             Op::RegisterNode(v1::RegisterNode { node: row, address, rack, ..v1::RegisterNode::default() });
         if propose(node, op).await.is_some() {

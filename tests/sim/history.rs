@@ -102,7 +102,8 @@ impl Historian {
         if !workload.done.is_multiple_of(OPERATIONS_PER_SNAPSHOT) {
             return Ok(());
         }
-        let (name, called) = (format!("{}-{}", self.id, workload.done), self.shared.relayed.load(Relaxed));
+        let name = format!("{}-{}", self.id, workload.done);
+        let called = self.shared.relayed.load(Relaxed);
         let create =
             Op::CreateSnapshot(CreateSnapshot { name: name.clone().into(), ..CreateSnapshot::default() });
         let root =
@@ -111,7 +112,8 @@ impl Historian {
         let size = async |name: &[u8]| {
             self.client.lookup(&Cred::default(), root, name).await.map_or(0, |attr| attr.size)
         };
-        let (first, second) = (size(b"relay-1").await, size(b"relay-2").await);
+        let first = size(b"relay-1").await;
+        let second = size(b"relay-2").await;
         if !(called..=returned).contains(&(first + second)) || !(second..=second + 1).contains(&first) {
             return Err(format!(
                 "I14: snapshot {name} has {first} + {second} relayed bytes, taken between {called} and {returned}"
@@ -123,7 +125,8 @@ impl Historian {
     }
 
     async fn verify_and_delete(&mut self, index: usize) -> Result<(), Violation> {
-        let ((name, root, model), cred) = (self.snapshots.remove(index), Cred::default());
+        let (name, root, model) = self.snapshots.remove(index);
+        let cred = Cred::default();
         let dir = InodeNo(
             during(
                 "I14: lookup",
@@ -158,7 +161,9 @@ impl Historian {
         if let Some(first) = dfs_master::state::check_invariants(master.kv()).first() {
             return Err(format!("I15: {first}"));
         }
-        let (client, cred, relay) = (&self.client, &Cred::default(), format!("relay-{}", self.id));
+        let client = &self.client;
+        let cred = &Cred::default();
+        let relay = format!("relay-{}", self.id);
         for (dir, name) in
             list(client, dir).await?.iter().map(|name| (dir, name)).chain([(InodeNo::ROOT, &relay)])
         {

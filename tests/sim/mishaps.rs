@@ -85,7 +85,8 @@ impl Site<'_> {
 
     /// Fills a new directory, durably.
     fn write(&mut self, name: &'static str) -> Result<Model, Violation> {
-        let (storage, seed) = (Arc::clone(&self.master.storage), self.random.random());
+        let storage = Arc::clone(&self.master.storage);
+        let seed = self.random.random();
         self.run(async move |env| {
             let client = client(env).await?;
             let mut workload = Workload::new(client.clone(), &storage, name, seed).await?;
@@ -230,8 +231,8 @@ pub fn backup(seed: u64) -> Result<Report, Violation> {
     let needed = site.live_chunks()?;
     let hold = site.run(async |env| {
         let (mut master, now_ms, proof) = admin(&env, "backup", 0).await?;
-        let (mut parts, mut hold) =
-            (master.backup(BackupRequest { now_ms, proof }).await?.into_inner(), None);
+        let mut parts = master.backup(BackupRequest { now_ms, proof }).await?.into_inner();
+        let mut hold = None;
         while let Some(part) = parts.message().await? {
             hold = part.hold;
         }

@@ -17,7 +17,8 @@ pub struct Pages {
 fn parts(start: usize, end: usize) -> impl Iterator<Item = (usize, usize, usize)> {
     let mut at = start;
     std::iter::from_fn(move || {
-        let (page, within) = (at / PAGE, at % PAGE);
+        let page = at / PAGE;
+        let within = at % PAGE;
         let length = (PAGE - within).min(end.saturating_sub(at));
         at += length;
         (length > 0).then_some((page, within, length))
@@ -126,7 +127,8 @@ mod tests {
     proptest! {
         #[test]
         fn they_are_what_plain_bytes_are(ops in ops(), from in 0..5 * PAGE, length in 0..2 * PAGE) {
-            let (mut pages, mut plain) = (Pages::default(), Vec::<u8>::new());
+            let mut pages = Pages::default();
+            let mut plain = Vec::<u8>::new();
             let mut copies = Vec::new();
             for op in ops {
                 match op {

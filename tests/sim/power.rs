@@ -192,7 +192,8 @@ impl Dir {
 
     /// Bytes are there before a new name for them is. `left`: how many changes are.
     fn has_what_renamed_files_had(&mut self, left: usize) {
-        let (mut names, mut written) = (self.durable.clone(), BTreeMap::new());
+        let mut names = self.durable.clone();
+        let mut written = BTreeMap::new();
         for change in &self.changes[..left] {
             if let Change::Rename(from, _, writes) = change {
                 written.insert(names[from].0, *writes);
@@ -228,7 +229,8 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     watch.at_end(&BTreeMap::new())?;
     let state = state.lock().expect("one thread");
     let sum = |what: fn(&Dir) -> u64| state.dirs.iter().map(what).sum::<u64>();
-    let (operations, syncs) = (sum(|dir| dir.operations), sum(|dir| dir.syncs));
+    let operations = sum(|dir| dir.operations);
+    let syncs = sum(|dir| dir.syncs);
     if syncs < 20 {
         return Err(format!("only {syncs} files were synced"));
     }
@@ -256,8 +258,10 @@ fn drive(
     for master in &cluster.masters {
         master.storage.set_sync_time(Duration::from_millis(random.random_range(0..=LAG_MS)));
     }
-    let (mut damage, mut cuts) = (Damage::default(), 0);
-    let (mut next_cut, mut up_again): (Option<Duration>, Option<Duration>) = (None, None);
+    let mut damage = Damage::default();
+    let mut cuts = 0;
+    let mut next_cut: Option<Duration> = None;
+    let mut up_again: Option<Duration> = None;
     let hosts: Vec<&str> = cluster.clients.iter().map(|(host, _)| host.as_str()).collect();
     loop {
         let now = sim.elapsed();
@@ -310,13 +314,16 @@ fn start_client(
     let (env, clocks) = world::client_env(id, seed);
     let master = Arc::clone(&cluster.masters[0].storage);
     sim.host(world::client_name(id), move || {
-        let (env, state, master) = (env.clone(), Arc::clone(&state), Arc::clone(&master));
+        let env = env.clone();
+        let state = Arc::clone(&state);
+        let master = Arc::clone(&master);
         async move {
             let name = world::client_name(id);
             let client = Client::connect(env.clone(), config(&name)).await?;
             let mut worker = Worker::new(client, &master, &name, id, env.random(), state).await?;
             worker.verify().await.map_err(|what| format!("{name}: {what}"))?;
-            let (mut sent_again, mut noted) = (0, 0);
+            let mut sent_again = 0;
+            let mut noted = 0;
             while !worker.state.lock().expect("one thread").over {
                 worker.step().await.map_err(|what| format!("{name}: {what}"))?;
                 let all = (worker.client.sent_again(), worker.client.noted());
@@ -341,7 +348,8 @@ fn start_client(
 /// Waits for the last power cut to be over, looks at everything, and then waits until all is whole.
 fn start_auditor(sim: &mut turmoil::Sim<'_>, seed: u64, state: State, cluster: &Cluster) {
     let (env, _) = world::client_env(CLIENTS + 1, seed);
-    let (masters, disks) = (cluster.storages(), cluster.disks().collect::<Vec<_>>());
+    let masters = cluster.storages();
+    let disks = cluster.disks().collect::<Vec<_>>();
     sim.client("auditor", async move {
         while !state.lock().expect("one thread").dirs.iter().all(|dir| dir.left) {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -585,7 +593,8 @@ impl Worker {
         let to = self.fresh();
         let written = self.with(|dir| dir.file(&from).later.len());
         let done = self.begin(Change::Rename(from.clone(), to.clone(), written));
-        let ((dir, old), (new_dir, new)) = (self.place(&from), self.place(&to));
+        let (dir, old) = self.place(&from);
+        let (new_dir, new) = self.place(&to);
         let renamed =
             self.client.rename(&self.cred, dir, old.as_bytes(), new_dir, new.as_bytes(), false, false);
         during("rename", renamed.await)?;
@@ -600,7 +609,8 @@ mod tests {
 
     #[test]
     fn names_are_those_of_one_moment_since_the_last_sync() {
-        let (name, look) = (|name: &str| name.to_owned(), Look::new(Kind::File));
+        let name = |name: &str| name.to_owned();
+        let look = Look::new(Kind::File);
         let seen = |names: &[&str]| names.iter().map(|seen| (name(seen), look)).collect::<Vec<_>>();
         let mut dir = Dir { durable: Names::from([(name("a"), (1, look))]), ..Dir::default() };
         dir.changes = vec![

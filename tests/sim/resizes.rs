@@ -15,10 +15,13 @@ const TRUNCATE: OpenFlags = OpenFlags { truncate: true, ..READ_WRITE };
 const ALL: usize = 1 << 20;
 
 async fn follow_model(writer: &Client, reader: &Client, seed: u64) -> Outcome<()> {
-    let (mut file, watched) = (open(writer, "f").await?, open(reader, "f").await?);
-    let (mut model, mut random) = (Vec::new(), SmallRng::seed_from_u64(seed));
+    let mut file = open(writer, "f").await?;
+    let watched = open(reader, "f").await?;
+    let mut model = Vec::new();
+    let mut random = SmallRng::seed_from_u64(seed);
     for step in 0..STEPS {
-        let (size, more) = (model.len(), random.random_range(1..3000));
+        let size = model.len();
+        let more = random.random_range(1..3000);
         match random.random_range(0..20) {
             0 | 1 => {
                 writer.release(file).await?;
@@ -44,7 +47,8 @@ async fn follow_model(writer: &Client, reader: &Client, seed: u64) -> Outcome<()
             11 => assert!(reader.read(&watched, 0, ALL).await? == model, "the reader's bytes at step {step}"),
             12 => assert!(writer.read(&file, 0, ALL).await? == model, "the writer's bytes at step {step}"),
             _ => {
-                let (at, bytes) = (random.random_range(0..=size), vec![random.random::<u8>(); more]);
+                let at = random.random_range(0..=size);
+                let bytes = vec![random.random::<u8>(); more];
                 writer.write(&file, at as u64, &bytes, &Privileges::Keep).await?;
                 model.splice(at..size.min(at + more), bytes);
             }
@@ -56,7 +60,8 @@ async fn follow_model(writer: &Client, reader: &Client, seed: u64) -> Outcome<()
 }
 
 async fn find_pieces(writer: &Client, reader: &Client) -> Outcome<()> {
-    let (file, pieces) = (open(writer, "sparse").await?, (1..=300).map(|piece| piece << 16));
+    let file = open(writer, "sparse").await?;
+    let pieces = (1..=300).map(|piece| piece << 16);
     for at in pieces.clone() {
         writer.write(&file, at + 4000, &[1; 96], &Privileges::Keep).await?;
     }
@@ -72,8 +77,9 @@ async fn find_pieces(writer: &Client, reader: &Client) -> Outcome<()> {
 
 /// A client resizes two files and writes to them, but is cut off. Another changes each once, which yields the predicted version.
 fn lose_session(site: &mut Site<'_>, seed: u64) -> Result<(), Violation> {
-    let (host, master, (env, _)) =
-        (world::client_name(9), site.master.host.clone(), world::client_env(9, seed));
+    let host = world::client_name(9);
+    let master = site.master.host.clone();
+    let (env, _) = world::client_env(9, seed);
     site.sim.client(host.clone(), async move {
         let client = connect(env).await?;
         let files = [open(&client, "emptied").await?, open(&client, "grown").await?];
@@ -112,7 +118,8 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
     let mut site = Site::start(seed)?;
     site.sim.set_max_message_latency(LATENCY);
     site.run(async move |env| {
-        let (writer, reader) = (connect(env.clone()).await?, connect(env).await?);
+        let writer = connect(env.clone()).await?;
+        let reader = connect(env).await?;
         follow_model(&writer, &reader, seed).await?;
         find_pieces(&writer, &reader).await?;
         Ok(writer.shutdown().await.and(reader.shutdown().await)?)

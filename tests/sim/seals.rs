@@ -36,7 +36,8 @@ impl Seals {
         }
         self.next = Instant::now() + CARE;
         let delay = Duration::from_micros(self.random.random_range(DELAY_US));
-        let (client, master) = (self.client.clone(), Arc::clone(&self.master));
+        let client = self.client.clone();
+        let master = Arc::clone(&self.master);
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
             let open = state::unsealed_chunks_of(master.kv(), client.session()).expect("memory can be read");

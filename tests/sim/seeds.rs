@@ -100,7 +100,8 @@ pub fn covering<'a>(
 /// One fails: with what it said and how to repeat it.
 pub fn all(scenario: Scenario, seeds: Range<u64>) -> Report {
     let next = AtomicU64::new(seeds.start);
-    let (sum, failed) = (Mutex::new(Report::new()), Mutex::new(None));
+    let sum = Mutex::new(Report::new());
+    let failed = Mutex::new(None);
     let worker = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -222,7 +223,9 @@ fn hangs(child: &Child, elapsed: Duration) -> bool {
 pub fn run_here() {
     let what = std::env::var(WHAT).unwrap_or_else(|_| panic!("{WHAT} names what to run"));
     let mut words = what.split(' ');
-    let (scenario, defect, seed) = (words.next(), words.next(), words.next());
+    let scenario = words.next();
+    let defect = words.next();
+    let seed = words.next();
     let known = Scenario::ALL.into_iter().find(|known| scenario == Some(format!("{known:?}").as_str()));
     let scenario = known.unwrap_or_else(|| panic!("{WHAT} names no scenario: {what}"));
     let defect = Defect::ALL.into_iter().find(|known| defect == Some(format!("{:?}", Some(known)).as_str()));

@@ -343,7 +343,8 @@ impl Worker {
         if off && self.random.random_range(0..RARELY) > 0 {
             return;
         }
-        let (one, other) = (self.random.random_range(0..NAMES), self.random.random_range(0..NAMES - 1));
+        let one = self.random.random_range(0..NAMES);
+        let other = self.random.random_range(0..NAMES - 1);
         let other = if other >= one { other + 1 } else { other };
         let op = match self.random.random_range(if self.only_reads || off { 5..10 } else { 0..10 }) {
             0..3 => DirOp::Make(one, u32::try_from(self.fresh()).expect("few")),
@@ -381,7 +382,9 @@ impl Worker {
     }
 
     async fn dir_op_now(&self, op: &DirOp) -> FsResult<DirResult> {
-        let (client, cred, dir) = (&self.client, &self.cred, self.dir);
+        let client = &self.client;
+        let cred = &self.cred;
+        let dir = self.dir;
         match *op {
             DirOp::Make(one, number) => {
                 let make = Create {
@@ -447,14 +450,16 @@ impl Worker {
     async fn lock_step(&mut self) {
         let which = self.random.random_range(0..FILES);
         for _ in 0..self.random.random_range(1..5) {
-            let (owner, choice) = (self.random.random_range(0..2), self.random.random_range(0..8));
+            let owner = self.random.random_range(0..2);
+            let choice = self.random.random_range(0..8);
             let of = |session: u64| match (choice, (session, owner)) {
                 (0..2, who) => LockOp::Take(who, true),
                 (2..4, who) => LockOp::Take(who, false),
                 (4..7, who) => LockOp::Give(who),
                 (_, who) => LockOp::Look(who),
             };
-            let (session, called) = (self.session_now(), now());
+            let session = self.session_now();
+            let called = now();
             let op = of(session);
             // It is not given up: a lock that nobody waits for any more is given back some time later.
             let result = self.lock_op(which, &op).await;
@@ -482,7 +487,8 @@ impl Worker {
         if before != session {
             self.session = (session, now());
             for locks in &mut self.histories.lock().expect("one thread").locks {
-                let (client, op) = (self.number, LockOp::End(before));
+                let client = self.number;
+                let op = LockOp::End(before);
                 locks.push(Event { client, called: seen, returned: None, op });
             }
         }
@@ -539,14 +545,17 @@ impl Worker {
     }
 
     async fn file_op_now(&self, which: usize, op: &FileOp) -> FsResult<FileResult> {
-        let (client, cred, file) = (&self.client, &self.cred, &self.files[which]);
+        let client = &self.client;
+        let cred = &self.cred;
+        let file = &self.files[which];
         match *op {
             FileOp::Write(slot, value) => {
                 client.write(file, (slot * SLOT) as u64, &value.to_le_bytes(), &Privileges::Keep).await?;
                 Ok(FileResult::Done)
             }
             FileOp::Truncate(size) => {
-                let (ino, bytes) = (file.ino.get(), (size * SLOT) as u64);
+                let ino = file.ino.get();
+                let bytes = (size * SLOT) as u64;
                 // Some as ftruncate(2) does: where the file ends already that is decided here.
                 let by_handle = size % 2 == 0;
                 let set = SetAttr { ino, size: Some(bytes), by_handle, ..SetAttr::default() };

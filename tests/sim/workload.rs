@@ -156,7 +156,8 @@ impl Workload {
             let name = self.model.keys().next().cloned().unwrap_or_default();
             return self.unlink(&name).await;
         }
-        let (name, bytes) = (self.fresh(), self.bytes());
+        let name = self.fresh();
+        let bytes = self.bytes();
         let sync = self.random.random_range(0..3) == 0;
         self.make(name, bytes, sync).await
     }
@@ -253,7 +254,8 @@ impl Workload {
     }
 
     async fn append(&mut self, name: &str) -> Result<(), Violation> {
-        let (end, bytes) = (self.model[name].1.len(), self.bytes());
+        let end = self.model[name].1.len();
+        let bytes = self.bytes();
         self.write_at(name, end, &bytes).await
     }
 
@@ -265,7 +267,8 @@ impl Workload {
     }
 
     async fn truncate(&mut self, name: &str) -> Result<(), Violation> {
-        let (file, length) = (self.model[name].0, self.model[name].1.len());
+        let file = self.model[name].0;
+        let length = self.model[name].1.len();
         let size = self.random.random_range(0..=length + 50);
         let change = SetAttr { ino: file.get(), size: Some(size as u64), ..SetAttr::default() };
         during("truncate", self.client.setattr(&self.cred, change).await)?;
@@ -283,7 +286,9 @@ impl Workload {
     }
 
     async fn rename_to(&mut self, name: &str, target: String) -> Result<(), Violation> {
-        let (dir, old, new) = (self.dir, name.as_bytes(), target.as_bytes());
+        let dir = self.dir;
+        let old = name.as_bytes();
+        let new = target.as_bytes();
         during("rename", self.client.rename(&self.cred, dir, old, dir, new, false, false).await)?;
         let moved = self.model.remove(name).expect("picked from the model");
         self.model.insert(target, moved);
@@ -293,7 +298,8 @@ impl Workload {
 
     /// As editors do: what is new is written to another file, which takes the name.
     async fn replace(&mut self, name: &str) -> Result<(), Violation> {
-        let (temporary, bytes) = (self.fresh(), self.bytes());
+        let temporary = self.fresh();
+        let bytes = self.bytes();
         self.make(temporary.clone(), bytes, false).await?;
         self.seals.perhaps();
         self.rename_to(&temporary, name.to_owned()).await
@@ -363,7 +369,8 @@ async fn read_inode(client: &Client, cred: &Cred, file: InodeNo) -> Result<Vec<u
 
 /// The names in a directory, sorted.
 pub async fn list(client: &Client, dir: InodeNo) -> Result<Vec<String>, Violation> {
-    let (mut names, mut cookie) = (Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut cookie = 0;
     loop {
         let page = during("readdir", client.read_dir(&Cred::default(), dir, cookie, 5, true).await)?;
         names.extend(page.entries.iter().map(|entry| String::from_utf8_lossy(&entry.name).into_owned()));

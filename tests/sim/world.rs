@@ -254,15 +254,18 @@ pub fn master_config(
 
 pub fn start_chunkd(sim: &mut turmoil::Sim<'_>, id: u64, seed: u64, masters: &[String]) -> Machine {
     let masters = masters.to_vec();
-    let (host, disk) = (format!("chunkd-{id}"), SimDisk::default());
+    let host = format!("chunkd-{id}");
+    let disk = SimDisk::default();
     disk.replace(Path::new("/etc/key"), KEY).expect("an empty disk takes a file");
     let clocks = Clocks::new(seed ^ (id << 16));
     let env = env(&disk, &clocks, seed ^ (id << 16));
     let credential = authentication::install(&env, seed);
     let name = host.clone();
     sim.host(host.as_str(), move || {
-        let (env, name, masters, credential) =
-            (env.clone(), name.clone(), masters.clone(), credential.clone());
+        let env = env.clone();
+        let name = name.clone();
+        let masters = masters.clone();
+        let credential = credential.clone();
         async move {
             let config = dfs_chunkd::Config {
                 listen: format!("{name}:{CHUNKD_PORT}"),
@@ -326,7 +329,8 @@ fn start_client(
     cluster: &Cluster,
 ) -> Arc<Clocks> {
     let (mut env, clocks) = client_env(id, seed);
-    let (masters, disks) = (cluster.storages(), cluster.disks().collect::<Vec<_>>());
+    let masters = cluster.storages();
+    let disks = cluster.disks().collect::<Vec<_>>();
     if id == 1 {
         // It is on the machine of a chunk daemon.
         env.disk = Arc::new(disks[0].1.clone());
@@ -340,8 +344,8 @@ fn start_client(
         let client = Client::connect(env.clone(), config.clone()).await?;
         let name = format!("dir-{id}");
         let mut workload = Workload::new(client.clone(), &masters[0], &name, seed ^ id).await?;
-        let (shared, dir) =
-            (Arc::clone(&progress.lock().expect("one thread").history), workload.name_changes().0);
+        let shared = Arc::clone(&progress.lock().expect("one thread").history);
+        let dir = workload.name_changes().0;
         let mut historian = history::Historian::start(&client, id, seed, shared, dir).await?;
         while turmoil::sim_elapsed().expect("in the simulation") < FAULTS_END + Duration::from_secs(5) {
             workload.step().await.map_err(|violation| format!("{name}: {violation}"))?;

@@ -75,7 +75,8 @@ impl History {
                 (_, Some(record)) => current = Some((record.clone(), &dir.path)),
                 (_, None) => {}
             }
-            let (stored, writing) = (Mutex::new((stored, Duration::ZERO)), Arc::new(Semaphore::new(1)));
+            let stored = Mutex::new((stored, Duration::ZERO));
+            let writing = Arc::new(Semaphore::new(1));
             files.push(Arc::new(HistoryFile { dir: Arc::clone(dir), stored, writing }));
         }
         Ok(Self { env, current: Mutex::new(current.map(|(record, _)| record)), files })
@@ -150,10 +151,13 @@ impl History {
                 return None;
             }
             let writing = Arc::clone(&file.writing).try_acquire_owned().ok()?;
-            let (env, file, record) = (self.env.clone(), Arc::clone(file), record.clone());
+            let env = self.env.clone();
+            let file = Arc::clone(file);
+            let record = record.clone();
             Some(tokio::spawn(async move {
-                let (disk, dir, text) =
-                    (Arc::clone(&env.disk), Arc::clone(&file.dir), toml::to_string(&record));
+                let disk = Arc::clone(&env.disk);
+                let dir = Arc::clone(&file.dir);
+                let text = toml::to_string(&record);
                 let write = move || {
                     durable::replace(&*disk, &dir.path.join(FILE), text.map_err(io::Error::other)?.as_bytes())
                 };

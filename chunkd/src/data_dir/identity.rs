@@ -69,7 +69,8 @@ pub struct DiskProbe {
 /// Which disks answer within `patience`.
 pub async fn answering(env: &Env, paths: &[PathBuf], patience: Duration) -> DiskProbe {
     let asked = paths.iter().map(|path| {
-        let (env, path) = (env.clone(), path.clone());
+        let env = env.clone();
+        let path = path.clone();
         async move {
             let disk = Arc::clone(&env.disk);
             let answer = env.blocking(move || {
@@ -273,7 +274,8 @@ mod tests {
 
     #[test]
     fn all_directories_get_one_identity_and_keep_it() {
-        let (env, root) = (Env::real(), tempfile::tempdir().expect("temporary directory"));
+        let env = Env::real();
+        let root = tempfile::tempdir().expect("temporary directory");
         let both = dirs(root.path(), &["a", "b"]);
         let node = claim(&env, &both[..1], "c1").expect("new").node;
         assert!(node > 0 && node < 1 << 48);
@@ -283,7 +285,8 @@ mod tests {
 
     #[test]
     fn what_belongs_to_others_is_refused_in_one_line() {
-        let (env, root) = (Env::real(), tempfile::tempdir().expect("temporary directory"));
+        let env = Env::real();
+        let root = tempfile::tempdir().expect("temporary directory");
         let all = dirs(root.path(), &["a", "b", "m", "n", "o"]);
         claim(&env, &all[..1], "c1").expect("new");
         claim(&env, &all[1..2], "c1").expect("new");
@@ -312,7 +315,8 @@ mod tests {
 
     #[test]
     fn a_directory_that_was_in_use_and_is_empty_stays_out_of_use_until_it_is_declared_new() {
-        let (env, root) = (Env::real(), tempfile::tempdir().expect("temporary directory"));
+        let env = Env::real();
+        let root = tempfile::tempdir().expect("temporary directory");
         let both = dirs(root.path(), &["a", "b"]);
         claim(&env, &both, "c1").expect("new");
         std::fs::remove_dir_all(&both[1]).expect("removed");
@@ -328,7 +332,8 @@ mod tests {
 
     #[test]
     fn a_second_daemon_is_kept_out() {
-        let (env, root) = (Env::real(), tempfile::tempdir().expect("temporary directory"));
+        let env = Env::real();
+        let root = tempfile::tempdir().expect("temporary directory");
         let paths = dirs(root.path(), &["a"]);
         let held = claim(&env, &paths, "c1").expect("free");
         let (usage, text) = refusal(&env, &paths, "c1");
@@ -345,13 +350,15 @@ mod tests {
         *lock(&disk.faults.hung) = Some(paths[0].clone());
         let found = answering(&env, &paths, Duration::from_secs(2)).await;
         disk.faults.go_on();
-        let (good, hung) = (vec![paths[1].clone()], vec![paths[0].clone()]);
+        let good = vec![paths[1].clone()];
+        let hung = vec![paths[0].clone()];
         assert_eq!(found, DiskProbe { good, hung, has_identity: false });
     }
 
     #[test]
     fn a_directory_that_cannot_be_used_does_not_stop_the_others() {
-        let (env, root) = (Env::real(), tempfile::tempdir().expect("temporary directory"));
+        let env = Env::real();
+        let root = tempfile::tempdir().expect("temporary directory");
         let paths = dirs(root.path(), &["a", "file/b"]);
         std::fs::write(root.path().join("file"), b"").expect("written");
         let claim = super::claim(&env, &paths, "c1").expect("one is enough");

@@ -272,7 +272,8 @@ mod tests {
     #[tokio::test]
     async fn the_file_never_grows_and_is_made_again_where_it_is_missing() {
         let root = tempfile::tempdir().expect("temporary directory");
-        let (terms, path) = (open(root.path()), root.path().join("TERM"));
+        let terms = open(root.path());
+        let path = root.path().join("TERM");
         for term in 1..=5 {
             assert_eq!(std::fs::metadata(&path).expect("there from the first moment").len(), 2 * SLOT as u64);
             terms.keep(term).await.expect("higher");
@@ -285,7 +286,8 @@ mod tests {
     #[tokio::test]
     async fn without_a_disk_that_takes_its_term_a_leader_is_followed_and_promised_nothing() {
         let root = tempfile::tempdir().expect("temporary directory");
-        let (terms, path) = (open(root.path()), root.path().join("TERM"));
+        let terms = open(root.path());
+        let path = root.path().join("TERM");
         terms.keep(5).await.expect("written");
         std::fs::remove_file(&path).expect("removed");
         std::fs::create_dir(&path).expect("nothing can be written there");

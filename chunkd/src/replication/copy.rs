@@ -155,7 +155,8 @@ impl Copier {
     async fn fetch_from_sources(&self, draft: &StagedHandle, order: &v1::CopyOrder) -> FsResult<()> {
         let chunk = ChunkId(order.chunk);
         loop {
-            let (before, mut cause) = (draft.length(), None);
+            let before = draft.length();
+            let mut cause = None;
             for source in &order.sources {
                 match self.fetch(draft, order, source).await {
                     Ok(()) => return Ok(()),

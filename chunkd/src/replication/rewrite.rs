@@ -43,7 +43,8 @@ fn parts(pieces: &[v1::GatherPiece]) -> impl Iterator<Item = Part> + '_ {
 
 /// Parts that follow each other in one source and are read at once: how many of them, and their length.
 fn run(parts: &[Part]) -> (usize, usize) {
-    let (mut count, mut length) = (0, 0);
+    let mut count = 0;
+    let mut length = 0;
     for part in parts {
         let follows = part.source == parts[0].source && part.offset == parts[0].offset + length as u64;
         if !follows || length + part.length > RECORD_MAX {
@@ -174,8 +175,10 @@ impl Copier {
 
     async fn take_pieces(&self, draft: &StagedHandle, order: &v1::GatherOrder) -> FsResult<()> {
         let parts: Vec<Part> = parts(&order.pieces).collect();
-        let (mut left, mut readers) = (&parts[..], Readers::default());
-        let (mut records, own_throttle) = (Records::new(draft.length()), Throttle::default());
+        let mut left = &parts[..];
+        let mut readers = Readers::default();
+        let mut records = Records::new(draft.length());
+        let own_throttle = Throttle::default();
         while !left.is_empty() {
             let (count, length) = run(left);
             let (now, later) = left.split_at(count);
@@ -274,7 +277,8 @@ impl Copier {
         length: usize,
     ) -> FsResult<Bytes> {
         let bound = Duration::from_millis(FETCH_PROGRESS_MS);
-        let (chunk, key) = (ChunkId(source.chunk), (source.chunk, address.to_owned()));
+        let chunk = ChunkId(source.chunk);
+        let key = (source.chunk, address.to_owned());
         let taking = async {
             let reader = match readers.entry(key) {
                 std::collections::btree_map::Entry::Occupied(reader) => reader.into_mut(),

@@ -68,7 +68,8 @@ pub(super) async fn serve(
         else {
             return;
         };
-        let (id, chunk) = (request.id, request.chunk);
+        let id = request.id;
+        let chunk = request.chunk;
         let mut operation =
             Operation::begin(if request.sync { "append_sync" } else { "append" }, request.trace);
         if let Err(error) = take(&context, &gate, &slots, request, &mut operation, &replies).await {
@@ -120,10 +121,12 @@ async fn take(
         let answer = context.replicas.forward(&address, request.clone()).await;
         answers.push((address, answer, operation.span().phase("replica")));
     }
-    let (id, sync) = (request.id, request.sync);
+    let id = request.id;
+    let sync = request.sync;
     let disk = operation.span().phase("disk");
     let here = context.store.append(chunk, new_record(request), sync);
-    let (context, replies) = (Arc::clone(context), replies.clone());
+    let context = Arc::clone(context);
+    let replies = replies.clone();
     dfs_env::spawn_eager(async move {
         let mut all = FuturesUnordered::new();
         let local = context.append_here(chunk, here).inspect(|_| drop(disk));
@@ -212,7 +215,8 @@ async fn await_replicas(all: &mut FuturesUnordered<impl Future<Output = ReplicaR
 
 impl Context {
     fn refusal(&self, id: u64, chunk: u64, error: FsError) -> v1::AppendReply {
-        let (failed_node, failed_address) = (self.node, self.address.clone());
+        let failed_node = self.node;
+        let failed_address = self.address.clone();
         v1::AppendReply {
             id,
             chunk,

@@ -193,7 +193,8 @@ impl RequestValidator {
         {
             return Ok(grant.clone());
         }
-        let (access, (inner, signed)) = (&self.context.access, locator::split(token));
+        let access = &self.context.access;
+        let (inner, signed) = locator::split(token);
         let refused = |error| FsError::new(ErrorCode::ErrorBadToken, format!("chunk {chunk}: {error}"));
         let grant = access.grant(self.caller, inner, chunk, self.right, now_ms).map_err(refused)?;
         let verified = (

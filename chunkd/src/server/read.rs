@@ -69,8 +69,11 @@ pub(super) async fn serve(
         };
         // The semaphore is never closed; a closed one would mean that nothing more is served.
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
-        let (context, gate) = (Arc::clone(&context), Arc::clone(&gate));
-        let (share, replies, tier_slots) = (Arc::clone(&share), replies.clone(), Arc::clone(&tier_slots));
+        let context = Arc::clone(&context);
+        let gate = Arc::clone(&gate);
+        let share = Arc::clone(&share);
+        let replies = replies.clone();
+        let tier_slots = Arc::clone(&tier_slots);
         let began = Instant::now();
         dfs_env::spawn_eager(Operation::begin("read", request.trace).finish_with(async move {
             let id = request.id;
@@ -153,7 +156,8 @@ fn trimmed(reply: &v1::ReadReply, allowed: &Range<u64>) -> v1::ReadReply {
     let index = |offset: u64| {
         usize::try_from(offset.saturating_sub(reply.start)).unwrap_or(usize::MAX).min(reply.data.len())
     };
-    let (kept, mut at) = (index(allowed.start)..index(allowed.end), 0);
+    let kept = index(allowed.start)..index(allowed.end);
+    let mut at = 0;
     let cut = |unit: &v1::Unit| {
         let whole = at..at + unit.length as usize;
         at = whole.end;

@@ -31,7 +31,9 @@ pub(crate) struct StreamBudget {
 
 impl StreamBudget {
     pub(super) fn new(all: &Arc<AtomicUsize>) -> Arc<Self> {
-        let (own, turn, released) = (AtomicUsize::new(0), Mutex::new(()), Notify::new());
+        let own = AtomicUsize::new(0);
+        let turn = Mutex::new(());
+        let released = Notify::new();
         Arc::new(Self { all: Arc::clone(all), own, turn, released })
     }
 

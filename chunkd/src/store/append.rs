@@ -76,7 +76,8 @@ impl Chunk {
 
     /// Decides on a record: the length after it when it may be written or is here already.
     fn validate(&self, state: &mut ChunkState, record: &NewRecord) -> FsResult<u64> {
-        let (offset, length) = (record.offset.get(), record.payload.len() as u64);
+        let offset = record.offset.get();
+        let length = record.payload.len() as u64;
         let end = offset
             .checked_add(length)
             .ok_or_else(|| self.error(ErrorCode::ErrorInvalid, "the offset is beyond 2^64"))?;

@@ -54,7 +54,8 @@ impl Chunk {
         }
         self.sync()?;
         if defect::has(Defect::CutEarly) {
-            let (file, needed) = (self.open(&state)?, state.synced);
+            let file = self.open(&state)?;
+            let needed = state.synced;
             state = self.snapshot();
             self.cut(&mut state, &*file, epoch, needed)?;
         }
@@ -192,7 +193,8 @@ impl Chunk {
     fn write_seal(&self, state: &ChunkState, file: &Arc<dyn DiskFile>, epoch: Epoch) -> FsResult<()> {
         let record = self.mark(state, RecordKind::Seal, epoch);
         let index = Arc::new(lock(&self.index).clone());
-        let (at, sum) = (record.end_position(), state.digest);
+        let at = record.end_position();
+        let sum = state.digest;
         // Include the footer, although it is written again below, so that a full disk fails here, where the write can
         // be undone.
         let footer = encode_footer(self.id, epoch, at, &index, sum);

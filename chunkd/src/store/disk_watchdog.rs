@@ -119,9 +119,11 @@ mod tests {
 
     #[test]
     fn a_disk_is_stalled_only_while_calls_are_pending_without_progress() {
-        let (pace, long) = (DiskWatchdog::default(), Duration::from_millis(20));
+        let pace = DiskWatchdog::default();
+        let long = Duration::from_millis(20);
         assert!(pace.is_idle() && pace.stalled_for().is_zero());
-        let (hanging, quick) = (pace.begin(), pace.begin());
+        let hanging = pace.begin();
+        let quick = pace.begin();
         std::thread::sleep(long);
         assert!(pace.stalled_for() >= long);
         drop(quick);

@@ -43,7 +43,8 @@ impl Chunk {
         if self.phase() == Phase::Absent || other.rank() > self.rank() {
             // A sync of one file must not be credited to the other.
             let _sync_guard = lock(&self.syncing);
-            let (mut here, mut there) = (lock(&self.state), lock(&other.state));
+            let mut here = lock(&self.state);
+            let mut there = lock(&other.state);
             std::mem::swap(&mut *here, &mut *there);
             std::mem::swap(&mut *lock(&self.index), &mut *lock(&other.index));
         }

@@ -22,7 +22,8 @@ impl Chunk {
     pub(super) fn read_cached(&self, offset: u64, length: usize) -> Option<Piece> {
         let end = offset.checked_add(length as u64).filter(|end| *end > offset)?;
         let state = Some(lock(&self.state)).filter(|state| end <= state.length)?;
-        let (cache, id) = (&self.shared.cache, (self.id, state.generation));
+        let cache = &self.shared.cache;
+        let id = (self.id, state.generation);
         let (file, entries) = if state.phase == Phase::Sealed {
             drop(state);
             (cache.file(id)?, covering(&cache.index(id)?, offset, end).to_vec())
@@ -36,7 +37,8 @@ impl Chunk {
 
     /// Counts a short read that may wait for the disk, and starts the prefetch of a chunk that has become hot.
     pub(super) fn count_miss(self: Arc<Self>) {
-        let (env, prefetcher) = (self.shared.env.clone(), &self.shared.prefetcher);
+        let env = self.shared.env.clone();
+        let prefetcher = &self.shared.prefetcher;
         if !prefetcher.chunks.waited(self.id, self.held().length, env.clock.boot()) {
             return;
         }
@@ -44,7 +46,8 @@ impl Chunk {
         prefetcher.chunks.begun(self.id, env.clock.boot());
         let chunk = self.id;
         let prefetch = move || {
-            let (_turn, state) = (turn, self.snapshot());
+            let _turn = turn;
+            let state = self.snapshot();
             self.open(&state).map_err(std::io::Error::other)?.prefetch(0..state.file_bytes)
         };
         tokio::spawn(async move {

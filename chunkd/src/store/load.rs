@@ -72,7 +72,8 @@ fn micros(time: Duration) -> u64 {
 }
 
 fn totals(store: &Store) -> [(Usage, u64); 2] {
-    let ([reads, writes], counters) = (store.usage(), &store.0.counters);
+    let [reads, writes] = store.usage();
+    let counters = &store.0.counters;
     [(reads, counters.read_bytes.get()), (writes, counters.written_bytes.get())]
 }
 
@@ -96,7 +97,8 @@ impl LoadMeter {
         for (average, totals) in self.averages.iter_mut().zip(totals(store)) {
             average.advance(totals, passed);
         }
-        let ([reads, writes], disks) = (&self.averages, store.0.dirs.all.len() as u64);
+        let [reads, writes] = &self.averages;
+        let disks = store.0.dirs.all.len() as u64;
         DiskLoad {
             read_micros: reads.latency(),
             write_micros: writes.latency(),

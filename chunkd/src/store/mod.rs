@@ -144,7 +144,9 @@ impl Store {
     pub async fn refresh(&self) {
         let asked = self.0.dirs.all.iter().filter_map(|dir| {
             let permit = Arc::clone(&dir.space_query).try_acquire_owned().ok()?;
-            let (shared, dir, env) = (Arc::clone(&self.0), Arc::clone(dir), self.0.env.clone());
+            let shared = Arc::clone(&self.0);
+            let dir = Arc::clone(dir);
+            let env = self.0.env.clone();
             let ask = move || {
                 shared.dirs.refresh_space(&dir);
                 drop(permit);
@@ -446,7 +448,9 @@ impl StoreContext {
     async fn read_dir(self: Arc<Self>, dir: Arc<DataDir>) {
         dir.set_unread(true);
         let parts = (0..SCANS).map(|part| {
-            let (shared, scanned, env) = (Arc::clone(&self), Arc::clone(&dir), self.env.clone());
+            let shared = Arc::clone(&self);
+            let scanned = Arc::clone(&dir);
+            let env = self.env.clone();
             async move { env.blocking(move || shared.scan(&scanned, part)).await }
         });
         let failures: Vec<_> =

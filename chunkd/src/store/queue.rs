@@ -148,7 +148,9 @@ impl Chunk {
         // The map's lock first, as everywhere: see the lock order at `Chunk::jobs`.
         let mut map = (self.phase() == Phase::Absent).then(|| lock(&self.shared.chunks));
         let mut jobs = lock(&self.jobs);
-        let (mut records, mut answers, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut answers = Vec::new();
+        let mut bytes = 0;
         while let Some(job) = jobs.waiting.pop_front() {
             match job {
                 Job::Append { record, sync, done } => {

@@ -238,8 +238,12 @@ struct Scan<'a> {
 impl<'a> Scan<'a> {
     fn new(file: &'a dyn DiskFile, chunk: ChunkId, file_len: u64) -> Self {
         let window = Window { file, file_len, base: 0, bytes: Vec::new(), on_progress: &|| () };
-        let (position, epoch) = (FILE_HEADER as u64, Epoch(0));
-        let (length, digest, records, index) = (0, 0, 0, Vec::new());
+        let position = FILE_HEADER as u64;
+        let epoch = Epoch(0);
+        let length = 0;
+        let digest = 0;
+        let records = 0;
+        let index = Vec::new();
         Self { window, chunk, position, length, epoch, digest, index, records, seal: false }
     }
 
@@ -294,15 +298,20 @@ impl<'a> Scan<'a> {
     }
 
     fn finish(mut self, header: Option<&FileHeader>, cluster: [u8; 16]) -> io::Result<Found> {
-        let (file, file_len) = (self.window.file, self.window.file_len);
+        let file = self.window.file;
+        let file_len = self.window.file_len;
         let capacity = header.map_or(ByteLen(0), |header| header.capacity);
         let mut epoch = header.map_or(self.epoch, |header| header.epoch.max(self.epoch));
         if self.seal {
             let header = FileHeader { chunk: self.chunk, epoch, capacity, cluster, sealed: true };
             let end = write_footer(file, &header, epoch, self.position, &self.index, self.digest)?;
             let remark = Some("its footer was incomplete and has been written again".to_owned());
-            let (condition, length, position, digest) = (Condition::Sealed, self.length, end, self.digest);
-            let (file_bytes, index) = (end, Vec::new());
+            let condition = Condition::Sealed;
+            let length = self.length;
+            let position = end;
+            let digest = self.digest;
+            let file_bytes = end;
+            let index = Vec::new();
             return Ok(Found {
                 condition,
                 epoch,

@@ -139,8 +139,10 @@ impl StagedReplica {
     }
 
     fn plan_and_write(&mut self, records: &[v1::FetchedRecord]) -> FsResult<()> {
-        let (mut headers, mut payloads) = (Vec::with_capacity(records.len()), Vec::new());
-        let (from, mut bad) = (self.position, None);
+        let mut headers = Vec::with_capacity(records.len());
+        let mut payloads = Vec::new();
+        let from = self.position;
+        let mut bad = None;
         for record in records {
             match self.plan(record) {
                 Ok(header) => {
@@ -239,7 +241,8 @@ impl StagedReplica {
             .file
             .write_all_at(&seal.encode(), self.position)
             .and_then(|()| {
-                let (epoch, at) = (self.header.epoch, seal.end_position());
+                let epoch = self.header.epoch;
+                let at = seal.end_position();
                 recovery::write_footer(&*self.file, &self.header, epoch, at, &self.index, self.digest)
             })
             .map_err(|error| self.disk_failed("sealing", error))?;
@@ -281,7 +284,8 @@ impl Chunk {
             let text = format_args!("it was sealed at {}, the copy has {}", old.length, draft.length);
             return Err(self.error(ErrorCode::ErrorConflict, text));
         }
-        let (dir, path) = (draft.dir(), draft.dir.chunk_path(self.id));
+        let dir = draft.dir();
+        let path = draft.dir.chunk_path(self.id);
         let _call = dir.changes.begin();
         // A sync of the old file must not be credited to the new one.
         let _sync_guard = lock(&self.syncing);

@@ -110,7 +110,8 @@ pub async fn to_leader<T>(
     context: &Context,
     call: impl AsyncFn(Channel, u64) -> std::result::Result<T, tonic::Status>,
 ) -> Result<T> {
-    let (config, network) = (context.config()?, context.network()?);
+    let config = context.config()?;
+    let network = context.network()?;
     let end = Instant::now() + LEADER_TIMEOUT;
     let mut rejected_challenge = None;
     loop {

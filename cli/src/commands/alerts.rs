@@ -83,8 +83,8 @@ fn row(alert: &Alert) -> Vec<String> {
 }
 
 fn to_json(alert: &Alert) -> Value {
-    let (actor, time) =
-        (alert.actor.clone().unwrap_or_default(), |ms| format::utc_time(Some(Timestamp::from_millis(ms))));
+    let actor = alert.actor.clone().unwrap_or_default();
+    let time = |ms| format::utc_time(Some(Timestamp::from_millis(ms)));
     json!({
         "id": alert.id, "time": time(alert.raised_ms), "until": time(alert.until_ms), "open": alert.open, "rule": alert.rule().name(),
         "count": alert.count, "identity": Some(actor.identity).filter(|name| !name.is_empty()), "uid": actor.uid, "address": actor.address,

@@ -32,7 +32,10 @@ impl Targets {
         last: Last,
         change: impl Fn(&Attr) -> Option<SetAttr>,
     ) -> Result {
-        let (mut each, mut changed, mut batch, mut dirs) = (Each::new(), 0_u64, Vec::new(), Vec::new());
+        let mut each = Each::new();
+        let mut changed = 0_u64;
+        let mut batch = Vec::new();
+        let mut dirs = Vec::new();
         for path in &self.paths {
             batch.extend(
                 each.note(remote.existing(path.as_bytes(), last).await)?
@@ -55,10 +58,8 @@ impl Targets {
             let Some((path, dir)) = dirs.pop() else { break };
             for entry in each.note(remote.list(InodeNo(dir.ino), &path).await)?.unwrap_or_default() {
                 // A listing lacks the changes that other clients buffer, and needs no search permission.
-                let (path, attr) = (
-                    join(&path, &entry.name),
-                    remote.client.lookup(&remote.cred, InodeNo(dir.ino), &entry.name).await,
-                );
+                let path = join(&path, &entry.name);
+                let attr = remote.client.lookup(&remote.cred, InodeNo(dir.ino), &entry.name).await;
                 batch.extend(each.note(attr.about(format::name(&path)))?.map(|attr| (path, attr)));
             }
         }

@@ -44,7 +44,8 @@ pub async fn run(context: &Context, command: Command) -> Result {
             let ids = if all { known } else { ids };
             for &id in &ids {
                 let released = key.order(context, async |mut master, by| {
-                    let (now_ms, signature) = (by.now_ms(), by.sign("release backup", id));
+                    let now_ms = by.now_ms();
+                    let signature = by.sign("release backup", id);
                     master.release_backup(ReleaseBackupRequest { id, now_ms, proof: signature }).await
                 });
                 released.await?;
@@ -69,7 +70,8 @@ pub fn to_json(status: &StatusReply) -> Value {
 pub fn status_line(status: &StatusReply) -> String {
     let last = status.backups.iter().filter_map(|hold| hold.until).max_by_key(Timestamp::key);
     last.map_or_else(String::new, |until| {
-        let (count, bytes) = (status.backups.len(), format::size(status.backup_held_bytes));
+        let count = status.backups.len();
+        let bytes = format::size(status.backup_held_bytes);
         format!(
             "backups   {count}, holding {bytes} that no file uses, the last until {}\n",
             time(Some(until))

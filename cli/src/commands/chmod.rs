@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn modes_mean_what_they_mean_to_chmod() {
-        let (dir, file) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
         for (path, before) in [(dir.path(), 0o2750), (file.path(), 0o4761), (file.path(), 0o644)] {
             for text in [
                 "640", "00755", "u+x,go-w", "+w", "=r", "a+X", "g=u", "o=", "u=rw+x-w", "g-s", "+t", "ug+s",

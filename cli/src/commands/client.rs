@@ -27,7 +27,8 @@ pub enum Command {
 pub async fn run(context: &Context, command: Command) -> Result {
     let Command::Evict { session, key, wait } = command;
     key.order(context, async |mut master, by| {
-        let (now_ms, signature) = (by.now_ms(), by.sign("evict", session));
+        let now_ms = by.now_ms();
+        let signature = by.sign("evict", session);
         master.evict(EvictRequest { session, now_ms, proof: signature }).await
     })
     .await?;

@@ -72,7 +72,8 @@ pub fn upgrade_available(status: &StatusReply) -> bool {
 
 /// The lines of `dfs status` about the feature level.
 pub fn level_lines(status: &StatusReply) -> String {
-    let (level, newest) = (FeatureLevel::of(status.level), status.max_level);
+    let level = FeatureLevel::of(status.level);
+    let newest = status.max_level;
     if upgrade_available(status) {
         format!("level     {level}; level {newest} is available: run `dfs cluster upgrade`\n")
     } else if status.level < newest {

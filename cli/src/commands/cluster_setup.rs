@@ -65,9 +65,10 @@ fn secret(context: &Context) -> String {
 
 pub fn init(context: &Context, args: &Init) -> Result {
     let mut files = MachineFiles::prepare(&args.machine, Role::Master)?;
-    let (key, wrapping_key) =
-        (ClusterKey::new(secret(context).as_bytes()).expect("64 digits"), secret(context));
-    let (now_ms, masters) = (context.env.clock.system_ms(), vec![files.advertise.clone()]);
+    let key = ClusterKey::new(secret(context).as_bytes()).expect("64 digits");
+    let wrapping_key = secret(context);
+    let now_ms = context.env.clock.system_ms();
+    let masters = vec![files.advertise.clone()];
     let admin = Authorities::new(&key, v1::Authorities::default())
         .and_then(|authorities| {
             authorities.issue_offline("admin", Role::Admin, now_ms, CERTIFICATE_LIFETIME_S * 1000, masters)
@@ -144,7 +145,8 @@ pub async fn join(context: &Context, args: Join) -> Result {
 async fn send_join(context: &Context, token: &JoinToken, request: &JoinRequest) -> Result<JoinReply> {
     let network = context.env.clone().with_pinned_authority(token.authority);
     let end = Instant::now() + Duration::from_secs(context.timeout_s.unwrap_or(JOIN_TIMEOUT_S));
-    let (mut masters, mut leader) = (token.masters.iter().cloned().cycle(), None);
+    let mut masters = token.masters.iter().cloned().cycle();
+    let mut leader = None;
     loop {
         let address: String = leader.take().or_else(|| masters.next()).unwrap_or_default();
         let attempt = async {
@@ -177,7 +179,8 @@ async fn send_join(context: &Context, token: &JoinToken, request: &JoinRequest) 
 
 /// Prints what was written, and what the operator does next.
 fn report(context: &Context, files: &MachineFiles, credential: &Credential, more: &str) -> Result {
-    let (role, is_server) = (files.role.name(), files.role.is_node());
+    let role = files.role.name();
+    let is_server = files.role.is_node();
     let settings = format!("'{}'", files.settings().to_string_lossy().replace('\'', "'\\''"));
     let start = match (is_server, files.dir.as_os_str() == SETTINGS_DIR) {
         (true, true) => format!("systemctl enable --now dfs-{role}"),
@@ -185,8 +188,8 @@ fn report(context: &Context, files: &MachineFiles, credential: &Credential, more
         (false, true) => "systemctl enable --now dfs-mount@mnt-dfs".to_owned(),
         (false, false) => format!("dfs-mount -o config={settings} /mnt/dfs"),
     };
-    let (cluster, port) =
-        (&credential.issued.cluster_id, address::port(&files.advertise).filter(|_| is_server));
+    let cluster = &credential.issued.cluster_id;
+    let port = address::port(&files.advertise).filter(|_| is_server);
     if context.output.json {
         return context.output.value(&json!({"cluster_id": cluster, "identity": credential.subject.name, "credential": files.credential(),
             "settings": files.settings(), "files": files.written, "keep_safe": files.keys, "port": port, "start": start}));

@@ -57,13 +57,14 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     // The source decides where relative paths start.
     remote.absolute(args.sources[0].as_bytes(), Needs::Entry).await?;
     let into_dir = remote.is_target_dir(args.sources.len(), args.target.as_bytes()).await?;
-    let (copier, mut each) =
-        (Copier { remote, args: &args, files: Cell::new(0), bytes: Cell::new(0) }, Each::new());
+    let copier = Copier { remote, args: &args, files: Cell::new(0), bytes: Cell::new(0) };
+    let mut each = Each::new();
     let mut written = HashSet::new();
     for source in &args.sources {
         each.note(copier.argument(source.as_bytes(), into_dir, &mut written).await)?;
     }
-    let (files, bytes) = (copier.files.get(), copier.bytes.get());
+    let files = copier.files.get();
+    let bytes = copier.bytes.get();
     context.output.summary(
         &json!({"files": files, "bytes": bytes, "ok": !each.failed}),
         &format!("copied {files} file(s), {}", format::size(bytes)),
@@ -73,7 +74,8 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
 
 impl Copier<'_> {
     async fn argument(&self, path: &[u8], into_dir: bool, written: &mut HashSet<Vec<u8>>) -> Result {
-        let (remote, target) = (self.remote, self.args.target.as_bytes());
+        let remote = self.remote;
+        let target = self.args.target.as_bytes();
         let (from, source) =
             remote.existing(path, if self.args.recursive { Last::Keep } else { Last::Follow }).await?;
         if from.is_dir() && !self.args.recursive {
@@ -98,9 +100,10 @@ impl Copier<'_> {
         if from.is_dir() && self.is_below(&place, &source).await.about(place.shown())? {
             return Err(CliError::failed(from.shown(), "cannot be copied into itself"));
         }
-        let (mut pending, mut filled) =
-            (Vec::from_iter(self.one(source, from.path, place).await?), Vec::new());
-        let (mut each, mut copies) = (Each::new(), HashSet::new());
+        let mut pending = Vec::from_iter(self.one(source, from.path, place).await?);
+        let mut filled = Vec::new();
+        let mut each = Each::new();
+        let mut copies = HashSet::new();
         while let Some(dir) = pending.pop() {
             copies.insert(dir.copy.ino);
             let entries =
@@ -133,9 +136,12 @@ impl Copier<'_> {
     }
 
     async fn entry(&self, dir: &PendingDir, entry: &DirEntry) -> Result<Option<PendingDir>> {
-        let (client, cred, name) = (&self.remote.client, &self.remote.cred, &entry.name);
-        let (from, path, parent) =
-            (join(&dir.source_path, name), join(&dir.place.path, name), InodeNo(dir.copy.ino));
+        let client = &self.remote.client;
+        let cred = &self.remote.cred;
+        let name = &entry.name;
+        let from = join(&dir.source_path, name);
+        let path = join(&dir.place.path, name);
+        let parent = InodeNo(dir.copy.ino);
         // A listing lacks the writes that other clients buffer, and needs no search permission.
         let source = client.lookup(cred, InodeNo(dir.source.ino), name).await.about(format::name(&from))?;
         let attr = match client.lookup(cred, parent, name).await {
@@ -183,14 +189,17 @@ impl Copier<'_> {
     }
 
     async fn copy(&self, source: &Attr, place: &Place) -> FsResult<Attr> {
-        let (client, cred, ino) = (&self.remote.client, &self.remote.cred, InodeNo(source.ino));
+        let client = &self.remote.client;
+        let cred = &self.remote.cred;
+        let ino = InodeNo(source.ino);
         // A copy is private until it has the source's owner, and a directory is writable until it is filled.
         let mode = if self.args.preserve {
             0o700
         } else {
             source.mode & 0o1777 | if source.kind() == Kind::Dir { 0o700 } else { 0 }
         };
-        let (parent, name) = (place.parent.get(), place.name.clone().into());
+        let parent = place.parent.get();
+        let name = place.name.clone().into();
         let mut what = Create {
             parent,
             name,
@@ -217,8 +226,9 @@ impl Copier<'_> {
 
     /// As in cp(1), an existing file keeps its inode and its permissions.
     async fn copy_file(&self, source: &Attr, old: Option<Attr>, new: Create) -> FsResult<Attr> {
-        let (client, cred, flags) =
-            (&self.remote.client, &self.remote.cred, OpenFlags { write: true, ..OpenFlags::default() });
+        let client = &self.remote.client;
+        let cred = &self.remote.cred;
+        let flags = OpenFlags { write: true, ..OpenFlags::default() };
         client.access(cred, InodeNo(source.ino), READ).await?;
         let file = match old {
             // The master lets an owner open a file regardless of its mode, and leaves that check to the kernel.

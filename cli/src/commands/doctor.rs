@@ -35,7 +35,8 @@ struct Finding {
 struct Report(Vec<Finding>);
 
 pub async fn run(context: &Context) -> Result {
-    let (mut report, progress) = (Report::default(), context.output.activity("checking"));
+    let mut report = Report::default();
+    let progress = context.output.activity("checking");
     report.kernel();
     report.fuse()?;
     report.programs();
@@ -86,10 +87,9 @@ impl Report {
 
     fn kernel(&mut self) {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        let (numbers, detail) = (
-            release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok()),
-            format!("Linux {}", release.trim()),
-        );
+        let numbers =
+            release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
+        let detail = format!("Linux {}", release.trim());
         if numbers.lt(OLDEST_KERNEL) {
             self.warn("kernel", &detail, "to mount on this machine, install Linux 5.15 or later");
         }
@@ -121,7 +121,8 @@ impl Report {
     }
 
     fn programs(&mut self) {
-        let (own, mut found) = (env!("CARGO_PKG_VERSION"), vec!["dfs"]);
+        let own = env!("CARGO_PKG_VERSION");
+        let mut found = vec!["dfs"];
         for name in ["dfs-mount", "dfs-master", "dfs-chunkd", "dfs-gateway"] {
             let Some(path) = machine::program(name) else { continue };
             let version = machine::output(Command::new(&path).arg("--version")).unwrap_or_else(|cause| cause);
@@ -139,7 +140,8 @@ impl Report {
 
     /// An error is one of the settings.
     async fn connection(&mut self, context: &Context) -> Result {
-        let (config, network) = (context.config()?, context.network()?);
+        let config = context.config()?;
+        let network = context.network()?;
         self.otherwise_ok("settings", &format!("masters {}", config.masters.join(", ")));
         if let Some(file) = config.authority_file.as_ref().filter(|_| network.net.mutual_tls().is_some())
             && file.metadata().is_ok_and(|found| found.permissions().mode() & 0o007 != 0)
@@ -154,10 +156,8 @@ impl Report {
             return Ok(());
         }
         let subject = network.net.mutual_tls().map(|tls| tls.credential().subject.clone());
-        let (is_admin, asked_ms) = (
-            subject.as_ref().is_none_or(|subject| subject.role == Role::Admin),
-            context.env.clock.system_ms(),
-        );
+        let is_admin = subject.as_ref().is_none_or(|subject| subject.role == Role::Admin);
+        let asked_ms = context.env.clock.system_ms();
         let answer = if is_admin {
             status::ask_once(&config, &network, false)
                 .await
@@ -227,8 +227,8 @@ impl Report {
         let connect = async |address| {
             (address, tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await)
         };
-        let (mut attempts, mut open) =
-            (futures::stream::iter(addresses).map(connect).buffered(PARALLEL_CONNECTS), 0);
+        let mut attempts = futures::stream::iter(addresses).map(connect).buffered(PARALLEL_CONNECTS);
+        let mut open = 0;
         while let Some((address, result)) = attempts.next().await {
             match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(_) => open += 1,

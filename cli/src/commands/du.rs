@@ -20,7 +20,9 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
-    let (mut each, mut rows, mut values) = (Each::new(), Vec::new(), Vec::new());
+    let mut each = Each::new();
+    let mut rows = Vec::new();
+    let mut values = Vec::new();
     let size = |bytes: u64| args.sizes.format(bytes);
     for path in &remote.current_dir.unless_given(&args.paths)? {
         let Some(tree) = each.note(measure(remote, path).await)? else { continue };
@@ -46,7 +48,8 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
 }
 
 pub fn to_json(path: &[u8], tree: &TreeUsage) -> Value {
-    let (usage, quota) = (tree.usage.unwrap_or_default(), tree.quota.unwrap_or_default());
+    let usage = tree.usage.unwrap_or_default();
+    let quota = tree.quota.unwrap_or_default();
     json!({
         "path": format::name_json(path),
         "bytes": usage.bytes, "stored_bytes": usage.stored_bytes, "files": usage.files, "directories": usage.directories,
@@ -64,7 +67,8 @@ async fn measure(remote: &Remote, path: &[u8]) -> Result<TreeUsage> {
 
 /// Snapshots have no counters.
 async fn walk(remote: &Remote, path: &[u8], top: Attr) -> Result<Usage> {
-    let (mut usage, mut pending) = (Usage::default(), vec![top]);
+    let mut usage = Usage::default();
+    let mut pending = vec![top];
     while let Some(attr) = pending.pop() {
         if attr.kind() == Kind::Dir {
             usage.directories += u64::from(attr.ino != top.ino);

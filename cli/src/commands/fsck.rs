@@ -21,18 +21,22 @@ pub struct Args {
 
 /// Checks the whole cluster while it works. Fails when anything is wrong (with `--repair`: is still wrong), or could not be checked.
 pub async fn run(context: &Context, args: Args) -> Result {
-    let (deep, repair) = (args.deep, args.repair);
+    let deep = args.deep;
+    let repair = args.repair;
     let purpose = if repair { "fsck repair" } else { "fsck" };
     let progress = context.output.activity("checking the metadata");
     let mut stream = args
         .key
         .order(context, async |mut master, by| {
-            let (now_ms, signature) = (by.now_ms(), by.sign(purpose, 0));
+            let now_ms = by.now_ms();
+            let signature = by.sign(purpose, 0);
             master.fsck(FsckRequest { deep, now_ms, proof: signature, repair }).await
         })
         .await?
         .into_inner();
-    let (mut problems, mut repaired, mut last) = (Vec::new(), Vec::new(), FsckReply::default());
+    let mut problems = Vec::new();
+    let mut repaired = Vec::new();
+    let mut last = FsckReply::default();
     loop {
         let reply = stream.message().await.map_err(|status| CliError::Failed(status.message().to_owned()))?;
         let Some(mut reply) = reply else { break };

@@ -29,7 +29,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let reply = args
         .key
         .order(context, async |mut master, by| {
-            let (now_ms, signature) = (by.now_ms(), by.sign("gc", 0));
+            let now_ms = by.now_ms();
+            let signature = by.sign("gc", 0);
             master.gc(GcRequest { dry_run, now_ms, proof: signature }).await
         })
         .await?

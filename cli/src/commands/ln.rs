@@ -31,7 +31,9 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         // The target decides where relative paths start.
         remote.absolute(args.targets[0].as_bytes(), Needs::Entry).await?;
     }
-    let (link, mut each, mut linked) = (args.link.as_bytes(), Each::new(), 0);
+    let link = args.link.as_bytes();
+    let mut each = Each::new();
+    let mut linked = 0;
     let is_dir = remote.is_target_dir(args.targets.len(), link).await?;
     for target in args.targets.iter().map(|target| target.as_bytes()) {
         let link = if is_dir { join(link, &base_name(target).unwrap_or_default()) } else { link.to_vec() };
@@ -42,7 +44,9 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
 }
 
 async fn one(context: &Context, remote: &Remote, args: &Args, target: &[u8], link: &[u8]) -> Result {
-    let (client, cred, place) = (&remote.client, &remote.cred, remote.walk(link, Last::Keep).await?);
+    let client = &remote.client;
+    let cred = &remote.cred;
+    let place = remote.walk(link, Last::Keep).await?;
     let source = if args.symbolic { None } else { Some(remote.existing(target, Last::Keep).await?.1.ino) };
     let name = match place.attr {
         None if link.ends_with(b"/") => return Err(missing(link)),
@@ -72,7 +76,9 @@ async fn one(context: &Context, remote: &Remote, args: &Args, target: &[u8], lin
     let made = if let Some(ino) = source {
         client.link(cred, InodeNo(ino), place.parent, &name).await.map(drop)
     } else {
-        let (parent, name, target) = (place.parent.get(), name.clone().into(), target.to_vec().into());
+        let parent = place.parent.get();
+        let name = name.clone().into();
+        let target = target.to_vec().into();
         client
             .create(
                 cred,

@@ -107,7 +107,9 @@ fn members(status: StatusReply) -> Vec<Member> {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    let (config, network, key) = (context.config()?, context.network()?, args.key.key(context)?);
+    let config = context.config()?;
+    let network = context.network()?;
+    let key = args.key.key(context)?;
     let mut listed = match ask_once(&config, &network, false).await {
         Ok(status) => members(status),
         Err(failure) if failure.refused => return Err(CliError::Failed(failure.cause)),
@@ -126,10 +128,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         for (role, address, _) in listed.drain(..) {
             servers.entry(address).or_insert_with(|| Server { role, ..Server::default() });
         }
-        let (by, filter) = (
-            RequestSigner::new(context, key.clone(), 0),
-            args.set_level.clone().filter(|_| round == 1).unwrap_or_default(),
-        );
+        let by = RequestSigner::new(context, key.clone(), 0);
+        let filter = args.set_level.clone().filter(|_| round == 1).unwrap_or_default();
         let request = ReadLogRequest {
             now_ms: by.now_ms(),
             proof: by.sign(&purpose(&filter), 0),

@@ -47,7 +47,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let listing = Listing { context, remote, args: &args, owner_names: OwnerNames::load() };
             let paths = remote.current_dir.unless_given(&args.paths)?;
             let headed = args.recursive || paths.len() > 1;
-            let (mut each, mut values, mut first) = (Each::new(), Vec::new(), true);
+            let mut each = Each::new();
+            let mut values = Vec::new();
+            let mut first = true;
             for path in paths {
                 let result = listing.path(path, headed, &mut first, &mut values).await;
                 each.note(result)?;

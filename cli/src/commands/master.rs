@@ -74,7 +74,9 @@ async fn order(
         Change::Remove | Change::None => "remove master".to_owned(),
     };
     let reply = key.order(context, async |mut master, by| {
-        let (now_ms, signature, address) = (by.now_ms(), by.sign(&what, id), address.to_owned());
+        let now_ms = by.now_ms();
+        let signature = by.sign(&what, id);
+        let address = address.to_owned();
         master
             .change_master(ChangeMasterRequest {
                 change: change.into(),
@@ -91,7 +93,8 @@ async fn order(
 /// Has a master added, and waits until it votes.
 async fn add(context: &Context, address: &str, key: &KeyFile, wait: Duration) -> Result {
     let reply = order(context, key, Change::Add, 0, address).await?;
-    let (id, mut votes) = (reply.id, reply.done);
+    let id = reply.id;
+    let mut votes = reply.done;
     if !votes && !wait.is_zero() {
         votes = becomes(context, false, wait, |status| {
             let master = status.masters.iter().find(|master| master.id == id);

@@ -34,7 +34,8 @@ fn octal(text: &str) -> std::result::Result<u32, String> {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let (mut each, mut made) = (Each::new(), Vec::new());
+            let mut each = Each::new();
+            let mut made = Vec::new();
             for path in &args.paths {
                 let path = path.clone().into_vec();
                 each.note(one(remote, &path, &args, &mut made).await)?;

@@ -29,7 +29,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let first = args.sources[0].as_encoded_bytes();
             remote.absolute(first, Needs::to_remove(first)).await?;
             let directory = remote.is_target_dir(args.sources.len(), &target).await?;
-            let (mut each, mut moved) = (Each::new(), 0);
+            let mut each = Each::new();
+            let mut moved = 0;
             for source in args.sources {
                 let source = source.into_vec();
                 let result = one(remote, &source, &target, directory, args.no_clobber).await;

@@ -87,7 +87,8 @@ async fn change(context: &Context, node: &Node, change: Change) -> Result<u64> {
     let number = find(&ask(context, false).await?.nodes, &node.name)?;
     let order = async |mut master: dfs_client::v1::admin_client::AdminClient<_>,
                        by: super::admin_request::RequestSigner| {
-        let (now_ms, signature) = (by.now_ms(), by.sign(what, number));
+        let now_ms = by.now_ms();
+        let signature = by.sign(what, number);
         master
             .change_node(ChangeNodeRequest { node: number, change: change.into(), now_ms, proof: signature })
             .await
@@ -121,7 +122,8 @@ fn find(nodes: &[NodeStatus], name: &str) -> Result<u64> {
 
 /// Waits until a daemon has no chunk left.
 async fn emptied(context: &Context, number: u64, wait: Duration) -> Result {
-    let (mut left, progress) = (None, context.output.activity("draining"));
+    let mut left = None;
+    let progress = context.output.activity("draining");
     let empty = becomes(context, false, wait, |status| {
         // One that was removed meanwhile has none either.
         left = status.nodes.iter().find(|node| node.node == number).map_or(Some(0), chunks);

@@ -74,7 +74,8 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
 const HEADINGS: [&str; 5] = [">SIZE", ">LIMIT", ">FILES", ">LIMIT", "PATH"];
 
 fn row(path: &[u8], tree: &TreeUsage) -> Vec<String> {
-    let (usage, quota) = (tree.usage.unwrap_or_default(), tree.quota.unwrap_or_default());
+    let usage = tree.usage.unwrap_or_default();
+    let quota = tree.quota.unwrap_or_default();
     vec![
         format::size(usage.bytes),
         quota.bytes.map_or("-".to_owned(), format::size),

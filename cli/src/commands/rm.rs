@@ -33,7 +33,8 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let (mut each, mut removed) = (Each::new(), 0);
+            let mut each = Each::new();
+            let mut removed = 0;
             for path in &args.paths {
                 each.note(one(remote, path.as_bytes(), &args, &mut removed).await)?;
             }
@@ -80,7 +81,8 @@ struct Level {
 
 /// Removes everything in a directory. An error does not keep the rest from being removed. A tree may be too deep for recursion.
 async fn empty(remote: &Remote, ino: InodeNo, mut path: Vec<u8>, removed: &mut u64) -> Result {
-    let (mut level, mut above) = (remove_files(remote, ino, &path, removed).await?, Vec::new());
+    let mut level = remove_files(remote, ino, &path, removed).await?;
+    let mut above = Vec::new();
     loop {
         if let Some((ino, name)) = level.directories.last() {
             path = join(&path, name);

@@ -93,8 +93,10 @@ fn trash(text: &str) -> std::result::Result<SetTrash, &'static str> {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let (mut each, mut count) = (Each::new(), 0_u64);
-            let (policy, mut awaited) = (policy(remote, &args).await?, Vec::new());
+            let mut each = Each::new();
+            let mut count = 0_u64;
+            let policy = policy(remote, &args).await?;
+            let mut awaited = Vec::new();
             for path in &args.paths {
                 let path = path.as_bytes();
                 let Some((_, attr)) = each.note(remote.existing(path, Last::Follow).await)? else { continue };

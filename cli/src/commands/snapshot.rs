@@ -109,7 +109,8 @@ fn name() -> impl TypedValueParser<Value = Bytes> {
 }
 
 fn future_time(text: &str) -> std::result::Result<Timestamp, &'static str> {
-    let (text, now) = (text.trim(), dfs_env::Env::real().clock.system());
+    let text = text.trim();
+    let now = dfs_env::Env::real().clock.system();
     let date = ["", ":00", "T00:00:00"]
         .iter()
         .find_map(|rest| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok());
@@ -179,8 +180,9 @@ async fn root(remote: &Remote, dir: &[u8], name: &[u8]) -> Result<Attr> {
 }
 
 async fn list(context: &Context, remote: &Remote, dir: &[u8]) -> Result {
-    let (mut rows, mut values, ino) =
-        (Vec::new(), Vec::new(), InodeNo(remote.existing(dir, Last::Follow).await?.1.ino));
+    let mut rows = Vec::new();
+    let mut values = Vec::new();
+    let ino = InodeNo(remote.existing(dir, Last::Follow).await?.1.ino);
     for Snapshot { name, created, locked_until, period, .. } in snapshots(remote, dir).await?.snapshots {
         let exclusive = match remote.client.query_tree(&remote.cred, ino, Topic::ExclusiveBytes, &name).await
         {
@@ -250,7 +252,8 @@ async fn restore(
             format::name(dir)
         )));
     };
-    let (mut source, mut steps) = (root(remote, dir, &snapshot.name).await?, Vec::new());
+    let mut source = root(remote, dir, &snapshot.name).await?;
+    let mut steps = Vec::new();
     for name in names {
         steps.push((source, Bytes::copy_from_slice(name)));
         let found = remote.client.lookup(&remote.cred, InodeNo(source.ino), name).await;
@@ -263,9 +266,10 @@ async fn restore(
     if to.is_some() && place.attr.is_some() {
         return Err(CliError::failed(place.shown(), "File exists"));
     }
-    let (shown, history) = (place.shown(), remote.history());
-    let (mut target, mut live) =
-        (Target { dir: place.parent, name: place.name.into(), path: place.path }, place.attr);
+    let shown = place.shown();
+    let history = remote.history();
+    let mut target = Target { dir: place.parent, name: place.name.into(), path: place.path };
+    let mut live = place.attr;
     for (parent, name) in steps.into_iter().filter(|_| to.is_none()) {
         (target, live) =
             history.descend(&parent, &target, live, name).await.about(format::name(&target.path))?;
@@ -276,11 +280,9 @@ async fn restore(
 async fn schedule(context: &Context, remote: &Remote, args: ScheduleArgs) -> Result {
     let dir = args.dir.as_bytes();
     let old = snapshots(remote, dir).await?.schedule.filter(|_| !args.off).unwrap_or_default();
-    let (hourly, daily, weekly) = (
-        args.hourly.unwrap_or(old.hourly),
-        args.daily.unwrap_or(old.daily),
-        args.weekly.unwrap_or(old.weekly),
-    );
+    let hourly = args.hourly.unwrap_or(old.hourly);
+    let daily = args.daily.unwrap_or(old.daily);
+    let weekly = args.weekly.unwrap_or(old.weekly);
     if args.off || args.hourly.or(args.daily).or(args.weekly).is_some() {
         remote.change_tree(dir, Op::SetSchedule(Schedule { hourly, daily, weekly, uid: 0 })).await?;
     }

@@ -29,7 +29,8 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let (mut each, mut values) = (Each::new(), Vec::new());
+            let mut each = Each::new();
+            let mut values = Vec::new();
             for path in &args.paths {
                 if let Some(value) = each.note(one(context, remote, path.as_bytes(), &args).await)? {
                     values.push(value);
@@ -108,7 +109,8 @@ async fn layout(
     attr: &Attr,
     shown: &str,
 ) -> Result<(Vec<Slice>, BTreeMap<u64, ChunkAccess>)> {
-    let (mut slices, mut chunks) = (Vec::new(), BTreeMap::new());
+    let mut slices = Vec::new();
+    let mut chunks = BTreeMap::new();
     let mut offset = 0;
     while offset < attr.size {
         let slices_query =

@@ -86,7 +86,8 @@ pub struct StatusUnavailable {
 
 /// Asks the leader. While masters live and none of them leads, one is waited for, as long as a connection may take.
 pub async fn ask(context: &Context, sessions: bool) -> Result<StatusReply> {
-    let (config, network) = (context.config()?, context.network()?);
+    let config = context.config()?;
+    let network = context.network()?;
     let end = Instant::now() + config.connect_timeout;
     loop {
         match ask_once(&config, &network, sessions).await {

@@ -111,7 +111,8 @@ pub fn add_status(status: &StorageStatus, value: &mut Value) {
 
 /// The regular files at and below a path, with what clients have buffered for them committed.
 pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr, Vec<u8>)>> {
-    let (mut left, mut files) = (vec![(top, path.to_vec())], Vec::new());
+    let mut left = vec![(top, path.to_vec())];
+    let mut files = Vec::new();
     // This query has the clients write back first.
     remote
         .client
@@ -133,10 +134,14 @@ pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr,
 
 /// Waits until each file has had the form that it is due for.
 pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -> Result {
-    let (activity, bound) = (context.output.activity("converting"), context.timeout_s.unwrap_or(STALLED_S));
-    let (mut least, mut progress_at, mut shared) = (u64::MAX, Instant::now(), 0);
+    let activity = context.output.activity("converting");
+    let bound = context.timeout_s.unwrap_or(STALLED_S);
+    let mut least = u64::MAX;
+    let mut progress_at = Instant::now();
+    let mut shared = 0;
     loop {
-        let (began, mut pending) = (Instant::now(), StorageReport::default());
+        let began = Instant::now();
+        let mut pending = StorageReport::default();
         let queries = std::mem::take(&mut files)
             .into_iter()
             .map(|ino| async move { (ino, query(remote, ino, Topic::Conversion).await) });

@@ -124,7 +124,8 @@ pub async fn run(context: &Context, command: Command) -> Result {
             })
             .await
     });
-    let (last_backup, mut value) = (reply.await?.into_inner().last_backup, json!({"name": name}));
+    let last_backup = reply.await?.into_inner().last_backup;
+    let mut value = json!({"name": name});
     if action == Action::BackUp {
         value["backup"] = json!(await_backup(context, &name, last_backup).await?);
     }
@@ -133,7 +134,9 @@ pub async fn run(context: &Context, command: Command) -> Result {
 
 /// Returns the id of a backup that began after `earlier`.
 async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64> {
-    let (wait, mut newer, mut term) = (context.timeout_s.unwrap_or(BACKUP_WAIT_S), None, None);
+    let wait = context.timeout_s.unwrap_or(BACKUP_WAIT_S);
+    let mut newer = None;
+    let mut term = None;
     let failed = |cause: &str| CliError::Failed(format!("tier {name}: {cause}"));
     status::becomes(context, false, Duration::from_secs(wait), |status| {
         let tier = status
@@ -177,8 +180,8 @@ fn taken(backup: &TierBackup) -> Option<Timestamp> {
 
 fn listing(status: &StorageStatus) -> String {
     let row = |tier: &TierStatus| {
-        let (location, (logical, stored)) =
-            (tier.settings.clone().unwrap_or_default().location(), bytes(status, tier));
+        let location = tier.settings.clone().unwrap_or_default().location();
+        let (logical, stored) = bytes(status, tier);
         let backup =
             tier.backups.last().map_or_else(|| "-".to_owned(), |backup| format::local_time(taken(backup)));
         let state =
@@ -201,7 +204,8 @@ fn listing(status: &StorageStatus) -> String {
 
 pub fn to_json(status: &StorageStatus) -> Value {
     let one = |tier: &TierStatus| {
-        let (settings, (logical, stored)) = (tier.settings.clone().unwrap_or_default(), bytes(status, tier));
+        let settings = tier.settings.clone().unwrap_or_default();
+        let (logical, stored) = bytes(status, tier);
         let backups: Value = tier
             .backups
             .iter()

@@ -50,7 +50,9 @@ fn trash_path(path: &[u8]) -> Result<Vec<u8>> {
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
     let (Command::Ls { path } | Command::Restore { path, .. } | Command::Empty { path }) = &command;
-    let (history, shown, typed) = (remote.history(), format::name(path.as_bytes()), path.as_bytes());
+    let history = remote.history();
+    let shown = format::name(path.as_bytes());
+    let typed = path.as_bytes();
     let mut path = trash_path(typed)?;
     if !typed.starts_with(b"/") {
         path = trash_path(&join(&remote.current_dir.get()?, typed))?;
@@ -96,7 +98,8 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
 }
 
 fn to_json(entry: &TrashEntry) -> Value {
-    let (key, attr) = (entry.key.unwrap_or_default(), entry.attr.unwrap_or_default());
+    let key = entry.key.unwrap_or_default();
+    let attr = entry.attr.unwrap_or_default();
     let expires = entry
         .deleted
         .map(|time| Timestamp { seconds: time.seconds.saturating_add_unsigned(key.retention_s), ..time });
@@ -107,7 +110,8 @@ fn to_json(entry: &TrashEntry) -> Value {
 }
 
 fn row(entry: &TrashEntry) -> Vec<String> {
-    let (key, attr) = (entry.key.unwrap_or_default(), entry.attr.unwrap_or_default());
+    let key = entry.key.unwrap_or_default();
+    let attr = entry.attr.unwrap_or_default();
     vec![
         key.number.to_string(),
         format::mode(&attr),

@@ -29,7 +29,8 @@ impl Remote {
 /// Prints a line for each path that failed, and the totals.
 pub fn report(context: &Context, outcome: Restored) -> Result {
     let Restored { restored, removed, older, failures, .. } = outcome;
-    let (mut each, failed) = (Each::new(), failures.len());
+    let mut each = Each::new();
+    let failed = failures.len();
     for (path, error) in failures {
         each.note(Err::<(), _>(error).about(format::name(&path)))?;
     }

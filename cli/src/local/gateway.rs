@@ -41,7 +41,8 @@ pub fn start(launcher: &mut Launcher<'_>) -> Result {
 /// A link that signs the admin in once. None: the cluster has no access keys yet.
 pub fn sign_in_link(launcher: &Launcher<'_>) -> Option<String> {
     let variables = &launcher.environment.variables;
-    let (url, address) = (variables.get("DFS_CONSOLE_URL")?, address(launcher.home, "console")?);
+    let url = variables.get("DFS_CONSOLE_URL")?;
+    let address = address(launcher.home, "console")?;
     let key: serde_json::Value =
         machine::output(command("dfs").ok()?.args(["--json", "access", "key", "admin"]).envs(variables))
             .ok()?

@@ -119,7 +119,8 @@ fn up(output: Output, args: &Up) -> Result {
     for name in home.servers() {
         launcher.start(&name, &["--config".as_ref(), home.config(&name).as_ref()])?;
     }
-    let (mut ready, mut cause) = (Process::new(program("dfs")?), String::new());
+    let mut ready = Process::new(program("dfs")?);
+    let mut cause = String::new();
     ready
         .args(["--timeout", "2", "status", "--ready", &shape.chunkds.to_string()])
         .envs(environment.variables.clone());
@@ -142,16 +143,18 @@ fn up(output: Output, args: &Up) -> Result {
 }
 
 fn report(output: Output, launcher: &Launcher<'_>, shape: &Shape, point: Option<PathBuf>) -> Result {
-    let (dir, Shape { masters, chunkds, replicas, .. }) = (&launcher.home.dir, shape);
-    let (variables, sign_in) = (&launcher.environment.variables, gateway::sign_in_link(launcher));
+    let dir = &launcher.home.dir;
+    let Shape { masters, chunkds, replicas, .. } = shape;
+    let variables = &launcher.environment.variables;
+    let sign_in = gateway::sign_in_link(launcher);
     if output.json {
         let started: Vec<_> = launcher.started.iter().map(|(name, _)| name).collect();
         let point = point.map(|point| format::name_json(point.as_os_str().as_encoded_bytes()));
         return output.value(&json!({"home": dir, "mountpoint": point, "masters": masters, "chunkds": chunkds, "replicas": replicas,
             "started": started, "environment": variables, "sign_in": sign_in}));
     }
-    let (own, key) =
-        (quoted(std::env::current_exe().about("finding this program")?), dir.join("wrapping.key"));
+    let own = quoted(std::env::current_exe().about("finding this program")?);
+    let key = dir.join("wrapping.key");
     let lines = [
         launcher.started.is_empty().then(|| format!("{} is up already; nothing to do", dir.display())),
         Some(format!("dfs is up: {masters} master(s), {chunkds} chunk daemon(s), {replicas} replica(s)")),
@@ -175,7 +178,8 @@ fn report(output: Output, launcher: &Launcher<'_>, shape: &Shape, point: Option<
 
 fn down(output: Output, home: &Home, force: bool) -> Result {
     let unmounted = mount::stop(home, force)?.map(|point| point.display().to_string());
-    let (mut stopped, mut result) = (Vec::new(), Ok(()));
+    let mut stopped = Vec::new();
+    let mut result = Ok(());
     for name in home.servers().into_iter().chain([gateway::GATEWAY.to_owned()]).rev() {
         match process::stop(home, &name, STOP_TIMEOUT_S) {
             Ok(was_running) => stopped.extend(was_running.then_some(name)),

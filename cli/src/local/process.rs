@@ -197,7 +197,8 @@ impl Launcher<'_> {
             None if is_ready => return Ok(()),
             None => (awaited.to_owned(), timeout.to_owned()),
         };
-        let (log, home) = (self.home.log(&name), machine::quoted(&self.home.dir));
+        let log = self.home.log(&name);
+        let home = machine::quoted(&self.home.dir);
         let last = last_line(&log).unwrap_or_default();
         Err(CliError::Failed(format!(
             "{cause}; {} ends with: {last} (`dfs local down --home {home}` stops the rest)",
@@ -207,7 +208,8 @@ impl Launcher<'_> {
 }
 
 fn last_line(log: &Path) -> std::io::Result<String> {
-    let (mut file, mut tail) = (File::open(log)?, Vec::new());
+    let mut file = File::open(log)?;
+    let mut tail = Vec::new();
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
     file.read_to_end(&mut tail)?;
     Ok(String::from_utf8_lossy(&tail).lines().last().unwrap_or_default().to_owned())

@@ -33,8 +33,10 @@ pub struct Shape {
 
 impl Shape {
     pub fn of(args: &Up, home: &Path) -> Result<Self> {
-        let (file, shown) = (home.join("settings"), home.display());
-        let (stored, is_new) = (pairs(&file)?, !file.exists());
+        let file = home.join("settings");
+        let shown = home.display();
+        let stored = pairs(&file)?;
+        let is_new = !file.exists();
         let refuse = |what: &str| {
             CliError::Usage(format!("{shown} was made {what}; a different cluster needs another --home"))
         };
@@ -108,7 +110,8 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
     if !home.dir.join("settings").exists() {
         write_masters(home, shape, args.open, &mut ports)?;
     }
-    let (masters, is_secure) = (home.masters(), authenticates(&home.dir));
+    let masters = home.masters();
+    let is_secure = authenticates(&home.dir);
     for name in (1..=shape.chunkds).map(|number| format!("chunkd-{number}")) {
         let secret = if is_secure {
             format!(
@@ -119,8 +122,9 @@ pub fn complete(home: &Home, shape: &Shape, args: &Up) -> Result<Environment> {
             format!("cluster_key_file = {}", quoted(path("cluster.key")))
         };
         if !home.config(&name).exists() {
-            let (port, masters, data) =
-                (ports.take(SERVER_PORTS)?, list(&masters), list(&[path(&format!("data/{name}"))]));
+            let port = ports.take(SERVER_PORTS)?;
+            let masters = list(&masters);
+            let data = list(&[path(&format!("data/{name}"))]);
             let text = format!(
                 "listen = \"127.0.0.1:{port}\"\nmasters = {masters}\ndata = {data}\n{secret}\n{}host = \"{name}\"\n",
                 shape.tls_line()

@@ -290,7 +290,8 @@ impl Download {
                     )));
                     continue;
                 }
-                let (path, local) = (join(&path, &entry.name), local.join(OsStr::from_bytes(&entry.name)));
+                let path = join(&path, &entry.name);
+                let local = local.join(OsStr::from_bytes(&entry.name));
                 let Some(attr) = entry.attr else {
                     self.progress
                         .note(Err(CliError::failed(format::name(&path), "vanished while it was copied")));

@@ -129,7 +129,8 @@ impl Upload {
         meta: Option<&Metadata>,
         fill: impl FnOnce(Arc<OpenFile>) -> F,
     ) -> Result {
-        let (client, cred) = (&self.remote.client, &self.remote.cred);
+        let client = &self.remote.client;
+        let cred = &self.remote.cred;
         let name = temporary_name(&place.name, self.env.random());
         let what = Create {
             parent: place.parent.get(),
@@ -191,7 +192,8 @@ impl Upload {
         let privileges = &Privileges::of_writer(&self.remote.cred);
         futures::stream::iter(ranges::pieces(&data, PIECE).into_iter().map(Ok))
             .try_for_each_concurrent(PIECES_AT_ONCE, |piece| {
-                let (file, open) = (Arc::clone(&file), Arc::clone(&open));
+                let file = Arc::clone(&file);
+                let open = Arc::clone(&open);
                 async move {
                     let mut at = piece.start;
                     while at < piece.end {
@@ -347,7 +349,8 @@ impl Upload {
             }
             old => old.is_some(),
         };
-        let (client, cred) = (&self.remote.client, &self.remote.cred);
+        let client = &self.remote.client;
+        let cred = &self.remote.cred;
         // What replaces one is renamed over it, as a file is.
         let name = if replaced { temporary_name(&place.name, self.env.random()) } else { place.name.clone() };
         let target = std::fs::read_link(local).about(local.display())?;

@@ -94,7 +94,9 @@ mod tests {
 
     #[test]
     fn a_client_takes_turns_only_while_they_pay() {
-        let (mut dirs, dir, mut now) = (ContendedDirs::default(), InodeNo(5), Duration::ZERO);
+        let mut dirs = ContendedDirs::default();
+        let dir = InodeNo(5);
+        let mut now = Duration::ZERO;
         for _ in 0..2 * STREAK {
             now += GAP;
             dirs.changed_synchronously(dir, now, now);

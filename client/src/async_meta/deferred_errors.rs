@@ -29,7 +29,8 @@ pub(crate) struct DeferredErrors {
 
 impl Default for DeferredErrors {
     fn default() -> Self {
-        let (changes, syncs) = (LruCache::sparse(INODES_MAX), LruCache::sparse(INODES_MAX));
+        let changes = LruCache::sparse(INODES_MAX);
+        let syncs = LruCache::sparse(INODES_MAX);
         Self { changes, syncs, sync_of_all: None, unreported: Vec::new(), count: 0, last: None }
     }
 }
@@ -200,7 +201,8 @@ mod tests {
 
     #[test]
     fn deferred_errors_are_bounded_and_the_latest_is_reported() {
-        let (mut deferred_errors, most) = (DeferredErrors::default(), INODES_MAX.get());
+        let mut deferred_errors = DeferredErrors::default();
+        let most = INODES_MAX.get();
         // Failed creates in one directory after another.
         for ino in 0..2 * most as u64 {
             deferred_errors.add(&[1_000_000 + ino / 1000, ino], &ErrorCode::ErrorIo.into());

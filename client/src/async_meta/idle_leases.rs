@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn idle_leases_are_bounded_and_eviction_scans_are_rare() {
-        let (mut idle, looked) = (IdleLeases::default(), std::cell::Cell::new(0_usize));
+        let mut idle = IdleLeases::default();
+        let looked = std::cell::Cell::new(0_usize);
         let is_leased = |_| {
             looked.set(looked.get() + 1);
             true

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn thousands_of_creates_during_a_refill_do_not_exhaust_the_numbers() {
-        let (mut numbers, mut end) = (InodeNumbers::default(), 0);
+        let mut numbers = InodeNumbers::default();
+        let mut end = 0;
         let (none, mut wanted) = numbers.next(SESSION);
         assert_eq!((none, wanted), (None, Some(1)));
         // The answer arrives when only a quarter is left of the numbers that were available at the request.

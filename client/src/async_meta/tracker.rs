@@ -408,7 +408,8 @@ mod tests {
 
     #[test]
     fn operations_of_a_lost_session_retain_no_lease_and_allow_no_asynchronous_ones() {
-        let (mut tracker, now) = (OpTracker::default(), Instant::now());
+        let mut tracker = OpTracker::default();
+        let now = Instant::now();
         tracker.frame_received(now);
         tracker.add(QueuePosition(5), [1], None);
         assert!(tracker.is_allowed(now) && !tracker.is_over(tracker.leased(1)));
@@ -438,7 +439,8 @@ mod tests {
 
     #[test]
     fn no_operation_is_asynchronous_while_the_master_is_silent_refuses_or_is_busy() {
-        let (mut tracker, now) = (OpTracker::default(), Instant::now());
+        let mut tracker = OpTracker::default();
+        let now = Instant::now();
         assert!(!tracker.is_allowed(now));
         tracker.frame_received(now);
         assert!(tracker.is_allowed(now) && !tracker.is_allowed(now + RECENT_FRAME));

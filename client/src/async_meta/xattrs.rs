@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn only_an_operation_with_a_certain_outcome_is_asynchronous() {
-        let (leases, ino) = (leases().0, InodeNo(7));
+        let leases = leases().0;
+        let ino = InodeNo(7);
         let term = || leases.term(ino).expect("leased");
         leases.granted(ino, Kind::Write, 1, SEEN);
         let xattrs = KnownXattrs::default();

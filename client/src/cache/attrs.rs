@@ -94,7 +94,8 @@ impl Cache {
             (ahead, Some(optimistic)) => {
                 let ctime =
                     [optimistic.attr.ctime, attr.ctime].into_iter().flatten().max_by_key(Timestamp::key);
-                let (nlink, version) = (optimistic.attr.nlink, attr.version + ahead);
+                let nlink = optimistic.attr.nlink;
+                let version = attr.version + ahead;
                 let bare = attr.bare && optimistic.attr.bare;
                 let attr = Attr { nlink, ctime, version, bare, ..*attr };
                 // An invalidated entry stays invalid, so the next lookup queries the master.

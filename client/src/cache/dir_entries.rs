@@ -194,7 +194,8 @@ impl DirEntries {
                 page.end = false;
                 break;
             }
-            let (ino, kind) = (named.ino.get(), named.kind.into());
+            let ino = named.ino.get();
+            let kind = named.kind.into();
             page.entries.push(DirEntry { name: name.clone(), ino, kind, cookie: *cookie, attr: None });
         }
         (page.end || !page.entries.is_empty()).then_some((page, known.term))
@@ -234,7 +235,8 @@ mod tests {
     }
 
     fn entry((cookie, name): &(u64, Bytes), named: &EntryTarget) -> DirEntry {
-        let (ino, kind) = (named.ino.get(), named.kind.into());
+        let ino = named.ino.get();
+        let kind = named.kind.into();
         DirEntry { name: name.clone(), ino, kind, cookie: *cookie, attr: None }
     }
 
@@ -266,7 +268,8 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_known_is_what_the_master_would_list(steps in prop::collection::vec(step(), 1..60), is_known: bool) {
-            let (mut model, mut term) = (Model::default(), 1);
+            let mut model = Model::default();
+            let mut term = 1;
             let mut known = DirEntries::new(is_known.then_some(KEY));
             let key = |number| (cookie::of_name(&KEY, &name(number)), name(number));
             for (at, step) in (100..).zip(steps) {
@@ -334,7 +337,8 @@ mod tests {
 
     #[test]
     fn an_inode_is_found_in_a_directory_that_was_used_lately() {
-        let (term, mut known) = (LeaseTerm::new(1), DirEntries::new(Some(KEY)));
+        let term = LeaseTerm::new(1);
+        let mut known = DirEntries::new(Some(KEY));
         for dir in 1..=LATELY as u64 + 1 {
             known.made(InodeNo(dir), 0, term);
             known.changed(InodeNo(dir), None, Some((&name(dir), file(100 + dir))), 1);
@@ -345,7 +349,8 @@ mod tests {
 
     #[test]
     fn no_directory_lacks_its_dots() {
-        let (term, mut known) = (LeaseTerm::new(1), DirEntries::new(Some(KEY)));
+        let term = LeaseTerm::new(1);
+        let mut known = DirEntries::new(Some(KEY));
         known.made(DIR, 1, term);
         let lacks = [&b"a"[..], b".", b"..", b"..."].map(|name| known.lacks(DIR, name));
         assert_eq!(lacks, [Some(term), None, None, Some(term)]);
@@ -353,7 +358,8 @@ mod tests {
 
     #[test]
     fn the_number_of_entries_is_bounded() {
-        let (term, mut known) = (LeaseTerm::new(1), DirEntries::new(Some(KEY)));
+        let term = LeaseTerm::new(1);
+        let mut known = DirEntries::new(Some(KEY));
         known.made(DIR, 0, term);
         for count in 1..=ENTRIES_OF_ONE_MAX as u64 + 1 {
             known.changed(DIR, None, Some((&name(count), file(count))), count);

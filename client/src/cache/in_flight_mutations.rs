@@ -124,7 +124,9 @@ mod tests {
 
     #[test]
     fn a_mutation_is_in_flight_until_it_is_answered_or_expires() {
-        let (in_flight, dir, ino) = (InFlightMutations::default(), InodeNo(1), InodeNo(2));
+        let in_flight = InFlightMutations::default();
+        let dir = InodeNo(1);
+        let ino = InodeNo(2);
         let now = Duration::from_secs(1_000);
         assert!(!in_flight.touches(dir, now));
         let first = in_flight.begin(Touched::name(dir, b"a").and(Some(ino)));

@@ -106,9 +106,11 @@ fn a_query_sent_before_an_own_mutation_ended_is_not_cached() {
 #[test]
 fn an_own_change_overtakes_an_answer_that_waits_for_its_place() {
     let (cache, ..) = cache(&[1]);
-    let (dir, ticket) = (InodeNo(1), fresh(&cache));
+    let dir = InodeNo(1);
+    let ticket = fresh(&cache);
     std::thread::scope(|scope| {
-        let (names, attrs) = (cache.name_shard(dir, b"a"), cache.attr_shard(dir));
+        let names = cache.name_shard(dir, b"a");
+        let attrs = cache.attr_shard(dir);
         scope.spawn(|| cache.put_name(&ticket, dir, b"a", Some(InodeNo(9))));
         scope.spawn(|| cache.put_attr(&ticket, &attr(1, 1)));
         // Let both threads reach the locks.
@@ -148,7 +150,8 @@ fn a_page_is_valid_until_the_directory_changes() {
 #[test]
 fn entries_that_an_in_flight_mutation_touches_are_bypassed() {
     let (cache, _, clock) = cache(&[1, 7]);
-    let (dir, ino) = (InodeNo(1), InodeNo(7));
+    let dir = InodeNo(1);
+    let ino = InodeNo(7);
     for ino in [1, 7] {
         cache.put_attr(&fresh(&cache), &attr(ino, 1));
     }

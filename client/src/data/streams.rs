@@ -70,7 +70,8 @@ impl AppendLink {
         each: impl Fn(AppendEvent) + Send + Sync + 'static,
     ) -> Self {
         let (requests, receiver) = mpsc::channel(APPENDS_QUEUED);
-        let (env, address) = (env.clone(), address.to_owned());
+        let env = env.clone();
+        let address = address.to_owned();
         let task = Task::spawn(handle, async move {
             let error = match run_appends(&env, &address, receiver, &each).await {
                 Err(error) => error,
@@ -149,7 +150,9 @@ impl ReadLink {
         let connected = Arc::clone(&requests);
         let pending: Arc<Pending> = Arc::new(Mutex::new(Some(HashMap::new())));
         let task = {
-            let (env, address, pending) = (env.clone(), address.to_owned(), Arc::clone(&pending));
+            let env = env.clone();
+            let address = address.to_owned();
+            let pending = Arc::clone(&pending);
             Task::spawn(handle, async move {
                 if let Err(error) = run_reads(&env, &address, &connected, &pending).await {
                     tracing::debug!(%error, "read stream ended");

@@ -83,7 +83,8 @@ impl Admin {
             return Ok(channel.clone());
         }
         let ask = |address: String| async move { (renewal::ask(&self.env, &address, false).await, address) };
-        let (mut known, mut cause) = (self.config.masters.clone(), "no master leads".to_owned());
+        let mut known = self.config.masters.clone();
+        let mut cause = "no master leads".to_owned();
         let mut asking: FuturesUnordered<_> = known.clone().into_iter().map(ask).collect();
         while let Some((reply, address)) = asking.next().await {
             match reply {
@@ -113,7 +114,8 @@ impl Admin {
         request: R,
         send: impl Fn(Channel, R) -> F,
     ) -> FsResult<T> {
-        let (deadline, mut is_first) = (Instant::now() + self.config.connect_timeout, true);
+        let deadline = Instant::now() + self.config.connect_timeout;
+        let mut is_first = true;
         loop {
             let attempt =
                 timeout(RESPONSE_TIMEOUT, async { send(self.channel().await?, request.clone()).await }).await;

@@ -74,8 +74,8 @@ impl Delegation {
     /// # Errors
     /// As [`Admin::delegate`].
     pub async fn refresh(&self) -> FsResult<()> {
-        let (current, Credential { subject, key, .. }) =
-            (self.delegator.ask_delegation(self.identity.id, Bytes::new()).await?, self.tls.credential());
+        let current = self.delegator.ask_delegation(self.identity.id, Bytes::new()).await?;
+        let Credential { subject, key, .. } = self.tls.credential();
         if current.authorities != subject.authorities || subject.is_due(self.admin.env.clock.system_ms()) {
             let (_, access_key, credential) = self.delegator.certify(self.identity.id, key).await?;
             self.tls.replace(credential)?;

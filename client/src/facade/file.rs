@@ -84,7 +84,8 @@ impl FileSystem {
     /// `ErrorNotFound`, `ErrorExists`, `ErrorAccess`, `ErrorIsDir`; `ErrorLoop` for a symlink; `ErrorInvalid` for
     /// another file type or contradictory options.
     pub async fn open(&self, path: impl AsRef<[u8]>, options: OpenOptions) -> FsResult<File> {
-        let (fs, owned) = (self.clone(), path.as_ref().to_vec());
+        let fs = self.clone();
+        let owned = path.as_ref().to_vec();
         // The task drops its `File` if the caller has gone.
         let opened = to_completion(async move {
             let open = fs.open_retrying(&owned, options).await?;
@@ -249,7 +250,8 @@ impl Drop for File {
         if self.released {
             return;
         }
-        let (client, open) = (self.fs.client.clone(), Arc::clone(&self.open));
+        let client = self.fs.client.clone();
+        let open = Arc::clone(&self.open);
         self.runtime.spawn(async move {
             let ino = open.ino;
             if let Err(error) = client.release(open).await {

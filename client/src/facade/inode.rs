@@ -73,7 +73,9 @@ impl Inode {
     /// Removes an entry of this directory that is no directory itself.
     pub async fn unlink(&self, name: &[u8]) -> FsResult<()> {
         self.fs.require(&self.attr, SEARCH).await?;
-        let (fs, ino, name) = (self.fs.clone(), self.ino(), name.to_vec());
+        let fs = self.fs.clone();
+        let ino = self.ino();
+        let name = name.to_vec();
         to_completion(async move { fs.client.unlink(&fs.cred, ino, &name).await }).await
     }
 
@@ -95,7 +97,8 @@ impl Inode {
             ));
         }
         self.fs.check_owner(&self.attr, flags)?;
-        let (fs, ino) = (self.fs.clone(), self.ino());
+        let fs = self.fs.clone();
+        let ino = self.ino();
         to_completion(async move {
             let open = fs.client.open(&fs.cred, ino, flags).await?;
             Ok(File::new(fs, open, format!("inode {ino}").into_bytes()))
@@ -121,7 +124,9 @@ impl Inode {
 
     /// Sets an extended attribute, or with None removes it if it exists.
     pub async fn set_xattr(&self, name: &[u8], value: Option<Bytes>) -> FsResult<()> {
-        let (fs, ino, name) = (self.fs.clone(), self.ino(), name.to_vec());
+        let fs = self.fs.clone();
+        let ino = self.ino();
+        let name = name.to_vec();
         to_completion(async move {
             let changed = match value {
                 Some(value) => fs.client.setxattr(&fs.cred, ino, &name, &value, false, false).await,
@@ -134,13 +139,15 @@ impl Inode {
 
     /// Changes attributes or the storage policy. The change's `ino` and `by_handle` are ignored.
     pub async fn set(&self, change: SetAttr) -> FsResult<Attr> {
-        let (fs, change) = (self.fs.clone(), SetAttr { ino: self.attr.ino, by_handle: false, ..change });
+        let fs = self.fs.clone();
+        let change = SetAttr { ino: self.attr.ino, by_handle: false, ..change };
         to_completion(async move { fs.client.setattr(&fs.cred, change).await }).await
     }
 
     /// Takes or deletes a snapshot, or sets a quota or a retention.
     pub async fn change_tree(&self, change: tree_change::Op) -> FsResult<()> {
-        let (fs, ino) = (self.fs.clone(), self.ino());
+        let fs = self.fs.clone();
+        let ino = self.ino();
         to_completion(async move { fs.client.change_tree(&fs.cred, ino, change).await.map(drop) }).await
     }
 

@@ -26,8 +26,8 @@ fn whole_file(kind: lock::Type) -> Lock {
 impl Inode {
     /// Locks a file that the user may read and write. `ErrorWouldBlock`: another lock conflicts.
     pub async fn try_lock(&self, shared: bool) -> FsResult<FileLock> {
-        let (file, lock) =
-            (self.edit().await?, whole_file(if shared { lock::Type::Read } else { lock::Type::Write }));
+        let file = self.edit().await?;
+        let lock = whole_file(if shared { lock::Type::Read } else { lock::Type::Write });
         to_completion(async move {
             file.fs.client.setlk(file.open.ino, lock).await?;
             Ok(FileLock { file: Some(file), owner: lock.owner, runtime: Handle::current() })

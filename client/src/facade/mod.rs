@@ -172,7 +172,8 @@ impl FileSystem {
     /// # Errors
     /// `ErrorExists`; `ErrorAccess` without write permission on the parent.
     pub async fn mkdir(&self, path: impl AsRef<[u8]>, mode: u32) -> FsResult<Attr> {
-        let (fs, owned) = (self.clone(), path.as_ref().to_vec());
+        let fs = self.clone();
+        let owned = path.as_ref().to_vec();
         let mkdir = to_completion(async move {
             let target = fs.locate(&owned).await?.ok_or(ErrorCode::ErrorExists)?;
             Ok(fs.client.create(&fs.cred, target.create(Kind::Dir, mode, true)).await?.attr)
@@ -197,7 +198,8 @@ impl FileSystem {
     }
 
     async fn rename_with(&self, from: &[u8], to: &[u8], no_replace: bool) -> FsResult<()> {
-        let (fs, owned) = (self.clone(), (from.to_vec(), to.to_vec()));
+        let fs = self.clone();
+        let owned = (from.to_vec(), to.to_vec());
         let rename = to_completion(async move {
             let old = fs.locate(&owned.0).await?.ok_or_else(path::is_root)?;
             let new = fs.locate(&owned.1).await?.ok_or_else(path::is_root)?;
@@ -215,7 +217,8 @@ impl FileSystem {
     /// `ErrorNotFound`, `ErrorNotEmpty`; `ErrorAccess` without write permission on the parent; `ErrorNotPermitted` in
     /// a sticky directory; `ErrorInvalid` for the root.
     pub async fn remove(&self, path: impl AsRef<[u8]>) -> FsResult<()> {
-        let (fs, owned) = (self.clone(), path.as_ref().to_vec());
+        let fs = self.clone();
+        let owned = path.as_ref().to_vec();
         let remove = to_completion(async move {
             let target = fs.locate(&owned).await?.ok_or_else(path::is_root)?;
             if fs.lookup(&target).await?.kind() == Kind::Dir {

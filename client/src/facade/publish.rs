@@ -14,7 +14,8 @@ pub const TEMPORARY_PREFIX: &str = ".dfs-upload";
 impl Inode {
     /// Creates a file without a name, which inherits this directory's group, default ACL and storage policy.
     pub async fn create_unnamed(&self, mode: u32) -> FsResult<File> {
-        let (fs, parent) = (self.fs.clone(), self.attr.ino);
+        let fs = self.fs.clone();
+        let parent = self.attr.ino;
         // As a umask, the mode yields to a default ACL.
         let what = Create {
             parent,
@@ -36,7 +37,8 @@ impl Inode {
 
     /// Gives this new file the owner and the permissions of the one that it replaces, or narrower ones.
     async fn inherit(&self, old: &Self) -> FsResult<()> {
-        let (new, Attr { uid, gid, mode, replicas, min_replicas, versions, .. }) = (&self.attr, old.attr);
+        let new = &self.attr;
+        let Attr { uid, gid, mode, replicas, min_replicas, versions, .. } = old.attr;
         let may_set = async |uid, gid| match self.set(SetAttr { uid, gid, ..SetAttr::default() }).await {
             Err(error) if error.code == ErrorCode::ErrorNotPermitted => Ok(false),
             result => result.map(|_| true),
@@ -50,8 +52,8 @@ impl Inode {
         }
         let mode = mode & 0o777 & !(if has_group { 0 } else { (!mode & 0o007) << 3 });
         let differing = |old, new| (old != new).then_some(old);
-        let (replicas, min_replicas) =
-            (differing(replicas, new.replicas), differing(min_replicas, new.min_replicas));
+        let replicas = differing(replicas, new.replicas);
+        let min_replicas = differing(min_replicas, new.min_replicas);
         let change =
             SetAttr { mode: Some(mode), replicas, min_replicas, ..SetAttr::copying_form(&old.attr, new) };
         if has_acl || mode != new.mode || change.sets_policy() {
@@ -73,7 +75,9 @@ impl File {
         if !source.open.flags.read || !self.open.flags.write {
             return Err(ErrorCode::ErrorAccess.into());
         }
-        let (fs, from, to) = (self.fs.clone(), Arc::clone(&source.open), Arc::clone(&self.open));
+        let fs = self.fs.clone();
+        let from = Arc::clone(&source.open);
+        let to = Arc::clone(&self.open);
         to_completion(async move {
             let mut at = range.start;
             while at < range.end {
@@ -103,7 +107,8 @@ impl File {
     /// `ErrorExists`, `ErrorIsDir`, `ErrorQuota`, and as [`FileSystem::rename`]. The path is then unchanged.
     pub async fn publish(&self, path: impl AsRef<[u8]>, replace: bool) -> FsResult<()> {
         self.sync().await?;
-        let (new, owned) = (self.inode().await?, path.as_ref().to_vec());
+        let new = self.inode().await?;
+        let owned = path.as_ref().to_vec();
         let is_race =
             move |code| code == ErrorCode::ErrorStale || (replace && code == ErrorCode::ErrorExists);
         let link = async move { path::retry_races(is_race, || new.fs.link(&new, &owned, replace)).await };
@@ -141,7 +146,9 @@ impl FileSystem {
     async fn link(&self, new: &Inode, path: &[u8], replace: bool) -> FsResult<()> {
         let target =
             self.locate(path).await?.filter(|target| !target.wants_dir).ok_or(ErrorCode::ErrorIsDir)?;
-        let (client, cred, dir) = (&self.client, &self.cred, target.dir);
+        let client = &self.client;
+        let cred = &self.cred;
+        let dir = target.dir;
         let old = match self.lookup(&target).await {
             Err(error) if error.code == ErrorCode::ErrorNotFound => {
                 return client.link(cred, new.ino(), dir, target.name).await.map(drop);

@@ -30,7 +30,8 @@ impl FileSystem {
     /// # Errors
     /// `ErrorNotFound` if no entry matches. The outcome lists the paths that failed.
     pub async fn restore_trash(&self, path: impl AsRef<[u8]>, selection: Selection) -> FsResult<Restored> {
-        let (fs, path) = (self.clone(), trash_path(path.as_ref()));
+        let fs = self.clone();
+        let path = trash_path(path.as_ref());
         to_completion(async move { fs.history().restore_trash(&path, &path, selection).await }).await
     }
 }
@@ -45,7 +46,8 @@ impl Inode {
 
     /// Brings back an entry of [`Inode::history`]. A directory keeps the files that the snapshot lacks.
     pub async fn restore(&self, earlier: &Self) -> FsResult<Restored> {
-        let (live, earlier) = (self.clone(), earlier.clone());
+        let live = self.clone();
+        let earlier = earlier.clone();
         to_completion(async move {
             let history = live.fs.history();
             if !(live.is_dir() && earlier.is_dir()) {

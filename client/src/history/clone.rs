@@ -95,7 +95,8 @@ impl History<'_> {
             Some(dir) => self.check_owner(source, &dir).map(|()| dir)?,
             None => self.client.create(self.cred, target.create(Kind::Dir)).await?.attr,
         };
-        let (uid, wider) = (Some(source.uid).filter(|uid| *uid != dir.uid), dir.mode & !source.mode & 0o077);
+        let uid = Some(source.uid).filter(|uid| *uid != dir.uid);
+        let wider = dir.mode & !source.mode & 0o077;
         if uid.is_some() || wider != 0 {
             if_permitted(
                 self.client
@@ -122,7 +123,8 @@ impl History<'_> {
 
     /// Clones anything but a directory. A file gets its name only when it is complete. `replaces`: the name exists.
     pub(super) async fn clone_to(self, source: &Attr, target: &Target, replaces: bool) -> FsResult<InodeNo> {
-        let (client, cred) = (self.client, self.cred);
+        let client = self.client;
+        let cred = self.cred;
         if source.kind() != Kind::File {
             let link = if source.kind() == Kind::Symlink {
                 client.readlink(InodeNo(source.ino)).await?
@@ -150,7 +152,9 @@ impl History<'_> {
     }
 
     pub(super) async fn link_to(self, ino: InodeNo, target: &Target, replaces: bool) -> FsResult<()> {
-        let (client, cred, dir) = (self.client, self.cred, target.dir);
+        let client = self.client;
+        let cred = self.cred;
+        let dir = target.dir;
         if replaces {
             let temporary = format!(".dfs-restore-{}-{ino}", client.session()).into_bytes();
             match client.link(cred, ino, dir, &temporary).await {
@@ -176,8 +180,8 @@ impl History<'_> {
 
     /// Whether the quota can hold a file instead of the target. It cannot if it is already exceeded, which a full one may be.
     async fn fits_in_place_of(self, ino: InodeNo, target: &Target) -> FsResult<bool> {
-        let (space, old) =
-            (self.client.statfs_at(target.dir).await?, self.find(target).await?.map_or(0, |old| old.size));
+        let space = self.client.statfs_at(target.dir).await?;
+        let old = self.find(target).await?.map_or(0, |old| old.size);
         Ok(space.free_bytes > 0
             && space.free_files != Some(0)
             && self.client.getattr(ino).await?.size <= space.free_bytes.saturating_add(old))
@@ -188,7 +192,9 @@ impl History<'_> {
     /// # Errors
     /// The session's. What the user may not set is skipped.
     pub async fn clone_attrs(self, source: &Attr, live: &Attr) -> FsResult<()> {
-        let (client, cred, ino) = (self.client, self.cred, InodeNo(live.ino));
+        let client = self.client;
+        let cred = self.cred;
+        let ino = InodeNo(live.ino);
         let unchanged = SetAttr { ino: live.ino, ..SetAttr::default() };
         let has_owner = (source.uid, source.gid) == (live.uid, live.gid)
             || if_permitted(
@@ -198,7 +204,8 @@ impl History<'_> {
             )?;
         let has_group = has_owner
             || if_permitted(client.setattr(cred, SetAttr { gid: Some(source.gid), ..unchanged }).await)?;
-        let (wanted, present) = (self.xattrs(source).await?, self.xattrs(live).await?);
+        let wanted = self.xattrs(source).await?;
+        let present = self.xattrs(live).await?;
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
             if_permitted(client.removexattr(cred, ino, name).await)?;
         }

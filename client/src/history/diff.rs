@@ -26,14 +26,16 @@ impl History<'_> {
     /// # Errors
     /// `ErrorAccess` for a directory that the user cannot read, and the session's.
     pub async fn diff(self, old: Attr, new: Attr) -> FsResult<Vec<(Vec<u8>, Difference)>> {
-        let (mut pending, mut found) = (vec![(Vec::new(), Some(old), Some(new))], Vec::new());
+        let mut pending = vec![(Vec::new(), Some(old), Some(new))];
+        let mut found = Vec::new();
         while let Some((path, old, new)) = pending.pop() {
             let difference = match (&old, &new) {
                 (None, _) => Some(Difference::Added),
                 (_, None) => Some(Difference::Removed),
                 (Some(old), Some(new)) => self.differs(old, new).await?.then_some(Difference::Modified),
             };
-            let (old, new) = (self.entries_if_dir(old).await?, self.entries_if_dir(new).await?);
+            let old = self.entries_if_dir(old).await?;
+            let new = self.entries_if_dir(new).await?;
             let names: BTreeSet<_> = old.keys().chain(new.keys()).collect();
             pending.extend(
                 names
@@ -97,7 +99,8 @@ impl History<'_> {
             .open(self.cred, InodeNo(attr.ino), OpenFlags { read: true, ..OpenFlags::default() })
             .await?;
         let read = async {
-            let (mut slices, mut at) = (Vec::new(), 0);
+            let mut slices = Vec::new();
+            let mut at = 0;
             while at < attr.size {
                 let layout = self.client.layout(file.ino, at, attr.size - at).await?;
                 slices.extend(layout.slices);

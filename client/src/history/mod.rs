@@ -82,13 +82,15 @@ fn is_dir(attr: &Attr) -> bool {
 
 impl History<'_> {
     async fn entries(self, dir: &Attr) -> FsResult<BTreeMap<Bytes, Attr>> {
-        let (mut entries, mut cookie) = (BTreeMap::new(), 0);
+        let mut entries = BTreeMap::new();
+        let mut cookie = 0;
         loop {
             let page = self.client.read_dir(self.cred, InodeNo(dir.ino), cookie, DIR_PAGE_MAX, true).await?;
             let is_last = page.end || page.entries.is_empty();
             for entry in page.entries {
                 cookie = entry.cookie;
-                let (ino, listed) = (InodeNo(entry.ino), entry.attr.ok_or(ErrorCode::ErrorAccess)?);
+                let ino = InodeNo(entry.ino);
+                let listed = entry.attr.ok_or(ErrorCode::ErrorAccess)?;
                 // A listing lacks the writes that other clients buffer.
                 entries.insert(
                     entry.name,
@@ -109,7 +111,8 @@ impl History<'_> {
     }
 
     async fn xattrs(self, attr: &Attr) -> FsResult<BTreeMap<Bytes, Bytes>> {
-        let (ino, mut xattrs) = (InodeNo(attr.ino), BTreeMap::new());
+        let ino = InodeNo(attr.ino);
+        let mut xattrs = BTreeMap::new();
         if !attr.bare || attr.has_acl || attr.has_default_acl {
             for name in self.client.listxattr(self.cred, ino).await? {
                 let value = self.client.getxattr(self.cred, ino, &name).await?;

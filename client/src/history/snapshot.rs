@@ -70,7 +70,8 @@ impl History<'_> {
     ) -> FsResult<Restored> {
         let mut restore =
             Restore { history: self, new_files, outcome: Restored::default(), links: BTreeMap::new() };
-        let (mut pending, mut directories) = (vec![Pair { target, source, live }], Vec::new());
+        let mut pending = vec![Pair { target, source, live }];
+        let mut directories = Vec::new();
         while let Some(pair) = pending.pop() {
             let result = restore.restore(&pair, &mut pending).await;
             directories
@@ -87,7 +88,9 @@ impl History<'_> {
 impl Restore<'_> {
     /// Restores one name. Returns the live directory if it is one.
     async fn restore(&mut self, pair: &Pair, pending: &mut Vec<Pair>) -> FsResult<Option<Attr>> {
-        let (history, Pair { target, source, .. }, mut live) = (self.history, pair, pair.live);
+        let history = self.history;
+        let Pair { target, source, .. } = pair;
+        let mut live = pair.live;
         if let Some(other_kind) = live.take_if(|live| is_dir(live) != is_dir(source)) {
             if self.new_files == NewFiles::Keep && is_dir(&other_kind) {
                 return Err(ErrorCode::ErrorIsDir.into());
@@ -127,8 +130,10 @@ impl Restore<'_> {
         path: &[u8],
         pending: &mut Vec<Pair>,
     ) -> FsResult<()> {
-        let (history, mut files) = (self.history, Vec::new());
-        let (wanted, mut present) = (history.entries(source).await?, history.entries(dir).await?);
+        let history = self.history;
+        let mut files = Vec::new();
+        let wanted = history.entries(source).await?;
+        let mut present = history.entries(dir).await?;
         for (name, source) in wanted {
             let pair = Pair {
                 live: present.remove(&name),
@@ -160,7 +165,8 @@ impl Restore<'_> {
 
     async fn remove(&mut self, target: Target, attr: Attr) -> FsResult<()> {
         let History { client, cred } = self.history;
-        let (mut pending, mut directories) = (vec![(target, attr)], Vec::new());
+        let mut pending = vec![(target, attr)];
+        let mut directories = Vec::new();
         while let Some((target, attr)) = pending.pop() {
             if is_dir(&attr) {
                 let entries = self.history.entries(&attr).await?;

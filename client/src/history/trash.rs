@@ -53,7 +53,9 @@ struct Directories<'c> {
 impl Directories<'_> {
     /// Creates the missing directories of a path. Symlinks are not followed.
     async fn ensure(&mut self, path: &[u8], sources: &BTreeMap<Vec<u8>, Attr>) -> FsResult<InodeNo> {
-        let (history, mut dir, mut walked) = (self.history, InodeNo::ROOT, b"/".to_vec());
+        let history = self.history;
+        let mut dir = InodeNo::ROOT;
+        let mut walked = b"/".to_vec();
         for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
             let target = Target::below(dir, &walked, Bytes::copy_from_slice(name));
             if !self.known.contains_key(&target.path) {
@@ -118,13 +120,12 @@ impl History<'_> {
         }
         let mut outcome = Restored { older: older as u64, ..Restored::default() };
         let mut directories = Directories { history: self, known: BTreeMap::new(), created: Vec::new() };
-        let (mut files, mut sources, mut done) =
-            (BTreeMap::<u64, Vec<_>>::new(), BTreeMap::new(), Vec::new());
+        let mut files = BTreeMap::<u64, Vec<_>>::new();
+        let mut sources = BTreeMap::new();
+        let mut done = Vec::new();
         for entry in selected.into_values() {
-            let (attr, path) = (
-                entry.attr.unwrap_or_default(),
-                [to, entry.path.get(path.len()..).unwrap_or_default()].concat(),
-            );
+            let attr = entry.attr.unwrap_or_default();
+            let path = [to, entry.path.get(path.len()..).unwrap_or_default()].concat();
             let name =
                 path.rsplit(|byte| *byte == b'/').next().filter(|_| !is_dir(&attr)).unwrap_or_default();
             if is_dir(&attr) {
@@ -175,7 +176,8 @@ impl History<'_> {
         self,
         names: Vec<(Target, TrashEntry)>,
     ) -> Vec<(Vec<u8>, FsResult<Option<TrashKey>>)> {
-        let (mut clone, mut results) = (None, Vec::new());
+        let mut clone = None;
+        let mut results = Vec::new();
         for (target, entry) in names {
             let result = match clone {
                 Some(ino) => self.link_to(ino, &target, false).await,

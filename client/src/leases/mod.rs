@@ -121,7 +121,9 @@ struct HeldLease {
 
 impl HeldLease {
     const fn new(kind: Kind, grant: u64, since: Seen, term: LeaseTerm) -> Self {
-        let (reserved, has_kernel_writes, is_unshared) = (false, false, false);
+        let reserved = false;
+        let has_kernel_writes = false;
+        let is_unshared = false;
         Self {
             kind,
             grant,

@@ -40,7 +40,9 @@ mod tests {
 
     #[test]
     fn a_snapshot_waits_for_returns_and_restores_read_leases() {
-        let (old, new, ino) = (leases().0, leases().0, InodeNo(7));
+        let old = leases().0;
+        let new = leases().0;
+        let ino = InodeNo(7);
         old.granted(ino, Kind::Write, 1, SEEN);
         old.was_brought_to(ino, 5);
         let saved = old.snapshot().expect("nothing is being returned");

@@ -78,8 +78,8 @@ mod tests {
 
     #[test]
     fn a_slice_ends_when_the_lease_is_idle_and_at_the_latest_after_its_length() {
-        let (mut slice, at) =
-            (TimeSlice::after_waiting(WAIT_MAX, &FILE).expect("a slice"), Duration::from_millis);
+        let mut slice = TimeSlice::after_waiting(WAIT_MAX, &FILE).expect("a slice");
+        let at = Duration::from_millis;
         slice.record_use(at(100));
         assert!(!slice.defers_recall(at(100)), "a single write delays no reader");
         (101..110).for_each(|now| slice.record_use(at(now)));

@@ -85,7 +85,8 @@ impl fmt::Display for End {
 /// Keeps the session connected until it is closed or permanently refused.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut route = LeaderDiscovery::new(shared.masters.clone());
-    let (mut closed, mut suspended) = (shared.closed.subscribe(), shared.suspended.subscribe());
+    let mut closed = shared.closed.subscribe();
+    let mut suspended = shared.suspended.subscribe();
     let mut slow_dials = SlowDials::default();
     loop {
         if *suspended.borrow() {

@@ -97,7 +97,8 @@ impl Session {
 
     /// Starts the connection task and the sweeper. Dropping the session stops both.
     fn start(shared: &Arc<Shared>) -> Arc<Self> {
-        let (connected, swept) = (Arc::clone(shared), Arc::downgrade(shared));
+        let connected = Arc::clone(shared);
+        let swept = Arc::downgrade(shared);
         tokio::spawn(runtime::lasting(move || connection::run(Arc::clone(&connected))));
         tokio::spawn(runtime::lasting(move || shared::sweep(swept.clone())));
         Arc::new(Self { shared: Arc::clone(shared) })
@@ -299,7 +300,8 @@ impl Session {
         }
         // The inode may not be created until the master is back, and the window may be full until then. The caller does
         // not wait for that.
-        let (shared, cred) = (Arc::clone(&self.shared), cred.clone());
+        let shared = Arc::clone(&self.shared);
+        let cred = cred.clone();
         tokio::spawn(async move {
             let caught_up = if is_close {
                 // Sending the file's create at once would cost a log entry for each file.
@@ -351,7 +353,8 @@ impl Session {
 
     /// Commits stored data to a file, ahead of the asynchronous operations that follow that data.
     pub async fn commit(&self, cred: &Cred, commit: v1::Commit, last_for: &[QueuePosition]) -> Response {
-        let (shared, ino) = (&self.shared, commit.ino);
+        let shared = &self.shared;
+        let ino = commit.ino;
         let deadline = shared.deadline();
         let ordered = {
             let mut state = shared.state();

@@ -39,7 +39,8 @@ impl Monitoring {
     }
 
     pub fn record(&self, ino: InodeNo, uid: u32, done: Activity) {
-        let (mut activity, key) = (lock(&self.activity), (ino.get(), uid));
+        let mut activity = lock(&self.activity);
+        let key = (ino.get(), uid);
         let fits = activity.len() + 1 < REPORTED_FILES_MAX || activity.contains_key(&key);
         activity.entry(if fits { key } else { (0, 0) }).or_default().add(done);
     }

@@ -27,8 +27,8 @@ pub(super) fn overlap(one: &Lock, other: &Lock) -> bool {
 pub(super) fn parts_outside(lock: &Lock, other: &Lock) -> impl Iterator<Item = Lock> {
     let before = other.start.checked_sub(1).filter(|end| *end >= lock.start);
     let after = other.end.checked_add(1).filter(|start| *start <= lock.end);
-    let (before, after) =
-        (before.map(|end| Lock { end, ..*lock }), after.map(|start| Lock { start, ..*lock }));
+    let before = before.map(|end| Lock { end, ..*lock });
+    let after = after.map(|start| Lock { start, ..*lock });
     before.into_iter().chain(after)
 }
 
@@ -306,7 +306,8 @@ mod tests {
     #[test]
     fn opens_are_counted() {
         let mut held = ReclaimSet::default();
-        let (one, two) = (Cred { uid: 1, ..Cred::default() }, Cred { uid: 2, ..Cred::default() });
+        let one = Cred { uid: 1, ..Cred::default() };
+        let two = Cred { uid: 2, ..Cred::default() };
         held.opened(4, Some(&one), Some(&one));
         held.opened(4, None, Some(&two));
         held.closed(4);

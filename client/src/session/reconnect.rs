@@ -191,7 +191,8 @@ impl SessionState {
         self.async_meta.tracker.session_ended(QueuePosition(self.async_meta.next_place));
         self.doubt_locks(ended);
         self.commits_are_forgotten();
-        let (mut unknown, mut unmade) = (Vec::new(), Vec::new());
+        let mut unknown = Vec::new();
+        let mut unmade = Vec::new();
         for (seq, pending) in &mut self.requests.pending {
             if is_bare_commit(&pending.request) {
                 unmade.push(*seq);

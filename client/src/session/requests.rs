@@ -143,9 +143,16 @@ impl PendingRequest {
     /// A request that no caller waits for.
     pub fn new(mut request: Request, since: Instant) -> Self {
         request.trace = dfs_telemetry::trace::context();
-        let (reply, deadline, pending_op, place) = (None, None, None, None);
-        let (sent, cancelled, counted) = (false, false, false);
-        let (birth, awaits, leads) = (Barrier::Nothing, None, false);
+        let reply = None;
+        let deadline = None;
+        let pending_op = None;
+        let place = None;
+        let sent = false;
+        let cancelled = false;
+        let counted = false;
+        let birth = Barrier::Nothing;
+        let awaits = None;
+        let leads = false;
         Self {
             fence: fence_of(&request),
             request,
@@ -279,7 +286,8 @@ impl SessionState {
         self.async_meta.tracker.frame_received(now);
         for reply in &frame.replies {
             if reply.grant != 0 {
-                let (read, write) = (&reply.read_leases, &reply.write_leases);
+                let read = &reply.read_leases;
+                let write = &reply.write_leases;
                 tracing::trace!(
                     seq = reply.seq,
                     grant = reply.grant,
@@ -304,7 +312,8 @@ impl SessionState {
         }
         self.answered(frame.replies, &mut outcome);
         for recall in frame.recalls {
-            let (ino, keep) = (InodeNo(recall.ino), Kind::from_proto(recall.keep()));
+            let ino = InodeNo(recall.ino);
+            let keep = Kind::from_proto(recall.keep());
             tracing::trace!(%ino, grant = recall.grant, ?keep, "a lease is recalled");
             if defect::has(Defect::LateInvalidation) {
                 self.leasing.returned.push(LeaseReturn {
@@ -522,7 +531,8 @@ impl SessionState {
     fn take_back_lock(&mut self, lock: v1::Lock) {
         let mut locks = self.requests.pending.values().filter_map(|later| lock_in(&later.request));
         if let Some(later) = locks.find(|later| overlap(later, &lock)).copied() {
-            let (start, end) = (lock.start.max(later.start), lock.end.min(later.end));
+            let start = lock.start.max(later.start);
+            let end = lock.end.min(later.end);
             self.handles.reclaim.is_unwanted(v1::Lock { start, end, ..lock });
             parts_outside(&lock, &later).for_each(|left| self.take_back_lock(left));
             return;

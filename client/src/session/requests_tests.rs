@@ -225,7 +225,8 @@ fn an_abandoned_lock_is_released_once_its_owners_later_locks_are_known() {
         let steps = frame.requests.iter().filter_map(lock_in);
         steps.map(|step| (step.start, step.end, step.r#type())).collect::<Vec<_>>()
     };
-    let (unlock, write) = (v1::lock::Type::Unlock, v1::lock::Type::Write);
+    let unlock = v1::lock::Type::Unlock;
+    let write = v1::lock::Type::Write;
     for (from, granted, at_once, expected) in [
         (0, false, vec![], vec![(0, 9, unlock)]),
         (0, true, vec![], vec![]),
@@ -261,7 +262,8 @@ fn an_abandoned_open_is_closed_again() {
 
 /// Sends a request that times out before its answer.
 fn too_late(state: &mut SessionState, op: request::Op) -> u64 {
-    let ((caller, mut receiver), now) = (oneshot::channel(), Instant::now());
+    let (caller, mut receiver) = oneshot::channel();
+    let now = Instant::now();
     let seq = state.submit(&Cred::default(), op, Some(caller), Some(now), true);
     sent(state);
     assert_eq!(done(state.overdue(now, None, String::new)), 1);
@@ -309,7 +311,9 @@ fn locks_are_given_up_however_long_the_masters_are_silent() {
 
 #[test]
 fn an_abandoned_lock_request_leaves_the_earlier_and_later_locks_of_its_owner() {
-    let (read, write, unlock) = (v1::lock::Type::Read, v1::lock::Type::Write, v1::lock::Type::Unlock);
+    let read = v1::lock::Type::Read;
+    let write = v1::lock::Type::Write;
+    let unlock = v1::lock::Type::Unlock;
     let of = |end: u64, kind: v1::lock::Type| v1::Lock { end, r#type: kind.into(), wait: false, ..lock(2) };
     // The owner takes no other lock meanwhile, or takes one.
     for (since, expected) in
@@ -354,7 +358,8 @@ async fn a_request_that_times_out_reports_the_cause() {
 #[tokio::test(start_paused = true)]
 async fn time_in_which_the_process_did_not_run_is_nobodys() {
     let mut state = connected();
-    let (minute, second) = (Duration::from_secs(60), Duration::from_secs(1));
+    let minute = Duration::from_secs(60);
+    let second = Duration::from_secs(1);
     let (reply, mut receiver) = oneshot::channel();
     state.submit(&Cred::default(), mutation(), Some(reply), Some(Instant::now() + minute), true);
     tokio::time::advance(100 * minute).await;
@@ -465,7 +470,8 @@ fn leases_count_from_when_a_message_was_sent_that_the_master_confirmed() {
 #[test]
 fn delegated_opens_are_registered_only_when_the_master_needs_them() {
     let mut state = connected();
-    let (cred, ino) = (Cred { uid: 5, ..Cred::default() }, InodeNo(9));
+    let cred = Cred { uid: 5, ..Cred::default() };
+    let ino = InodeNo(9);
     assert!(!state.open_delegated(&cred, ino), "nothing keeps the inode");
     answered(
         &mut state,

@@ -218,7 +218,8 @@ impl Shared {
 
     /// Until when a request that begins now may wait.
     pub fn deadline(&self) -> Option<Instant> {
-        let (bound, now) = (self.operation_timeout?, Instant::now());
+        let bound = self.operation_timeout?;
+        let now = Instant::now();
         let silent_since = self.state().connection.silent_since();
         Some(silent_since.map_or(now + bound, |since| (since + bound).max(now + HOPELESS)))
     }
@@ -333,7 +334,8 @@ impl Shared {
     /// been restored or has another leader. Terms rise across restores too (`docs/operations/recover.md`), so no
     /// legitimate leader is refused.
     pub fn of_this_history(&self, first: &MasterFrame) -> Result<(), String> {
-        let (ours, theirs) = (self.state().identity.history.clone(), history_of(first));
+        let ours = self.state().identity.history.clone();
+        let theirs = history_of(first);
         if !ours.is_empty() && !theirs.is_empty() && ours != theirs {
             let text = history::mismatch("client", &ours, &theirs);
             return Err(format!("{text}; if the cluster is new on purpose, restart or remount this client"));
@@ -540,7 +542,8 @@ pub async fn sweep(shared: Weak<Shared>) {
             return;
         }
         let outcome = {
-            let (mut state, now) = (shared.state(), Instant::now());
+            let mut state = shared.state();
+            let now = Instant::now();
             if !away.is_zero() {
                 state.was_away(away, now, shared.operation_timeout);
             }

@@ -61,7 +61,8 @@ impl Session {
     /// # Errors
     /// What the session is busy with. It is then unchanged.
     pub(crate) fn suspend(&self) -> Result<takeover::Session, &'static str> {
-        let (shared, now) = (&self.shared, self.shared.now());
+        let shared = &self.shared;
+        let now = self.shared.now();
         let mut state = shared.state();
         state.check_idle()?;
         let leases = shared.leases.snapshot().ok_or("leases are being returned")?;

@@ -187,7 +187,8 @@ impl Test {
 
 fn welcome(session: u64) -> Act {
     let now = Some(Timestamp { seconds: 1000, nanos: 0 });
-    let (cluster_id, version) = ("c".to_owned(), dfs_proto::PROTOCOL_VERSION);
+    let cluster_id = "c".to_owned();
+    let version = dfs_proto::PROTOCOL_VERSION;
     let welcome = Welcome {
         ttl_ms: 20_000,
         session,
@@ -235,8 +236,10 @@ fn welcome_of(term: u64, session: u64) -> Act {
 #[tokio::test(start_paused = true)]
 async fn masters_of_an_earlier_history_are_not_listened_to() {
     let test = test();
-    let (moved, crash) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let (was_moved, crashes) = (Arc::clone(&moved), Arc::clone(&crash));
+    let moved = Arc::new(AtomicBool::new(false));
+    let crash = Arc::new(AtomicBool::new(false));
+    let was_moved = Arc::clone(&moved);
+    let crashes = Arc::clone(&crash);
     // The leader of the restored cluster; it goes away once, and comes back.
     test.master("new:1", move |world, frame| match &frame.hello {
         _ if crashes.swap(false, Ordering::Relaxed) => Act::Drop,
@@ -630,7 +633,8 @@ async fn a_lock_is_given_up_although_commits_had_all_places_while_the_master_was
 async fn more_files_than_there_are_places_are_closed_when_the_master_is_back() {
     let test = test();
     let back = Arc::new(AtomicBool::new(false));
-    let (is_back, breaks) = (Arc::clone(&back), AtomicBool::new(true));
+    let is_back = Arc::clone(&back);
+    let breaks = AtomicBool::new(true);
     test.master("a:1", move |world, frame| match frame.hello {
         Some(_) => welcome(7),
         None if !is_back.load(Ordering::Relaxed) => Act::Silent,

@@ -114,7 +114,8 @@ impl Client {
     pub fn record_listing(&self, dir: InodeNo, counts: impl FnOnce() -> bool) {
         let inner = &self.inner;
         let Some(attr) = inner.cache.last_attr(dir).filter(|_| !inner.config.noatime) else { return };
-        let (attr, now) = (inner.overlaid(attr), inner.master.now());
+        let attr = inner.overlaid(attr);
+        let now = inner.master.now();
         if moves(&attr, now) && counts() {
             inner.atimes.add(&attr, now);
         }

@@ -84,7 +84,8 @@ impl Master for CommitObserver {
         // Under a write lease, no other client can see the commit before its answer arrives here.
         let seen_by_others = self.session.leases().kind(ino) != Some(Kind::Write);
         let mut guard = seen_by_others.then(|| MutationGuard::begin(&self.cache, Touched::inode(ino)));
-        let (ticket, session) = (self.cache.ticket(), self.session.session());
+        let ticket = self.cache.ticket();
+        let session = self.session.session();
         let is_leased = self.session.leases().tenure(ino).is_some();
         let sent = SentCommit::of(&commit);
         let response = self.session.commit_buffered(cred, commit, last_for).await;

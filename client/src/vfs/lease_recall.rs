@@ -155,7 +155,8 @@ impl ClientState {
     }
 
     async fn flush_and_return(&self, recall: LeaseRecall) {
-        let (LeaseRecall { ino, held, keep, term }, leases) = (recall, self.session.leases());
+        let LeaseRecall { ino, held, keep, term } = recall;
+        let leases = self.session.leases();
         let held = leases.depart(ino).await.unwrap_or(held);
         self.end_turn(ino);
         self.share_names(ino);
@@ -319,7 +320,8 @@ impl ClientState {
 /// Invalidates the kernel's caches. Files and directories run separately, so that pages do not wait for names.
 fn forget_all(kernel: &Arc<dyn Kernel>, dirs: Vec<InodeNo>, files: Vec<InodeNo>) -> [JoinHandle<()>; 2] {
     [(files, FILES_AT_ONCE), (dirs, DIRS_AT_ONCE)].map(|(inos, at_once)| {
-        let (kernel, inos) = (Arc::clone(kernel), futures::stream::iter(inos));
+        let kernel = Arc::clone(kernel);
+        let inos = futures::stream::iter(inos);
         tokio::spawn(async move { inos.for_each_concurrent(at_once, |ino| kernel.forget(ino)).await })
     })
 }

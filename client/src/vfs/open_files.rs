@@ -165,8 +165,10 @@ impl OpenFiles {
     fn count(&self, ino: InodeNo, opening: usize) -> Arc<FileState> {
         let mut open = self.lock();
         let (state, count) = open.entry(ino).or_insert_with(|| {
-            let (append, unlinked) = (tokio::sync::Mutex::new(()), AtomicBool::new(false));
-            let (home, written) = (OnceLock::new(), AtomicBool::new(false));
+            let append = tokio::sync::Mutex::new(());
+            let unlinked = AtomicBool::new(false);
+            let home = OnceLock::new();
+            let written = AtomicBool::new(false);
             let opening = AtomicUsize::new(0);
             let state = FileState {
                 ino,
@@ -262,7 +264,8 @@ mod tests {
 
     #[test]
     fn the_last_close_of_an_unlinked_inode_is_reported() {
-        let (files, ino) = (OpenFiles::default(), InodeNo(5));
+        let files = OpenFiles::default();
+        let ino = InodeNo(5);
         assert!(!files.unlinked(ino) && files.is_empty());
         let first = files.opened(ino);
         let second = files.opened(ino);

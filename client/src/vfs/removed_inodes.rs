@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn removed_directories_keep_their_attributes_while_referenced() {
-        let (remains, root) = (RemovedInodes::default(), Cred::default());
+        let remains = RemovedInodes::default();
+        let root = Cred::default();
         let now = Timestamp { seconds: 9, nanos: 0 };
         let dir = Attr { ino: 7, kind: Kind::Dir.into(), mode: 0o755, ..Attr::default() };
         remains.keep(&Attr { nlink: 1, ..dir });

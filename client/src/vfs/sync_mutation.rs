@@ -28,7 +28,8 @@ impl ClientState {
         change: mutation::Op,
         touched: Touched,
     ) -> (Made, FsResult<answer::Body>) {
-        let (ticket, inos) = (self.cache.ticket(), touched.inos.clone());
+        let ticket = self.cache.ticket();
+        let inos = touched.inos.clone();
         let mut underway = {
             // An asynchronous operation is either acknowledged before this mutation or sees that it is in flight.
             let _order = self.async_meta.order();

@@ -104,7 +104,8 @@ impl Client {
     /// Recreates an open file that the restored session already holds.
     #[must_use]
     pub fn restore_open(&self, saved: &takeover::OpenFile) -> Arc<OpenFile> {
-        let (inner, ino) = (&self.inner, InodeNo(saved.ino));
+        let inner = &self.inner;
+        let ino = InodeNo(saved.ino);
         let takeover::OpenFile { read, write, append, exec, sync, .. } = *saved;
         let flags = OpenFlags { read, write, append, exec, sync, truncate: false };
         let file = OpenFile::new(inner.files.opened(ino), flags, 0, &inner.fences);

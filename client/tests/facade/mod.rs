@@ -94,7 +94,8 @@ async fn pages_list_each_name_once() {
     for name in &names {
         fs.mkdir(format!("/{name}"), 0o755).await.expect("mkdir");
     }
-    let (mut found, mut cursor) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut cursor = None;
     loop {
         let page = fs.list("/", cursor, 10).await.expect("list");
         assert!(page.entries.len() <= 10);

@@ -104,7 +104,8 @@ impl Reader {
             self.fill(&mut header[..]).await?;
         }
         let mut lengths = &header[..];
-        let (length, payload_length) = (lengths.get_u32() as usize, lengths.get_u32() as usize);
+        let length = lengths.get_u32() as usize;
+        let payload_length = lengths.get_u32() as usize;
         if length.saturating_add(payload_length) > MESSAGE_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,

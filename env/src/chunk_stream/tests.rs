@@ -27,8 +27,8 @@ async fn the_bytes_of_a_frame_do_not_change() {
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_send_and_a_long_pause_leave_the_stream_intact() {
     let (near, far) = duplex(1024);
-    let ((sender, _input), (_output, mut replies)) =
-        (frames::split::<ReadReply>(Box::new(near)), frames::split::<ReadReply>(Box::new(far)));
+    let (sender, _input) = frames::split::<ReadReply>(Box::new(near));
+    let (_output, mut replies) = frames::split::<ReadReply>(Box::new(far));
     let long = reply(1, vec![9; 100_000]);
     assert!(sender.send(long.clone()).now_or_never().is_none());
     assert_eq!(replies.next().await.expect("a frame").expect("valid"), long);

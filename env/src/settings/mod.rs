@@ -86,7 +86,8 @@ impl Overrides {
                 Ok(settings) => return Ok(settings),
                 Err(error) => error,
             };
-            let (cause, span) = (error.message(), error.span().unwrap_or_default());
+            let cause = error.message();
+            let span = error.span().unwrap_or_default();
             if let Some((unknown, known)) = unknown_key(cause) {
                 let mut full = UNITS.iter().map(|(suffix, _)| format!("{unknown}{suffix}"));
                 match full.find(|key| known.contains(&key.as_str())) {
@@ -188,7 +189,8 @@ impl<'t> Source<'t> {
     fn normalized(&self, table: DeTable<'t>, variable: Option<&Range<usize>>) -> Result<DeTable<'t>, Error> {
         let mut new = DeTable::new();
         for (key, mut value) in table {
-            let (span, mut key) = (variable.cloned().unwrap_or_else(|| key.span()), key.into_inner());
+            let span = variable.cloned().unwrap_or_else(|| key.span());
+            let mut key = key.into_inner();
             let is_short_for = |full: &str| full.rsplit_once('_').is_some_and(|(short, _)| short == key);
             if let Some((_, full)) =
                 self.durations.iter().find(|(at, full)| *at == span && is_short_for(full))

@@ -20,7 +20,8 @@ pub(super) fn duration(text: &str, unit_ms: u32) -> Result<u64, String> {
     }
     let parsed = humantime::parse_duration(text.trim())
         .map_err(|_| format!("{text:?} is not a duration such as 10s, 5m or 12h"))?;
-    let (nanos, unit) = (parsed.as_nanos(), u128::from(unit_ms) * 1_000_000);
+    let nanos = parsed.as_nanos();
+    let unit = u128::from(unit_ms) * 1_000_000;
     if nanos % unit != 0 {
         return Err(format!(
             "{text:?} is not a whole number of {}",

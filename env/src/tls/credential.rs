@@ -146,7 +146,8 @@ impl Credential {
     #[must_use]
     pub fn to_text(&self) -> String {
         let Certificates { cluster_id: cluster, masters, authorities, certificates } = self.issued.clone();
-        let (name, key) = (self.subject.name.clone(), self.key.0.serialize_pem());
+        let name = self.subject.name.clone();
+        let key = self.key.0.serialize_pem();
         let file = File { credential_format: FORMAT, name, cluster, masters, authorities, certificates, key };
         format!("{HEADER}{}", toml::to_string(&file).expect("only strings and a number"))
     }

@@ -52,7 +52,8 @@ impl Authenticating {
             }
             sleep(PAUSE).await;
         }
-        let ((open, evicted), now) = (oneshot::channel(), Instant::now());
+        let (open, evicted) = oneshot::channel();
+        let now = Instant::now();
         all.push_back((now, open));
         Probation { over: timeout_at(now + TIME_MAX, evicted).map(drop).boxed(), bytes: 0 }
     }
@@ -66,7 +67,8 @@ impl Listener for Authenticating {
 
     async fn accept_identified(&self) -> io::Result<(Box<dyn Stream>, String, PeerIdentity)> {
         let (stream, peer) = self.listener.accept().await?;
-        let (probation, identity) = (Some(self.begin_probation().await), PeerIdentity::default());
+        let probation = Some(self.begin_probation().await);
+        let identity = PeerIdentity::default();
         // The handshake runs when the stream is polled, so a slow peer delays no other connection.
         let state = State::Handshake(
             handshake(self.tls.clone(), stream, peer.clone(), Arc::clone(&identity)).boxed(),
@@ -252,7 +254,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_chunk_daemon_is_no_master_and_a_retired_authority_ends_connections() {
-        let (server, client) = (network("a", Role::Chunkd), network("a", Role::Admin));
+        let server = network("a", Role::Chunkd);
+        let client = network("a", Role::Admin);
         let address = echo(&server).await;
         assert!(client.dial_master(&address).await.is_err());
         assert!(network("b", Role::Admin).dial(&address).await.is_err());

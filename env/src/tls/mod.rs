@@ -190,7 +190,8 @@ struct Accepting {
 impl Listener for Accepting {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, peer) = self.listener.accept().await?;
-        let (accept, from) = (self.acceptor.accept(buffered(stream)), peer.clone());
+        let accept = self.acceptor.accept(buffered(stream));
+        let from = peer.clone();
         // The handshake runs when the stream is read, so a slow peer delays no other connection.
         let handshake = async move {
             accept.await.inspect_err(|error| {
@@ -287,7 +288,8 @@ mod tests {
 
     #[tokio::test]
     async fn whoever_knows_the_authority_or_the_key_is_served_and_nobody_else_is_believed() {
-        let (ours, other) = (key(b"0123456789abcdef"), key(b"fedcba9876543210"));
+        let ours = key(b"0123456789abcdef");
+        let other = key(b"fedcba9876543210");
         let address = echo(&ours).await;
         let daemon = Tls::of_cluster(Arc::new(Tcp), &ours).expect("a certificate");
         let pem = authority_pem(&ours).expect("a certificate");

@@ -99,8 +99,9 @@ impl MutualTls {
     /// # Errors
     /// The credential cannot be used for TLS.
     pub fn new(env: &Env, credential: Credential, file: Option<PathBuf>) -> io::Result<Self> {
-        let (net, clock, keys) =
-            (Arc::clone(&env.net), Arc::clone(&env.clock), watch::Sender::new(Keys::new(credential)?));
+        let net = Arc::clone(&env.net);
+        let clock = Arc::clone(&env.clock);
+        let keys = watch::Sender::new(Keys::new(credential)?);
         Ok(Self {
             net,
             clock,

@@ -60,7 +60,8 @@ mod tests {
         let sent: Vec<u8> = (0..251).cycle().take(3 * LARGE).collect();
         for piece in [100, SMALL, LARGE + 1] {
             let (mut near, far) = tokio::io::duplex(piece);
-            let (mut far, mut received) = (buffered(Box::new(far)), Vec::new());
+            let mut far = buffered(Box::new(far));
+            let mut received = Vec::new();
             let send = async { near.write_all(&sent).await.and(near.shutdown().await) };
             tokio::try_join!(send, far.read_to_end(&mut received)).unwrap();
             assert!(received == sent, "pieces of {piece}");

@@ -94,7 +94,8 @@ impl Renewer {
     }
 
     async fn ask_leader(&mut self) -> io::Result<RenewReply> {
-        let (mut at, mut cause) = (0, io::Error::other("no master leads"));
+        let mut at = 0;
+        let mut cause = io::Error::other("no master leads");
         while let Some(address) = self.masters.get(at) {
             match ask(&self.env, address, self.stored).await {
                 Ok(mut reply) => {
@@ -115,7 +116,8 @@ impl Renewer {
 
     async fn store(&self) -> io::Result<()> {
         let Some(path) = self.tls.file.clone() else { return Ok(()) };
-        let (env, credential) = (self.env.clone(), self.tls.credential());
+        let env = self.env.clone();
+        let credential = self.tls.credential();
         let write = move || {
             let failed = |cause: &dyn std::fmt::Display| {
                 io::Error::other(format!("cannot replace {}: {cause}", path.display()))

@@ -35,7 +35,8 @@ fn check(
     let leaves: Result<Vec<_>, _> = chain.iter().take(LEAVES_MAX).map(EndEntityCert::try_from).collect();
     let leaves = leaves.map_err(|_| Invalid::Foreign)?;
     let key = leaves.first().ok_or(Invalid::Foreign)?.subject_public_key_info();
-    let (now, mut invalid) = (UnixTime::since_unix_epoch(Duration::from_millis(now_ms)), Invalid::Foreign);
+    let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms));
+    let mut invalid = Invalid::Foreign;
     for leaf in leaves.iter().filter(|leaf| leaf.subject_public_key_info() == key) {
         match leaf.verify_for_usage(&[webpki::aws_lc_rs::ED25519], &anchors, &[], now, usage, None, None) {
             Ok(_) => return Ok((leaf.valid_uri_names().next().map(str::to_owned), key.to_vec())),
@@ -162,7 +163,8 @@ mod tests {
 
     #[test]
     fn only_a_current_certificate_for_the_proven_key_identifies_a_peer() {
-        let (admin, other) = (issued("a", Role::Admin), issued("b", Role::Admin));
+        let admin = issued("a", Role::Admin);
+        let other = issued("b", Role::Admin);
         let trusted = &admin.authorities;
         assert!(
             matches!(client(&admin.chain, trusted, NOW), Identified::As { subject, .. } if subject == admin.subject)

@@ -33,7 +33,8 @@ impl Call<'_> {
     }
 
     pub async fn create_identity(&self) -> Result {
-        let (admin, form) = (self.admin()?, &self.parameters);
+        let admin = self.admin()?;
+        let form = &self.parameters;
         let parse_user = |text: &str| {
             text.split_once(':')
                 .and_then(|(uid, gid)| {
@@ -71,14 +72,16 @@ impl Call<'_> {
 
     pub async fn storage(&self) -> Result {
         let dir = self.managed().await?;
-        let (attr, own) = (dir.attr(), dir.query_tree(Topic::Usage).await?.usages.pop().unwrap_or_default());
+        let attr = dir.attr();
+        let own = dir.query_tree(Topic::Usage).await?.usages.pop().unwrap_or_default();
         let quota = |tree: &TreeUsage| {
             let path = tree
                 .path
                 .get(1..)
                 .filter(|below| !below.is_empty())
                 .map_or_else(|| self.path().to_vec(), |below| join(self.path(), below));
-            let (usage, quota) = (tree.usage.unwrap_or_default(), tree.quota.unwrap_or_default());
+            let usage = tree.usage.unwrap_or_default();
+            let quota = tree.quota.unwrap_or_default();
             json!({"name": text(&path), "path": http::encode(path), "bytes": usage.bytes, "files": usage.files + usage.directories,
                 "bytes_limit": quota.bytes, "files_limit": quota.files})
         };
@@ -99,7 +102,8 @@ impl Call<'_> {
 
     /// An empty field stays as it is.
     pub async fn set_policy(&self) -> Result<()> {
-        let (dir, form) = (self.managed().await?, &self.parameters);
+        let dir = self.managed().await?;
+        let form = &self.parameters;
         let change = SetAttr {
             replicas: form.number("replicas")?,
             min_replicas: form.number("min_replicas")?,

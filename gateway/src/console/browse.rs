@@ -46,11 +46,9 @@ impl Call<'_> {
 
     /// Folders come first.
     pub async fn list(&self) -> Result {
-        let (dir, offset, descends) = (
-            self.inode().await?,
-            self.parameters.number("offset")?.unwrap_or(0),
-            self.parameters.has("descending"),
-        );
+        let dir = self.inode().await?;
+        let offset = self.parameters.number("offset")?.unwrap_or(0);
+        let descends = self.parameters.has("descending");
         let names = self.tenant.dirs.names(&dir).await?;
         let page = if let key @ ("size" | "modified") = self.parameters.text("sort") {
             let mut all = self.all_entries(&dir).await?;
@@ -94,7 +92,8 @@ impl Call<'_> {
             .take(LARGEST_SHOWN)
             .map(|(bytes, name, inode)| self.entry(name, inode, *bytes))
             .collect();
-        let (usage, free) = (tree.usage.unwrap_or_default(), dir.space().await?.free_bytes);
+        let usage = tree.usage.unwrap_or_default();
+        let free = dir.space().await?.free_bytes;
         Ok(
             json!({"bytes": usage.bytes, "files": usage.files, "directories": usage.directories, "free": free, "largest": largest}),
         )

@@ -12,8 +12,8 @@ const RECORDS_SHOWN: usize = 200;
 
 impl Call<'_> {
     pub async fn cluster(&self) -> Result {
-        let (status, alerts) =
-            (self.admin()?.status().await?, self.admin()?.alerts().await.unwrap_or_default());
+        let status = self.admin()?.status().await?;
+        let alerts = self.admin()?.alerts().await.unwrap_or_default();
         let (verdicts, problems): (Vec<_>, Vec<_>) = problems(&status).into_iter().unzip();
         let master = |master: &MasterStatus| json!({"id": master.id, "address": master.address, "leader": master.leader, "voter": master.voter, "silent": master.silent});
         let node = |node: &NodeStatus| {
@@ -46,8 +46,8 @@ impl Call<'_> {
 
     pub async fn activity(&self) -> Result {
         let top = self.admin()?.activity().await?;
-        let (total, rate) =
-            (top.total.unwrap_or_default(), |count: u64| count.saturating_mul(1000) / top.elapsed_ms.max(1));
+        let total = top.total.unwrap_or_default();
+        let rate = |count: u64| count.saturating_mul(1000) / top.elapsed_ms.max(1);
         Ok(
             json!({"read": rate(total.read_bytes), "written": rate(total.written_bytes), "operations": rate(total.operations),
             "latency": total.micros.checked_div(total.operations).unwrap_or(0)}),
@@ -57,9 +57,10 @@ impl Call<'_> {
     /// The newest records that match.
     pub async fn audit(&self) -> Result {
         let seconds = self.parameters.parsed("since", dfs_env::settings::seconds)?.unwrap_or(u64::MAX);
-        let ([identity, op], top) =
-            (["identity", "op"].map(|name| self.parameters.text(name)), self.parameters.bytes("below"));
-        let (mut newest, mut total) = (VecDeque::new(), 0_u64);
+        let [identity, op] = ["identity", "op"].map(|name| self.parameters.text(name));
+        let top = self.parameters.bytes("below");
+        let mut newest = VecDeque::new();
+        let mut total = 0_u64;
         let since_ms = crate::now_ms().saturating_sub(seconds.saturating_mul(1000));
         let search = self.admin()?.read_audit(since_ms, |block| {
             for mut record in block.records {

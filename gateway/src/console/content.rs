@@ -17,18 +17,17 @@ const SHARE_SECONDS_MAX: u64 = 30 * 86_400;
 
 /// Always an attachment, so that no navigation renders it. An `<img>` ignores that, and runs no script of an SVG.
 async fn send(inode: &Inode, path: &[u8], request: &HeaderMap) -> Result<Response> {
-    let (file, size, name) =
-        (inode.read().await?, inode.attr().size, String::from_utf8_lossy(files::split(path).1));
+    let file = inode.read().await?;
+    let size = inode.attr().size;
+    let name = String::from_utf8_lossy(files::split(path).1);
     let etag = format!("\"{}\"", files::etag(inode.attr()));
     let requested = text_header(request, header::RANGE)
         .filter(|_| request.get(header::IF_RANGE).is_none_or(|tag| *tag == etag));
     let part = requested
         .and_then(|range| Range::parse(range).ok()?.check(size).ok())
         .filter(|range| !range.is_empty());
-    let (range, image) = (
-        part.clone().unwrap_or(0..size),
-        mime_guess::from_path(&*name).first_raw().filter(|kind| kind.starts_with("image/")),
-    );
+    let range = part.clone().unwrap_or(0..size);
+    let image = mime_guess::from_path(&*name).first_raw().filter(|kind| kind.starts_with("image/"));
     let mut response =
         http::response(image.unwrap_or("application/octet-stream"), files::download(file, range.clone()));
     let headers = response.headers_mut();
@@ -65,7 +64,8 @@ impl Call<'_> {
     }
 
     pub async fn upload(&self, mut body: Body) -> Result {
-        let (path, replace) = (self.new_path("path")?, self.parameters.has("replace"));
+        let path = self.new_path("path")?;
+        let replace = self.parameters.has("replace");
         if !replace && self.fs.stat(path).await.is_ok() {
             return Err(Failure::new(StatusCode::CONFLICT, "A file of this name exists."));
         }

@@ -94,8 +94,8 @@ pub async fn respond(caller: &Caller, request: Request) -> Response {
 
 async fn route(caller: &Caller, request: Request) -> Result<Response> {
     let (head, mut body) = request.into_parts();
-    let (method, path) =
-        (if head.method == Method::HEAD { "GET" } else { head.method.as_str() }, head.uri.path());
+    let method = if head.method == Method::HEAD { "GET" } else { head.method.as_str() };
+    let path = head.uri.path();
     if let Some((name, asset)) = ASSETS
         .iter()
         .find(|(name, _)| method == "GET" && *name == if path == "/" { "/index.html" } else { path })

@@ -28,7 +28,8 @@ impl SignIns {
 
     /// False: it was spent before, or cannot be recorded.
     fn spend(&self, ticket: &Ticket<'_>) -> bool {
-        let (mut spent, now_ms) = (lock(&self.spent), now_ms());
+        let mut spent = lock(&self.spent);
+        let now_ms = now_ms();
         spent.retain(|_, expires_ms| *expires_ms > now_ms);
         spent.len() < SPENT_MAX
             && ticket.expires_ms <= now_ms + 2 * SESSION_LIFETIME_MS
@@ -75,8 +76,8 @@ fn with_cookie(caller: &Caller, tenant: Option<&Tenant>) -> Response {
         || "; Max-Age=0".to_owned(),
         |tenant| tenant.delegation.access_key().ticket(Grant::Session, now_ms() + SESSION_LIFETIME_MS),
     );
-    let (mut response, secure) =
-        (json_response(&Value::Null), if caller.gateway.config.tls.is_some() { "; Secure" } else { "" });
+    let mut response = json_response(&Value::Null);
+    let secure = if caller.gateway.config.tls.is_some() { "; Secure" } else { "" };
     http::set(
         response.headers_mut(),
         header::SET_COOKIE,

@@ -24,8 +24,8 @@ impl Store<'_> {
         else {
             refuse!(InvalidArgument, "max-buckets must be between 1 and {PAGE_MAX}.");
         };
-        let (prefix, after) =
-            (input.prefix.as_deref().unwrap_or_default(), input.continuation_token.unwrap_or_default());
+        let prefix = input.prefix.as_deref().unwrap_or_default();
+        let after = input.continuation_token.unwrap_or_default();
         let is_wanted = |name: &[u8]| {
             name.ends_with(b"/")
                 && str::from_utf8(bare(name)).is_ok_and(|name| name.starts_with(prefix) && *name > *after)

@@ -25,7 +25,8 @@ pub fn bounded(request: Request) -> Request {
     else {
         return request;
     };
-    let (is_signed, mut state) = (!kind.contains("UNSIGNED"), State::Size(Vec::new()));
+    let is_signed = !kind.contains("UNSIGNED");
+    let mut state = State::Size(Vec::new());
     let convert = move |piece: Result<Bytes, _>| {
         io::Result::Ok(stream::iter(state.feed(piece.map_err(io::Error::other)?, is_signed)?).map(Ok))
     };
@@ -34,8 +35,8 @@ pub fn bounded(request: Request) -> Request {
 
 impl State {
     fn feed(&mut self, mut input: Bytes, is_signed: bool) -> io::Result<Vec<Bytes>> {
-        let (mut output, malformed) =
-            (Vec::new(), || io::Error::other("the aws-chunked encoding is malformed"));
+        let mut output = Vec::new();
+        let malformed = || io::Error::other("the aws-chunked encoding is malformed");
         while !input.is_empty() {
             *self = match self {
                 Self::Size(line) => {

@@ -22,7 +22,8 @@ const UNSUPPORTED: [&str; 8] = [
 
 /// The access key that a request claims. The library verifies the claim.
 pub fn access_key(request: &Request) -> S3Result<String> {
-    let (headers, query) = (request.headers(), Parameters::parse(request.uri().query().unwrap_or_default()));
+    let headers = request.headers();
+    let query = Parameters::parse(request.uri().query().unwrap_or_default());
     let authorization = text_header(headers, header::AUTHORIZATION).unwrap_or_default();
     if query.has("Signature") || authorization.starts_with("AWS ") {
         return Err(s3_error!(

@@ -50,7 +50,8 @@ impl Encoding {
         page: &Page,
         owner: Option<&dto::Owner>,
     ) -> (Option<Vec<dto::Object>>, Option<Vec<dto::CommonPrefix>>) {
-        let (mut objects, mut prefixes) = (Vec::new(), Vec::new());
+        let mut objects = Vec::new();
+        let mut prefixes = Vec::new();
         for (key, object) in &page.entries {
             match object {
                 None => prefixes.push(dto::CommonPrefix { prefix: self.key(key) }),
@@ -107,8 +108,8 @@ impl Store<'_> {
         else {
             refuse!(InvalidArgument, "The continuation token is invalid.");
         };
-        let (encoding, after) =
-            (Encoding::of(input.encoding_type.as_ref())?, if token.is_empty() { start } else { &resumed });
+        let encoding = Encoding::of(input.encoding_type.as_ref())?;
+        let after = if token.is_empty() { start } else { &resumed };
         let page = self
             .page(&input.bucket, &Selection { prefix, delimiter, after, limit: limit(input.max_keys)? })
             .await?;
@@ -138,7 +139,8 @@ impl Store<'_> {
         let [prefix, delimiter, after, after_id] =
             [&input.prefix, &input.delimiter, &input.key_marker, &input.version_id_marker]
                 .map(|value| text(value.as_ref()));
-        let (encoding, limit) = (Encoding::of(input.encoding_type.as_ref())?, limit(input.max_keys)?);
+        let encoding = Encoding::of(input.encoding_type.as_ref())?;
+        let limit = limit(input.max_keys)?;
         let mut page = self.page(&input.bucket, &Selection { prefix, delimiter, after, limit }).await?;
         if !after_id.is_empty()
             && after.starts_with(prefix)

@@ -79,10 +79,8 @@ async fn serve(caller: &Caller, request: Request) -> S3Result<Response> {
         Refusal::Throttled => s3_error!(SlowDown, "Too many failed authentications."),
         Refusal::Unavailable => s3_error!(ServiceUnavailable, "The cluster is unavailable."),
     })?;
-    let (auth, is_verified) = (
-        SimpleAuth::from_single(access_key, tenant.delegation.access_key().secret_key),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let auth = SimpleAuth::from_single(access_key, tenant.delegation.access_key().secret_key);
+    let is_verified = Arc::new(AtomicBool::new(false));
     let mut builder = S3ServiceBuilder::new(service::Service {
         tenant,
         upload_expiry_s: caller.gateway.config.upload_expiry_s,

@@ -98,7 +98,8 @@ async fn verified_checksum(
     draft: &Draft,
 ) -> Result<Option<(String, String)>> {
     let Some(name) = payload::checksum_header(request) else { return Ok(None) };
-    let (sent, mut hasher) = (text_header(request, &name).unwrap_or_default(), payload::Hasher::new(&name));
+    let sent = text_header(request, &name).unwrap_or_default();
+    let mut hasher = payload::Hasher::new(&name);
     let is_composite = sent.contains('-')
         || name.contains("sha")
         || text_header(request, "x-amz-checksum-type") == Some("COMPOSITE");
@@ -257,7 +258,8 @@ impl Store<'_> {
         let parts = upload
             .parts(listed.ok_or_else(|| s3_error!(MalformedXML, "The request names no part."))?)
             .await?;
-        let (mut draft, mut md5) = (self.draft(&input.bucket, &input.key).await?, Md5::new());
+        let mut draft = self.draft(&input.bucket, &input.key).await?;
+        let mut md5 = Md5::new();
         for part in &parts {
             draft
                 .append_range(
@@ -304,11 +306,9 @@ impl Store<'_> {
     }
 
     pub async fn list_parts(&self, input: dto::ListPartsInput) -> Result<dto::ListPartsOutput> {
-        let (upload, limit, after) = (
-            self.upload(&input.bucket, &input.key, &input.upload_id).await?,
-            limit(input.max_parts)?,
-            input.part_number_marker.unwrap_or(0),
-        );
+        let upload = self.upload(&input.bucket, &input.key, &input.upload_id).await?;
+        let limit = limit(input.max_parts)?;
+        let after = input.part_number_marker.unwrap_or(0);
         let names = self.tenant.dirs.names(&upload.dir).await?;
         let numbers: Vec<i32> = names
             .iter()
@@ -352,10 +352,8 @@ impl Store<'_> {
         let [prefix, delimiter, after, after_id] =
             [&input.prefix, &input.delimiter, &input.key_marker, &input.upload_id_marker]
                 .map(|value| text(value.as_ref()));
-        let (selection, encoding) = (
-            Selection { prefix, delimiter, after, limit: limit(input.max_uploads)? },
-            Encoding::of(input.encoding_type.as_ref())?,
-        );
+        let selection = Selection { prefix, delimiter, after, limit: limit(input.max_uploads)? };
+        let encoding = Encoding::of(input.encoding_type.as_ref())?;
         // By key and id. A common prefix has no id.
         let mut rows = std::collections::BTreeMap::new();
         for (id, dir) in Staging::new(self.fs, &input.bucket).all().await? {
@@ -378,7 +376,8 @@ impl Store<'_> {
             ..Default::default()
         };
         for ((key, id), initiated) in rows.into_iter().take(selection.limit) {
-            let (key, owner) = (encoding.key(&key), self.owner());
+            let key = encoding.key(&key);
+            let owner = self.owner();
             (output.next_key_marker, output.next_upload_id_marker) = (key.clone(), Some(id.clone()));
             if id.is_empty() {
                 output.common_prefixes.get_or_insert_default().push(dto::CommonPrefix { prefix: key });

@@ -68,10 +68,11 @@ pub async fn receive(
     let decode = |md5| {
         BASE64_STANDARD.decode(md5).ok().filter(|md5| md5.len() == 16).ok_or_else(|| s3_error!(InvalidDigest))
     };
-    let (sent_md5, name) =
-        (headers.get("content-md5").map(decode).transpose()?, checksum_header(headers).unwrap_or_default());
-    let (mut md5, mut hasher, mut pieces) =
-        (Md5::new(), Hasher::new(&name), futures::stream::iter(body).flatten());
+    let sent_md5 = headers.get("content-md5").map(decode).transpose()?;
+    let name = checksum_header(headers).unwrap_or_default();
+    let mut md5 = Md5::new();
+    let mut hasher = Hasher::new(&name);
+    let mut pieces = futures::stream::iter(body).flatten();
     while draft.size <= length
         && let Some(piece) = pieces.next().await
     {
@@ -83,8 +84,9 @@ pub async fn receive(
     if draft.size != length {
         refuse!(IncompleteBody, "The body does not have the announced length.");
     }
-    let (md5, checksum, trailers) =
-        (md5.finalize(), hasher.finish(), trailers.and_then(TrailingHeaders::take).unwrap_or_default());
+    let md5 = md5.finalize();
+    let checksum = hasher.finish();
+    let trailers = trailers.and_then(TrailingHeaders::take).unwrap_or_default();
     if sent_md5.is_some_and(|sent| sent != md5)
         || checksum.as_deref() != text_header(headers, &name).or(text_header(&trailers, &name))
     {

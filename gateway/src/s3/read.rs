@@ -42,7 +42,8 @@ pub fn is_wanted(object: &Object, headers: &HeaderMap, prefix: &str) -> Result<b
 }
 
 fn validators(object: &Object) -> HeaderMap {
-    let (mut headers, mut date) = (HeaderMap::new(), Vec::new());
+    let mut headers = HeaderMap::new();
+    let mut date = Vec::new();
     headers.extend(object.etag().to_http_header().map(|etag| (header::ETAG, etag)));
     if object.modified().format(TimestampFormat::HttpDate, &mut date).is_ok() {
         http::set(&mut headers, header::LAST_MODIFIED, &String::from_utf8_lossy(&date));
@@ -128,7 +129,8 @@ impl Store<'_> {
         let query = Parameters::parse(uri.query().unwrap_or_default());
         let version = Some(query.text("versionId")).filter(|id| !id.is_empty());
         let (object, file) = self.open(bucket, key, version).await?;
-        let (mut headers, size) = (validators(&object), object.size());
+        let mut headers = validators(&object);
+        let size = object.size();
         if !is_wanted(&object, request, "")? {
             let mut error = s3_error!(NotModified);
             error.set_headers(headers);
@@ -164,8 +166,8 @@ impl Store<'_> {
             .as_ref()
             .filter(|range| !range.is_empty())
             .map(|range| format!("bytes {}-{}/{size}", range.start, range.end - 1));
-        let (range, count) =
-            (range.unwrap_or(0..size), |count: usize| (count > 0).then(|| count.to_string()));
+        let range = range.unwrap_or(0..size);
+        let count = |count: usize| (count > 0).then(|| count.to_string());
         let own = [
             ("accept-ranges", Some("bytes".to_owned())),
             ("content-length", Some((range.end - range.start).to_string())),

@@ -135,7 +135,8 @@ pub fn is_expired(upload: &Inode, seconds: u64) -> bool {
 }
 
 async fn names(fs: &FileSystem, dir: &str, kind: Kind) -> FsResult<Vec<Bytes>> {
-    let (mut names, mut cursor) = (Vec::new(), Some(0));
+    let mut names = Vec::new();
+    let mut cursor = Some(0);
     while cursor.is_some() {
         let page = fs.list(dir, cursor, u32::MAX).await?;
         names.extend(page.entries.into_iter().filter(|entry| entry.kind == kind).map(|entry| entry.name));

@@ -80,7 +80,8 @@ impl Store<'_> {
         content: Content,
         request: &HeaderMap,
     ) -> Result<Object> {
-        let (path, unless) = (key::path(bucket, key)?, text_header(request, header::IF_NONE_MATCH));
+        let path = key::path(bucket, key)?;
+        let unless = text_header(request, header::IF_NONE_MATCH);
         if key.ends_with('/') && draft.size > 0 {
             refuse!(InvalidArgument, "A key that ends with '/' is a directory, and cannot have content.");
         }
@@ -128,8 +129,8 @@ impl Store<'_> {
         request: S3Request<dto::PutObjectInput>,
     ) -> Result<S3Response<dto::PutObjectOutput>> {
         let S3Request { input, headers, trailing_headers, .. } = request;
-        let (record, mut draft) =
-            (Record::from_request(&headers)?, self.draft(&input.bucket, &input.key).await?);
+        let record = Record::from_request(&headers)?;
+        let mut draft = self.draft(&input.bucket, &input.key).await?;
         let content = payload::receive(&mut draft, input.body, &headers, trailing_headers.as_ref()).await?;
         let object = self.commit((&input.bucket, &input.key), &draft, record, content, &headers).await?;
         let output = dto::PutObjectOutput {
@@ -159,8 +160,8 @@ impl Store<'_> {
         &self,
         S3Request { input, headers, .. }: S3Request<dto::CopyObjectInput>,
     ) -> Result<S3Response<dto::CopyObjectOutput>> {
-        let ((source, file), mut record) =
-            (self.copy_source(&input.copy_source, &headers).await?, Record::from_request(&headers)?);
+        let (source, file) = self.copy_source(&input.copy_source, &headers).await?;
+        let mut record = Record::from_request(&headers)?;
         let copies = |directive| match text_header(&headers, directive) {
             None | Some("COPY") => Result::Ok(true),
             Some("REPLACE") => Ok(false),
@@ -249,7 +250,8 @@ impl Store<'_> {
 
     /// Removes an empty directory, unless it has settings that the next put would not restore.
     async fn remove_if_plain(&self, path: &[u8]) -> Option<()> {
-        let (dir, parent) = (self.fs.inode(path).await.ok()?, self.fs.stat(files::split(path).0).await.ok()?);
+        let dir = self.fs.inode(path).await.ok()?;
+        let parent = self.fs.stat(files::split(path).0).await.ok()?;
         let policy = |attr: &dfs_client::Attr| {
             (attr.replicas, attr.min_replicas, attr.erasure, attr.tier, attr.versions, attr.has_default_acl)
         };
@@ -279,7 +281,8 @@ impl Store<'_> {
     }
 
     pub async fn delete_objects(&self, input: dto::DeleteObjectsInput) -> Result<dto::DeleteObjectsOutput> {
-        let (bucket, dto::Delete { objects, quiet }) = (&input.bucket, input.delete);
+        let bucket = &input.bucket;
+        let dto::Delete { objects, quiet } = input.delete;
         self.bucket(bucket).await?;
         if !(1..=DELETE_KEYS_MAX).contains(&objects.len()) {
             refuse!(MalformedXML, "A request deletes 1 to {DELETE_KEYS_MAX} keys.");
@@ -300,7 +303,8 @@ impl Store<'_> {
                 object.version_id,
             )
         };
-        let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+        let mut deleted = Vec::new();
+        let mut errors = Vec::new();
         for (result, key, version_id) in
             futures::stream::iter(objects).map(delete).buffered(PARALLEL_DELETES).collect::<Vec<_>>().await
         {

@@ -59,7 +59,8 @@ impl DavFileSystem for Share {
             let dir = self.inode(path).await?;
             let names = self.tenant.dirs.names(&dir).await.map_err(dav_error)?;
             let entries = futures::stream::iter(0..names.len()).map(move |at| {
-                let (dir, name) = (dir.clone(), names[at].clone());
+                let dir = dir.clone();
+                let name = names[at].clone();
                 async move {
                     let inode = child(&dir, &name).await.map_err(dav_error).transpose()?;
                     Some(inode.map(|inode| {

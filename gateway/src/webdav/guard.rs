@@ -31,7 +31,8 @@ pub fn parse_path(uri: &Uri) -> Result<DavPath, Failure> {
 
 /// Whether every `<` and `[` of an If header is closed outside quotes.
 fn is_balanced(value: &HeaderValue) -> bool {
-    let (mut closer, mut is_quoted) = (None, false);
+    let mut closer = None;
+    let mut is_quoted = false;
     for &byte in value.as_bytes() {
         match (closer, byte) {
             (None, b'<') => closer = Some(b'>'),

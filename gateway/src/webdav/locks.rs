@@ -32,8 +32,8 @@ fn covers(lock: &DavLock, path: &[u8]) -> bool {
 }
 
 fn new_lock(path: &DavPath, timeout: Option<Duration>) -> DavLock {
-    let (timeout, random) =
-        (timeout.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX), hex::encode(rand::random::<[u8; 15]>()));
+    let timeout = timeout.unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX);
+    let random = hex::encode(rand::random::<[u8; 15]>());
     DavLock {
         token: format!(
             "urn:uuid:{}-{}-4{}-8{}-{}",
@@ -85,7 +85,9 @@ impl Share {
         if files::found(self.fs.stat(path).await)?.is_none() {
             self.fs.open(path, OpenOptions::new().write(true).create(true)).await?;
         }
-        let (mut pending, mut locked, mut entries) = (vec![self.fs.inode(path).await?], Vec::new(), 0);
+        let mut pending = vec![self.fs.inode(path).await?];
+        let mut locked = Vec::new();
+        let mut entries = 0;
         while let Some(inode) = pending.pop() {
             if !inode.is_dir() {
                 locked.push(inode.try_lock(wanted.shared).await?);
@@ -160,7 +162,8 @@ impl DavLockSystem for Share {
     }
 
     fn unlock(&self, path: &DavPath, token: &str) -> LsFuture<'_, Result<(), ()>> {
-        let (path, token) = (path.clone(), token.to_owned());
+        let path = path.clone();
+        let token = token.to_owned();
         self.tenant.locks.release(move |lock| lock.token == token && covers(lock, bytes(&path))).boxed()
     }
 
@@ -170,7 +173,8 @@ impl DavLockSystem for Share {
         token: &str,
         timeout: Option<Duration>,
     ) -> LsFuture<'_, Result<DavLock, ()>> {
-        let (mut table, new) = (lock(&self.tenant.locks.0), new_lock(path, timeout));
+        let mut table = lock(&self.tenant.locks.0);
+        let new = new_lock(path, timeout);
         let refreshed = table
             .iter_mut()
             .find(|held| held.lock.token == token && covers(&held.lock, bytes(path)))
@@ -190,7 +194,8 @@ impl DavLockSystem for Share {
         deep: bool,
         tokens: &[String],
     ) -> LsFuture<'_, Result<(), DavLock>> {
-        let (path, tokens) = (path.clone(), tokens.to_vec());
+        let path = path.clone();
+        let tokens = tokens.to_vec();
         Box::pin(async move {
             let holds = if is_condition {
                 !self.tenant.locks.matching(|lock| tokens.contains(&lock.token)).is_empty()

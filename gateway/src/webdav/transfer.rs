@@ -130,7 +130,8 @@ impl Share {
                 break;
             }
             for name in self.tenant.dirs.names(&dir).await?.iter() {
-                let (child, to) = (dir.child(bare(name)).await?, files::join(&to, bare(name)));
+                let child = dir.child(bare(name)).await?;
+                let to = files::join(&to, bare(name));
                 if child.is_dir() {
                     pending.push((child, to));
                 } else {
@@ -142,7 +143,8 @@ impl Share {
     }
 
     async fn remove_tree(&self, top: &[u8]) -> FsResult<()> {
-        let (mut pending, mut dirs) = (vec![top.to_vec()], Vec::new());
+        let mut pending = vec![top.to_vec()];
+        let mut dirs = Vec::new();
         while let Some(path) = pending.pop() {
             let inode = self.fs.inode(&path).await?;
             if inode.is_dir() {

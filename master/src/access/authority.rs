@@ -93,7 +93,8 @@ impl AccessControl {
 
     /// The active identities whose credential files lack the newest authority.
     fn waiting(&self) -> Result<Vec<String>, Status> {
-        let (version, now_ms) = (self.authorities()?.row.version, self.now_ms());
+        let version = self.authorities()?.row.version;
+        let now_ms = self.now_ms();
         let waiting =
             self.identities()?.into_iter().filter(|row| row.is_active(now_ms) && row.authorities < version);
         Ok(waiting.map(|row| row.name).collect())

@@ -36,7 +36,8 @@ impl AccessControl {
         let identity = self.identity(request.identity)?.filter(|row| self.is_delegable(row));
         let identity =
             identity.ok_or_else(|| Status::not_found("the access key is unknown, revoked or expired"))?;
-        let (authorities, now_ms) = (self.authorities()?, self.now_ms());
+        let authorities = self.authorities()?;
+        let now_ms = self.now_ms();
         let subject = Subject {
             id: identity.id,
             name: identity.name.clone(),

@@ -101,7 +101,9 @@ impl AccessControl {
         changed: &mut Vec<IdentityRow>,
     ) -> Result<Certificates, Status> {
         check_rule(&rule).map_err(Status::invalid_argument)?;
-        let (all, id, now_ms) = (self.identities()?, id_of_key(public_key), self.now_ms());
+        let all = self.identities()?;
+        let id = id_of_key(public_key);
+        let now_ms = self.now_ms();
         let conflicts =
             |other: &&IdentityRow| other.id == id || (other.name == rule.name && other.is_active(now_ms));
         match all.iter().find(conflicts) {
@@ -143,7 +145,8 @@ impl AccessControl {
         }
         rule.expires_ms =
             if request.lifetime_ms == 0 { 0 } else { self.now_ms().saturating_add(request.lifetime_ms) };
-        let (name, role) = (rule.name.clone(), rule.role().name());
+        let name = rule.name.clone();
+        let role = rule.role().name();
         let certificates = self.change(|_, changed| self.add(rule, &request.public_key, changed)).await?;
         tracing::info!(name, role, "an identity was created");
         Ok(certificates)

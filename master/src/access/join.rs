@@ -28,7 +28,8 @@ fn redeem<'r>(
     request: &JoinRequest,
     now_ms: u64,
 ) -> Result<&'r mut JoinTokenRow, Status> {
-    let (hash, used_by) = (digest(&request.secret), digest(&request.encode_to_vec()));
+    let hash = digest(&request.secret);
+    let used_by = digest(&request.encode_to_vec());
     let token = row.join_tokens.iter_mut().find(|token| token.hash[..] == hash && token.role == request.role);
     let cause = match token {
         None => "is unknown",
@@ -57,7 +58,8 @@ impl AccessControl {
         request: v1::CreateJoinTokenRequest,
         creator: &IdentityRow,
     ) -> Result<v1::CreateJoinTokenReply, Status> {
-        let (role, now_ms) = (request.role(), self.now_ms());
+        let role = request.role();
+        let now_ms = self.now_ms();
         let secret = *random_key(&self.master.env).first_chunk().expect("a secret is shorter than a key");
         if !matches!(role, Role::Master | Role::Chunkd | Role::Machine) {
             return Err(Status::invalid_argument("a join token is for a master, a chunk daemon or a client"));

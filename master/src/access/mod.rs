@@ -103,7 +103,8 @@ impl AccessControl {
         public_key: &[u8],
         self_registering: bool,
     ) -> Result<Certificates, Status> {
-        let (authorities, now_ms) = (self.authorities()?, self.now_ms());
+        let authorities = self.authorities()?;
+        let now_ms = self.now_ms();
         let subject = Subject {
             id: identity.id,
             name: identity.name.clone(),

@@ -37,7 +37,8 @@ impl AccessControl {
 
     /// This runs at every tick, because a session may have been attaching during the last one.
     fn fence_barred_sessions(&self) {
-        let (mut tables, policy) = (self.namespace.tables(), self.policy.borrow());
+        let mut tables = self.namespace.tables();
+        let policy = self.policy.borrow();
         let open = tables.sessions.iter().map(|(id, session)| (*id, session.identity.0));
         let dormant = tables.dormant.records().iter().map(|(id, row)| (*id, row.identity));
         let barred =
@@ -54,7 +55,8 @@ pub struct Revoker(pub Arc<AccessControl>);
 impl BackgroundJob for Revoker {
     async fn run(self) {
         let Self(access) = self;
-        let (mut published, mut next_expiry_ms) = (None, 0);
+        let mut published = None;
+        let mut next_expiry_ms = 0;
         loop {
             let refreshed = access.versions().and_then(|versions| {
                 if published != Some(versions) || access.now_ms() >= next_expiry_ms {

@@ -152,7 +152,8 @@ impl Draft {
 
     async fn add(&self, env: &Env, data: &bytes::Bytes) -> Result<(), StartError> {
         let wrong = |error: io::Error| failed(format!("{}: {error}", self.path.display()));
-        let (mut file, data) = (self.file.try_clone().map_err(wrong)?, data.clone());
+        let mut file = self.file.try_clone().map_err(wrong)?;
+        let data = data.clone();
         env.blocking(move || file.write_all(&data)).await.map_err(wrong)
     }
 
@@ -165,7 +166,8 @@ impl Draft {
         keys: Vec<WrappingKey>,
     ) -> Result<u64, StartError> {
         let wrong = |error: io::Error| failed(format!("{}: {error}", self.path.display()));
-        let (file, path) = (self.file.try_clone().map_err(wrong)?, self.path.clone());
+        let file = self.file.try_clone().map_err(wrong)?;
+        let path = self.path.clone();
         let (out, dir) = (out.to_owned(), directory(out));
         let finish = move || {
             file.sync_all()?;
@@ -346,7 +348,8 @@ async fn leader(env: &Env, config: &Config) -> Result<Leader, StartError> {
     todo.extend(config.peers.values().filter(|peer| *peer != config.advertised()).cloned());
     // A master may name another one, which is asked next. Each is asked once.
     todo.reverse();
-    let (mut asked, mut causes) = (Vec::new(), Vec::new());
+    let mut asked = Vec::new();
+    let mut causes = Vec::new();
     while let Some(address) = todo.pop() {
         if asked.contains(&address) {
             continue;
@@ -379,7 +382,8 @@ mod tests {
 
     #[tokio::test]
     async fn backups_to_one_name_at_a_time_are_written_apart() {
-        let (env, dir) = (Env::real(), tempfile::tempdir().unwrap());
+        let env = Env::real();
+        let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("backup");
         let (Ok(first), Ok(second)) = (Draft::new(&env, &out), Draft::new(&env, &out)) else {
             panic!("no draft");

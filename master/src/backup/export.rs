@@ -24,7 +24,8 @@ impl Export {
     /// `fallback`: the key to use if the cluster is not encrypted.
     pub async fn begin(master: &MasterContext, fallback: Option<WrappingKey>) -> Result<Self, Status> {
         master.confirm().await.map_err(|_| Status::unavailable("this master is no longer the leader"))?;
-        let (env, node) = (master.env.clone(), Arc::clone(&master.node));
+        let env = master.env.clone();
+        let node = Arc::clone(&master.node);
         let wrapping_key = || master.keys.wrapping_key(&*master.node.kv());
         let key = wrapping_key()?;
         let backup = env.blocking(move || Backup::begin(node.replica())).await.map_err(failed)?;
@@ -45,7 +46,8 @@ impl Export {
         let (bytes, backup) =
             self.env.blocking(move || Ok((backup.piece()?, backup))).await.map_err(failed)?;
         self.backup = Some(backup);
-        let (last, data) = (bytes.is_none(), bytes.unwrap_or_default());
+        let last = bytes.is_none();
+        let data = bytes.unwrap_or_default();
         Ok((self.encoder.as_mut().map(|encoder| encoder.encode(&data, last).into()).unwrap_or(data), last))
     }
 }

@@ -57,7 +57,8 @@ impl BackupStore {
     }
 
     pub async fn upload(&self, backup: &BackupName, mut export: Export) -> FsResult<()> {
-        let (mut unsent, mut parts) = (BytesMut::new(), 0_u32);
+        let mut unsent = BytesMut::new();
+        let mut parts = 0_u32;
         loop {
             let (data, last) =
                 export.next().await.map_err(|status| FsError::new(ErrorCode::ErrorIo, status.message()))?;
@@ -91,7 +92,8 @@ impl BackupStore {
 
     /// The complete backups, the oldest first.
     pub async fn complete(&self) -> FsResult<Vec<BackupName>> {
-        let (mut after, mut all) = (String::new(), Vec::new());
+        let mut after = String::new();
+        let mut all = Vec::new();
         while let Some(page) = self.bucket.list(&self.directory, &mut after).await? {
             all.extend(
                 page.iter()

@@ -46,7 +46,8 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
         }
         write_recovery(env, &restore, cache_bytes).await?;
         let lock = identity::lock(&dir)?;
-        let (from, to) = (dir.clone(), before.clone());
+        let from = dir.clone();
+        let to = before.clone();
         env.blocking(move || {
             fs::create_dir_all(&to)?;
             fs::rename(from.join("IDENTITY"), to.join("IDENTITY"))?;
@@ -70,7 +71,9 @@ pub async fn recover(env: &Env, restore: Restore, cache_bytes: u64) -> Result<Re
 
 /// Applies the whole log, and writes the state to RECOVERY.
 async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Result<(), StartError> {
-    let (dir, cluster, id) = (restore.dir.clone(), restore.cluster.clone(), restore.id);
+    let dir = restore.dir.clone();
+    let cluster = restore.cluster.clone();
+    let id = restore.id;
     let failed = |error: &dyn std::fmt::Display| {
         StartError::Failed(format!("data directory {}: {error}", restore.dir.display()).replace('\n', " "))
     };
@@ -84,7 +87,9 @@ async fn write_recovery(env: &Env, restore: &Restore, cache_bytes: u64) -> Resul
             restore.dir.display()
         )));
     }
-    let (store, log, lock) = (Arc::clone(&opened.store), opened.log.clone(), opened.lock);
+    let store = Arc::clone(&opened.store);
+    let log = opened.log.clone();
+    let lock = opened.lock;
     let shared = ReplicaState::new(
         env.clone(),
         restore.cluster.clone(),

@@ -150,7 +150,8 @@ impl Restore {
         let reader_term = reader.header.last().map_or(0, |last| last.leader_id.term);
         let mut writer = CheckpointWriter::new(snapshots.draft("restore")?, &header)?;
         let restoring = Restoring::new(Base::of_second(self.now_ms / 1000), self.discard_newer);
-        let (mut rows, mut cluster) = (Vec::with_capacity(ROWS), None);
+        let mut rows = Vec::with_capacity(ROWS);
+        let mut cluster = None;
         for row in RowIter::from(reader) {
             let (key, value) = row?;
             if let Some(value) = restoring.row(&key, value)? {

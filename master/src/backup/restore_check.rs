@@ -46,7 +46,8 @@ pub async fn run(env: &Env, key: &ClusterKey, inventory: &Inventory) -> String {
         let mut answered = answered.await.into_iter();
         answering.retain(|_| answered.next() == Some(Ok(Some(()))));
     }
-    let (mut chunks, mut found) = (inventory.chunks.len(), check.found.take());
+    let mut chunks = inventory.chunks.len();
+    let mut found = check.found.take();
     for (chunk, form) in &inventory.coded {
         let fragments = form.fragments(ChunkId(*chunk)).filter(|id| found.remove(&id.get())).count();
         found.extend((fragments >= form.data as usize).then_some(*chunk));

@@ -78,7 +78,8 @@ async fn send(
     hold: Option<BackupHold>,
     parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<u64, Status> {
-    let (mut export, mut offset) = (Export::begin(&backups.leader.master, None).await?, 0);
+    let mut export = Export::begin(&backups.leader.master, None).await?;
+    let mut offset = 0;
     loop {
         let (data, last) = export.next().await?;
         if data.is_empty() && !last {

@@ -36,7 +36,8 @@ impl BackgroundJob for TierUpkeep {
 }
 
 async fn pass(backups: &Backups) -> JobResult {
-    let (manager, row) = (&*backups.chunks, tiers::read(&*backups.leader.kv())?);
+    let manager = &*backups.chunks;
+    let row = tiers::read(&*backups.leader.kv())?;
     for id in 1..=row.last_tier {
         let Some(tier) = row.get(id) else {
             sweep::dropped(manager, id, None).await?;
@@ -85,7 +86,8 @@ async fn keep_up(backups: &Backups, tier: &TierRow) -> JobResult {
         manager.tiers.with(tier.id, |state| state.swept_version = row.version);
     }
     sweep::dropped(manager, tier.id, Some(&bucket)).await?;
-    let (now, settled) = (manager.now(), backups.leader.elected + SETTLED_AFTER);
+    let now = manager.now();
+    let settled = backups.leader.elected + SETTLED_AFTER;
     if now >= settled.max(manager.tiers.with(tier.id, |state| state.list_at)) {
         manager.tiers.with(tier.id, |state| state.list_at = now + LIST_EVERY);
         sweep::abandoned(manager, tier, &bucket)
@@ -97,7 +99,8 @@ async fn keep_up(backups: &Backups, tier: &TierRow) -> JobResult {
 
 /// Disowns the tier's objects if a copy of this cluster uses them too.
 async fn yields_to_a_copy(backups: &Backups, tier: &TierRow, store: &BackupStore) -> JobResult<bool> {
-    let (found, row) = (store.complete().await?, tiers::read(&*backups.leader.kv())?);
+    let found = store.complete().await?;
+    let row = tiers::read(&*backups.leader.kv())?;
     if !found.iter().any(|found| is_of_a_copy(tier, row.last_backup, &found.backup)) {
         return Ok(false);
     }
@@ -126,7 +129,9 @@ fn is_expired(tier: &TierRow, last_backup: u64, backup: &TierBackup) -> bool {
 }
 
 async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) -> JobResult {
-    let (manager, master, settings) = (&*backups.chunks, &backups.leader.master, tier.settings());
+    let manager = &*backups.chunks;
+    let master = &backups.leader.master;
+    let settings = tier.settings();
     let now_ms = master.env.clock.system_ms();
     let newest = tier.backups.iter().rfind(|backup| backup.chunk_bound.is_some() && !backup.is_interim);
     // If the clock was set back, the age comes from this leader's own timer.
@@ -145,7 +150,8 @@ async fn back_up_if_due(backups: &Backups, tier: &TierRow, store: &BackupStore) 
     if tier.awaits_adoption {
         return Ok(());
     }
-    let (began, is_scheduled) = (manager.now(), settings.backup_every_s > 0);
+    let began = manager.now();
+    let is_scheduled = settings.backup_every_s > 0;
     let unfinished = tier.backups.last().filter(|last| last.chunk_bound.is_none());
     let is_interim = !(manager.tiers.with(tier.id, |state| std::mem::take(&mut state.wants_backup))
         || unfinished.is_some_and(|last| !last.is_interim)

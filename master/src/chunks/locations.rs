@@ -80,7 +80,8 @@ impl ChunkManager {
     ) {
         let master = &self.leader.master;
         let expiry_ms = master.env.clock.system_ms().saturating_add(TOKEN_TTL_MS);
-        let (append, token_key) = (appends == Appends::All, master.token_key());
+        let append = appends == Appends::All;
+        let token_key = master.token_key();
         let rights = if append { Rights::READ.and(Rights::APPEND) } else { Rights::READ };
         // A chunk that the session appends to has only its own data.
         let ranges = (holder.is_restricted && !append).then(|| ranges_of(slices));

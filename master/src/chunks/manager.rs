@@ -78,7 +78,8 @@ pub struct ChunkManager {
 impl ChunkManager {
     /// The state at an election. `nodes` are the registered daemons.
     pub fn new(leader: Arc<LeaderState>, sessions: Arc<dyn SessionView>, nodes: Vec<v1::NodeRow>) -> Self {
-        let (master, elected) = (&leader.master, leader.elected);
+        let master = &leader.master;
+        let elected = leader.elected;
         let nodes = Nodes::new(Arc::clone(&master.env.clock), nodes, elected, master.settings.dead_after);
         Self {
             leader,

@@ -235,7 +235,9 @@ mod tests {
 
     fn candidate(node: u64, host: &str, free: u64, health: Health) -> Candidate {
         let domain = Domain { host: host.to_owned(), rack: String::new() };
-        let (free, total, draining) = (ByteLen(free), ByteLen(100 * GIB), false);
+        let free = ByteLen(free);
+        let total = ByteLen(100 * GIB);
+        let draining = false;
         Candidate { node: NodeId(node), penalty: 0, domain, free, total, health, draining }
     }
 

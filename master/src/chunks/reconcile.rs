@@ -108,7 +108,8 @@ async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::Chunk
 }
 
 fn is_whole(manager: &ChunkManager, chunk: &v1::ChunkState) -> bool {
-    let (holders, faults) = (manager.nodes.holders(chunk), manager.repairs.faults(ChunkId(chunk.chunk)));
+    let holders = manager.nodes.holders(chunk);
+    let faults = manager.repairs.faults(ChunkId(chunk.chunk));
     Replicas::new(chunk, &holders, &faults).is_whole()
 }
 
@@ -139,7 +140,8 @@ pub(super) async fn delete(manager: &ChunkManager, node: NodeId, id: ChunkId) ->
 async fn others_confirm_replicas(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
     let needed = read(manager, id).filter(|chunk| replicas::is_needed(manager, chunk));
     let Some(chunk) = needed else { return true };
-    let (holders, faults) = (manager.nodes.holders(&chunk), manager.repairs.faults(id));
+    let holders = manager.nodes.holders(&chunk);
+    let faults = manager.repairs.faults(id);
     let relied = Replicas::new(&chunk, &holders, &faults).relied_without(node);
     let asked = relied.iter().map(|other| is_there(manager, id, *other));
     !relied.is_empty() && !futures::future::join_all(asked).await.contains(&false)
@@ -154,7 +156,8 @@ fn is_garbage(manager: &ChunkManager, node: NodeId, id: ChunkId) -> bool {
         .and_then(|cluster| Ok((cluster, state::is_reserved(&*kv, id)?, state::chunk_state(&*kv, id)?)));
     match read {
         Ok((_, false, Some(chunk))) => {
-            let (holders, faults) = (manager.nodes.holders(&chunk), manager.repairs.faults(id));
+            let holders = manager.nodes.holders(&chunk);
+            let faults = manager.repairs.faults(id);
             let safe = !replicas::is_needed(manager, &chunk)
                 || Replicas::new(&chunk, &holders, &faults).is_safe_without(node);
             chunk.phase() == Phase::Sealed && !chunk.nodes.contains(&node.get()) && safe

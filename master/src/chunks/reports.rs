@@ -49,7 +49,8 @@ struct Part {
 impl Part {
     /// Takes the next part of a stream's reports, and moves `cursor` past it.
     fn next(report: ChunkReport, cursor: &mut Option<ChunkId>) -> Self {
-        let (after, end) = (*cursor, ChunkId(report.chunks.last().map_or(0, |last| last.chunk)));
+        let after = *cursor;
+        let end = ChunkId(report.chunks.last().map_or(0, |last| last.chunk));
         *cursor = after.filter(|_| !report.last).map(|after| after.max(end));
         Self { report, after }
     }
@@ -63,7 +64,8 @@ impl ReportQueue {
 
     /// Reconciles or defers a message. None: that is impossible now. The daemon reports each replica only once, so the stream must end.
     pub async fn accept(&mut self, report: ChunkReport) -> Option<()> {
-        let (part, reconciler) = (Part::next(report, &mut self.received), &self.reconciler);
+        let part = Part::next(report, &mut self.received);
+        let reconciler = &self.reconciler;
         if part.report.chunks.len() <= INLINE_MAX && reconciler.is_idle() {
             reconciler.confirm().await?;
             return reconciler.reconcile(&part, false);
@@ -118,7 +120,8 @@ impl Reconciler {
                     chunks: report.chunks[start..end].to_vec(),
                     last: report.last && end == count,
                 };
-                let (this, slice) = (Arc::clone(&self), Part::next(slice, &mut after));
+                let this = Arc::clone(&self);
+                let slice = Part::next(slice, &mut after);
                 self.manager
                     .leader
                     .master
@@ -142,7 +145,9 @@ impl Reconciler {
     }
 
     fn reconcile(&self, part: &Part, is_deferred: bool) -> Option<()> {
-        let (manager, node, report) = (&*self.manager, self.node, &part.report);
+        let manager = &*self.manager;
+        let node = self.node;
+        let report = &part.report;
         let unknown = check_found(manager, node, &report.chunks, is_deferred)?;
         if let Some(after) = part.after {
             find_missing(manager, node, report, after)?;

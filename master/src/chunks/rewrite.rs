@@ -176,7 +176,8 @@ fn choose(manager: &ChunkManager, what: &Rewrite<'_>) -> Option<Vec<NodeId>> {
         if chunk.form.is_some() {
             return write_quorum::required(manager, what.replicas, what.replicas);
         }
-        let (holders, faults) = (manager.nodes.holders(chunk), manager.repairs.faults(ChunkId(chunk.chunk)));
+        let holders = manager.nodes.holders(chunk);
+        let faults = manager.repairs.faults(ChunkId(chunk.chunk));
         // Replicas on draining daemons count as good until they are replaced.
         let is_good = |holder: &&Holder| holder.health != Health::Dead && !faults.contains_key(&holder.node);
         // Replicas on absent daemons may come back, also those that the seal left out of the chunk's row. So the new chunk needs the
@@ -222,8 +223,11 @@ pub fn gather_order(manager: &ChunkManager, id: ChunkId, what: &Rewrite<'_>, lim
 
 /// Orders each daemon to build its own replica. Succeeds if all replicas are durable and identical.
 pub async fn build_replicas(made: &RewrittenChunk<'_>, order: v1::GatherOrder) -> Result<(), RewriteError> {
-    let (manager, id, nodes) = (made.manager, made.id, Vec::from_iter(made.nodes()));
-    let (wait, op) = (Duration::from_millis(order.wait_ms), order::Op::Gather(order));
+    let manager = made.manager;
+    let id = made.id;
+    let nodes = Vec::from_iter(made.nodes());
+    let wait = Duration::from_millis(order.wait_ms);
+    let op = order::Op::Gather(order);
     let orders = nodes.iter().map(|node| repair::order_within(manager, *node, &op, wait));
     let mut alike: Option<OrderDone> = None;
     let mut end = Ok(());

@@ -179,7 +179,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_chunk_is_sealed_however_many_replicas_are_to_be_deleted() {
-        let (jobs, node) = (Jobs::default(), NodeId(1));
+        let jobs = Jobs::default();
+        let node = NodeId(1);
         let deletes = (1..).map(|chunk| Job::Delete { node, chunk: ChunkId(chunk) });
         for (job, count) in deletes.zip(0..=JOBS_MAX) {
             assert_eq!(jobs.is_backlogged(), count >= JOBS_MAX / 2);
@@ -192,7 +193,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_daemon_whose_jobs_overflowed_reports_again_once_the_queue_drains() {
-        let (jobs, node) = (Jobs::default(), NodeId(1));
+        let jobs = Jobs::default();
+        let node = NodeId(1);
         for (chunk, _) in (1..).zip(0..JOBS_MAX) {
             jobs.add(Job::Reconcile { node, chunk: ChunkId(chunk) }, false);
         }
@@ -209,7 +211,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_chunk_that_is_tried_again_waits_until_it_is_sealed() {
-        let (jobs, chunk) = (Jobs::default(), ChunkId(5));
+        let jobs = Jobs::default();
+        let chunk = ChunkId(5);
         jobs.park(chunk);
         jobs.unpark();
         jobs.unpark();

@@ -123,7 +123,8 @@ mod tests {
             let Some(Body::Failure(failure)) = answer.body else { panic!("not a failure") };
             failure.code()
         };
-        let (refusal, start) = (|| write_quorum::commit_refusal(2, 3), Duration::ZERO);
+        let refusal = || write_quorum::commit_refusal(2, 3);
+        let start = Duration::ZERO;
         for _ in 1..RETRIES {
             assert_eq!(code(1, refusal(), start), ErrorCode::ErrorStaleEpoch);
         }

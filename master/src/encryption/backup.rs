@@ -62,7 +62,8 @@ struct Decoder<R> {
 impl<R: Read> Read for Decoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if !self.ended && self.segment.position() == self.segment.get_ref().len() as u64 {
-            let (mut stored, mut plaintext) = (Vec::with_capacity(SEGMENT + TAG_LEN), Vec::new());
+            let mut stored = Vec::with_capacity(SEGMENT + TAG_LEN);
+            let mut plaintext = Vec::new();
             self.from.by_ref().take((SEGMENT + TAG_LEN) as u64).read_to_end(&mut stored)?;
             self.cipher.decrypt(nonce(self.index), &[], &stored, &mut plaintext).ok_or_else(|| {
                 io::Error::new(
@@ -83,7 +84,9 @@ pub fn decode(
     mut from: impl Read + Send + 'static,
     keys: &[WrappingKey],
 ) -> io::Result<Box<dyn Read + Send>> {
-    let (mut magic, mut fingerprint, mut salt) = ([0; 8], [0; 8], [0; KEY_LEN]);
+    let mut magic = [0; 8];
+    let mut fingerprint = [0; 8];
+    let mut salt = [0; KEY_LEN];
     from.read_exact(&mut magic)?;
     if magic != *MAGIC {
         return Ok(Box::new(io::Cursor::new(magic).chain(from)));

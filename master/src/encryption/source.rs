@@ -75,7 +75,8 @@ impl KeySource {
         let text = match self {
             Self::None => return Ok(Vec::new()),
             Self::File(path) => {
-                let (disk, path) = (env.disk.clone(), path.clone());
+                let disk = env.disk.clone();
+                let path = path.clone();
                 tokio::time::timeout(LOAD_TIMEOUT, env.blocking(move || disk.read(&path))).await
             }
             Self::Command(command) => tokio::time::timeout(LOAD_TIMEOUT, output_of(command)).await,

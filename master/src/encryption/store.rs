@@ -50,7 +50,8 @@ impl KeyStore {
 
     /// The key that wraps this keyring.
     pub fn wrapping_key_of(&self, keyring: &KeyringRow) -> Result<WrappingKey, KeyError> {
-        let (needed, source) = (Fingerprint(keyring.wrapping_key), &self.config.source);
+        let needed = Fingerprint(keyring.wrapping_key);
+        let source = &self.config.source;
         self.keys().wrapping.get(&needed).cloned().ok_or_else(|| {
             KeyError(format!("the cluster is encrypted, and its wrapping key {needed} is not in {source}: add it from another master or from your copy"))
         })

@@ -41,7 +41,8 @@ async fn check_chunk(
     chunk: ChunkState,
     deep: bool,
 ) -> (Option<String>, Option<(ChunkId, bool)>) {
-    let (id, objects) = (ChunkId(chunk.chunk), check_objects(manager, &chunk, deep).await);
+    let id = ChunkId(chunk.chunk);
+    let objects = check_objects(manager, &chunk, deep).await;
     // Its data may have moved meanwhile.
     let current = || {
         replicas::read(manager, id)

@@ -12,7 +12,8 @@ pub type Lost = BTreeMap<ChunkId, bool>;
 
 /// Report lines for the files with data in these chunks.
 pub fn report(kv: &dyn state::Kv, lost: &Lost) -> io::Result<Vec<String>> {
-    let (mut files, mut incomplete) = (BTreeMap::new(), 0);
+    let mut files = BTreeMap::new();
+    let mut incomplete = 0;
     for (chunk, may_return) in lost {
         // Data that was synced just before its client was lost is committed or dropped when the chunk is sealed.
         let waiting = state::prepared_in(kv, *chunk)?;

@@ -99,7 +99,8 @@ async fn check(namespace: &Arc<Namespace>, options: Options, replies: &Replies) 
     let findings = check_state(&namespace.leader, &mut reply).await?;
     reply.problems = shortened(findings.problems);
     send(replies, &mut reply).await?;
-    let (mut faulty, mut lost) = (Vec::new(), Lost::new());
+    let mut faulty = Vec::new();
+    let mut lost = Lost::new();
     let mut after = ChunkId(0);
     loop {
         let page = state::chunks(&*namespace.kv(), after, PAGE)
@@ -212,7 +213,8 @@ async fn check_state(leader: &LeaderState, reply: &mut FsckReply) -> FsResult<Fi
     let export = Arc::new(leader.master.node.export());
     let mut check = state::Check::default();
     loop {
-        let (from, mut so_far) = (Arc::clone(&export), check);
+        let from = Arc::clone(&export);
+        let mut so_far = check;
         let (back, more) = leader
             .master
             .env

@@ -33,7 +33,8 @@ pub async fn repair_state(
 ) -> Result<(), Stop> {
     for _ in 0..ROUNDS {
         let findings = check_state(&namespace.leader, reply).await?;
-        let (mut seen, mut any) = (findings.mended, false);
+        let mut seen = findings.mended;
+        let mut any = false;
         // New names get commands of their own, because snapshots must not see them.
         let adds_name = |fault: &v1::Fault| matches!(fault.what, Some(What::Nameless(_)));
         let groups = findings.faults.chunk_by(|a, b| adds_name(a) == adds_name(b));
@@ -69,7 +70,8 @@ async fn repair_faults(
     found: Vec<v1::Fault>,
 ) -> Result<Option<Vec<String>>, Stop> {
     let namespace = &namespace;
-    let (mut touched, mut faults) = (Vec::new(), Vec::with_capacity(found.len()));
+    let mut touched = Vec::new();
+    let mut faults = Vec::with_capacity(found.len());
     for fault in found {
         let inos = state::repaired_inodes(&*namespace.kv(), std::slice::from_ref(&fault));
         let inos = inos.map_err(|error| leader::store_failed("reading the rows to repair", &error))?;

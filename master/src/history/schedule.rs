@@ -40,7 +40,9 @@ impl BackgroundJob for Scheduler {
 }
 
 async fn pass(namespace: &Arc<Namespace>, due: &mut Due) -> JobResult {
-    let (kv, before, mut after) = (namespace.kv(), std::mem::take(due), InodeNo(0));
+    let kv = namespace.kv();
+    let before = std::mem::take(due);
+    let mut after = InodeNo(0);
     loop {
         let page = usage::policies(&Tx::new(&*kv), after, PAGE)?;
         let Some((last, _)) = page.last() else { return Ok(()) };

@@ -39,7 +39,8 @@ impl BackgroundJob for TrashExpiry {
 
 /// The bytes of files that must leave the trash now.
 fn shortage(namespace: &Namespace, live_bytes: u64, purged: &Purged) -> u64 {
-    let (chunks, replicas) = (&namespace.chunks, u64::from(namespace.leader.replicas.max(1)));
+    let chunks = &namespace.chunks;
+    let replicas = u64::from(namespace.leader.replicas.max(1));
     let space = chunks.nodes.space();
     let share = |per_daemon: u64| {
         per_daemon.saturating_mul(chunks.nodes.registered() as u64).min(space.total / 10) / replicas
@@ -54,7 +55,8 @@ fn shortage(namespace: &Namespace, live_bytes: u64, purged: &Purged) -> u64 {
 
 /// The oldest entry of each retention, by age.
 async fn heads(namespace: &Namespace) -> JobResult<BTreeMap<u64, (TrashKey, TrashRow)>> {
-    let (mut heads, mut from) = (BTreeMap::new(), TrashKey::default());
+    let mut heads = BTreeMap::new();
+    let mut from = TrashKey::default();
     while let Some((key, row)) = trash::entries(&*namespace.kv(), from, 1)?.pop() {
         from = TrashKey { retention_s: key.retention_s + 1, number: 0 };
         heads.insert(key.number, (key, row));
@@ -71,8 +73,8 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
     let Some(tree) = cluster.tree.filter(|tree| tree.trash_entries > 0) else { return Ok(()) };
     // Until the reclaim gate opens, a purge frees nothing, and the shortage would take the whole trash.
     namespace.reclaimed().await?;
-    let (mut bytes, mut surplus) =
-        (shortage.min(tree.trash_bytes), tree.trash_entries.saturating_sub(ENTRIES_MAX));
+    let mut bytes = shortage.min(tree.trash_bytes);
+    let mut surplus = tree.trash_entries.saturating_sub(ENTRIES_MAX);
     if surplus > 0
         && let Some(suppressed) = AT_LIMIT.now()
     {
@@ -85,8 +87,10 @@ async fn pass(namespace: &Namespace, purged: &mut Purged) -> JobResult {
         let settings = &namespace.leader.master.settings;
         purged.push((bytes, namespace.now() + settings.session_ttl.max(settings.keep_deleted) + EXPEDITE));
     }
-    let (kv, now, mut heads, mut keys) =
-        (namespace.kv(), unix_seconds(namespace), heads(namespace).await?, Vec::new());
+    let kv = namespace.kv();
+    let now = unix_seconds(namespace);
+    let mut heads = heads(namespace).await?;
+    let mut keys = Vec::new();
     while let Some((_, (key, row))) = heads.pop_first() {
         if bytes > 0 || surplus > 0 || (expires && seconds_of(row.deleted) + key.retention_s < now) {
             let freed = state::attr(&*kv, InodeNo(row.ino))?

@@ -45,7 +45,8 @@ impl MasterAuthority {
         let authorities = Authorities::new(&config.key, row)?;
         let tls = MutualTls::new(&env, own_credential(&env, &authorities)?, None)?
             .with_settings(config.authentication, config.tls);
-        let (key, current) = (config.key.clone(), watch::Sender::new(Arc::new(authorities)));
+        let key = config.key.clone();
+        let current = watch::Sender::new(Arc::new(authorities));
         Ok((Self { key, tls: tls.clone(), current, file: Mutex::new(file) }, tls.into_env(env)))
     }
 
@@ -60,7 +61,8 @@ impl MasterAuthority {
             return Ok(());
         }
         let authorities = Authorities::new(&self.key, row)?;
-        let (path, text) = (file.clone(), encode_seeds(&authorities.row));
+        let path = file.clone();
+        let text = encode_seeds(&authorities.row);
         env.blocking(move || PrivateFile::replace(&path)?.commit(text.as_bytes())).await?;
         self.tls.replace(own_credential(env, &authorities)?)?;
         tracing::info!(count = authorities.row.seeds.len(), "the certificate authorities changed");

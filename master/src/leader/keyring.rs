@@ -57,7 +57,8 @@ pub async fn begin_term(
     master: &MasterContext,
     cluster: &v1::ClusterRow,
 ) -> Result<FsResult<()>, NotLeading> {
-    let (keys, kv) = (&master.keys, master.node.kv());
+    let keys = &master.keys;
+    let kv = master.node.kv();
     if keys.unlock(&*kv).is_err()
         && let Err(error) = keys.reload(&master.env).await.and_then(|_| keys.unlock(&*kv))
     {
@@ -96,12 +97,14 @@ pub fn successor(
     wrapping: &WrappingKey,
     add: bool,
 ) -> Result<system::Op, KeyError> {
-    let (env, kv) = (&master.env, master.node.kv());
+    let env = &master.env;
+    let kv = master.node.kv();
     for key in &mut row.keys {
         key.wrapped = wrapping.wrap_key(key.id, &master.keys.data_key(&*kv, key.id)?.secret, random_key(env));
     }
     if add {
-        let (id, created) = (keyring::current(&row) + 1, Some(Timestamp::from_system(env.clock.system())));
+        let id = keyring::current(&row) + 1;
+        let created = Some(Timestamp::from_system(env.clock.system()));
         row.keys.push(WrappedKey {
             id,
             wrapped: wrapping.wrap_key(id, &random_key(env), random_key(env)),

@@ -28,7 +28,8 @@ impl BackgroundJob for MembershipKeeper {
     async fn run(self) {
         let Self(leader) = self;
         let _forget = Forget(Arc::clone(&leader));
-        let (mut last_logged, mut turn) = (String::new(), 0_u32);
+        let mut last_logged = String::new();
+        let mut turn = 0_u32;
         loop {
             tokio::time::sleep(TICK).await;
             turn += 1;

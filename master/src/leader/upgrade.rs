@@ -183,7 +183,8 @@ pub async fn raise(
     let master = &leader.master;
     let _changing = leader.upgrades.changing.lock().await;
     master.confirm().await.map_err(|_| redirect_to_leader())?;
-    let (previous, target) = (master.level().map_err(internal)?, FeatureLevel::NEWEST);
+    let previous = master.level().map_err(internal)?;
+    let target = FeatureLevel::NEWEST;
     if previous < target {
         let blockers = blockers_by(leader, &survey(master).await, daemons);
         if !blockers.is_empty() {

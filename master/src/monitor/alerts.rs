@@ -89,7 +89,8 @@ impl Monitor {
 
     /// `block`: the first record of the block that completed the alert.
     async fn raise(&self, mut alert: Alert, block: u64) -> JobResult {
-        let (settings, actor) = (self.master.settings.audit, alert.actor.clone().unwrap_or_default());
+        let settings = self.master.settings.audit;
+        let actor = alert.actor.clone().unwrap_or_default();
         (alert.open, alert.raised_ms, alert.until_ms) =
             (true, self.now_ms(), self.now_ms() + settings.hold_s * 1000);
         if alert.rule() == Rule::MassChange {
@@ -132,8 +133,8 @@ impl Monitor {
     }
 
     async fn take_snapshot(&self, alert: &Alert) -> JobResult {
-        let (name, locked_until) =
-            (alert.snapshot.clone().into(), Some(Timestamp::from_millis(alert.until_ms)));
+        let name = alert.snapshot.clone().into();
+        let locked_until = Some(Timestamp::from_millis(alert.until_ms));
         let create =
             tree_change::Op::CreateSnapshot(v1::CreateSnapshot { name, locked_until, ..Default::default() });
         unless(ErrorCode::ErrorExists, self.change_root(create).await)?;
@@ -204,9 +205,11 @@ impl BackgroundJob for AlertKeeper {
 }
 
 async fn keep(monitor: &Monitor) -> JobResult {
-    let (_changing, mut result) = (monitor.changing_snapshots.lock().await, Ok(()));
+    let _changing = monitor.changing_snapshots.lock().await;
+    let mut result = Ok(());
     for alert in read::alerts(&*monitor.namespace.kv())?.alerts {
-        let (is_over, has_snapshot) = (alert.until_ms < monitor.now_ms(), !alert.snapshot.is_empty());
+        let is_over = alert.until_ms < monitor.now_ms();
+        let has_snapshot = !alert.snapshot.is_empty();
         if is_over && alert.open {
             monitor.update(alert.id, |alert| alert.open = false).await?;
         }

@@ -155,10 +155,8 @@ mod tests {
     #[test]
     fn refusals_raise_an_alert_at_their_limit() {
         for (error, limit) in [(REVOKED, 1), (UNAUTHENTICATED, 10), ("access", 50)] {
-            let (mut detector, record) = (
-                Detector::new(AuditSettings::default()),
-                AuditRecord { error: error.to_owned(), ..AuditRecord::default() },
-            );
+            let mut detector = Detector::new(AuditSettings::default());
+            let record = AuditRecord { error: error.to_owned(), ..AuditRecord::default() };
             assert_eq!((1..100).find(|time_ms| detector.examine(*time_ms, &record).is_some()), Some(limit));
         }
     }

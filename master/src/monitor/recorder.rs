@@ -48,7 +48,8 @@ impl Monitor {
             return Ok(());
         }
         // A stream is not polled while its client does not read. Waiting there would keep places of the queue from all other callers.
-        let (mut task, sender) = (JoinSet::new(), self.queue.sender.clone());
+        let mut task = JoinSet::new();
+        let sender = self.queue.sender.clone();
         task.spawn(async move {
             let mut last = None;
             for record in records {
@@ -94,7 +95,9 @@ impl BackgroundJob for Recorder {
         else {
             return;
         };
-        let (mut recorded, mut batch, mut unreported) = (LruCache::new(REMEMBERED), Vec::new(), 0_u64);
+        let mut recorded = LruCache::new(REMEMBERED);
+        let mut batch = Vec::new();
+        let mut unreported = 0_u64;
         if let Err(error) = monitor.load_requests(&mut recorded).await {
             store_failed("reading the audit log", &error);
         }

@@ -121,7 +121,8 @@ impl RequestObserver {
         // Every response ends one observation, so a request without an operation needs one too.
         let mut unknown = request::Op::Hold(v1::Hold::default());
         let op = request.op.as_mut().unwrap_or(&mut unknown);
-        let (operation, mut uid) = (Operation::begin(op.name(), request.trace), cred.uid);
+        let operation = Operation::begin(op.name(), request.trace);
+        let mut uid = cred.uid;
         if let request::Op::Mutation(v1::Mutation { op: Some(op) }) = op {
             uid = self.link.author(op, cred).unwrap_or(uid);
         }
@@ -129,13 +130,13 @@ impl RequestObserver {
             // The prefetched layouts would open the neighbouring files without a record.
             open.beside &= !self.monitor.directives.borrow().report_opens;
         }
-        let (target, same_number) =
-            (Target::of(op), self.pending.range((request.seq, 0)..=(request.seq, u64::MAX)).next());
+        let target = Target::of(op);
+        let same_number = self.pending.range((request.seq, 0)..=(request.seq, u64::MAX)).next();
         if same_number.is_some_and(|(_, other)| (other.op, &other.target) != (op.name(), &target)) {
             return None;
         }
-        let (span, began) =
-            (operation.span().clone(), self.monitor.directives.borrow().report_activity.then(Instant::now));
+        let span = operation.span().clone();
+        let began = self.monitor.directives.borrow().report_activity.then(Instant::now);
         self.arrivals += 1;
         self.pending
             .insert((request.seq, self.arrivals), Pending { operation, op: op.name(), uid, target, began });
@@ -218,7 +219,8 @@ impl RequestObserver {
 
     fn denial(&self, request: &Pending, code: ErrorCode) -> io::Result<Option<AuditRecord>> {
         request.operation.span().fail(code);
-        let (kv, ino) = (self.link.namespace.kv(), InodeNo(request.target.ino));
+        let kv = self.link.namespace.kv();
+        let ino = InodeNo(request.target.ino);
         let error = match (code, &self.link.rule.scope) {
             (ErrorCode::ErrorAccess | ErrorCode::ErrorNotPermitted | ErrorCode::ErrorReadOnly, _) => {
                 code.name()

@@ -19,9 +19,10 @@ impl BackgroundJob for Retention {
 }
 
 async fn pass(monitor: &Monitor) -> JobResult {
-    let (kv, settings) = (monitor.namespace.kv(), monitor.master.settings.audit);
-    let (log, expired) =
-        (read::state(&*kv)?, read::seek(&*kv, monitor.now_ms().saturating_sub(settings.keep_s * 1000))?);
+    let kv = monitor.namespace.kv();
+    let settings = monitor.master.settings.audit;
+    let log = read::state(&*kv)?;
+    let expired = read::seek(&*kv, monitor.now_ms().saturating_sub(settings.keep_s * 1000))?;
     let mean_bytes = (log.bytes / (log.next - log.first).max(1)).max(1);
     let surplus = log.bytes.saturating_sub(settings.max_size.get()).div_ceil(mean_bytes);
     let before = expired.max(log.first + surplus).min(log.next);

@@ -79,7 +79,8 @@ impl Watchers {
     }
 
     fn begin(&self) -> io::Result<Arc<Mutex<Measurement>>> {
-        let (mut running, measurement) = (lock(&self.running), Arc::default());
+        let mut running = lock(&self.running);
+        let measurement = Arc::default();
         running.retain(|other| other.strong_count() > 0);
         if running.len() == MEASUREMENTS_MAX {
             return Err(io::Error::other(format!("`dfs top` is running {MEASUREMENTS_MAX} times already")));
@@ -113,12 +114,14 @@ impl Monitor {
             self.refresh()?;
             sleep(WARM_UP).await;
         }
-        let (running, began) = (self.watchers.begin()?, self.namespace.now());
+        let running = self.watchers.begin()?;
+        let began = self.namespace.now();
         sleep(interval).await;
         let Measurement { total, sessions, users, inodes, mut clients } =
             std::mem::take(&mut *lock(&running));
-        let (kv, elapsed_ms, mut directories) =
-            (self.namespace.kv(), millis(self.namespace.now() - began), Sums::default());
+        let kv = self.namespace.kv();
+        let elapsed_ms = millis(self.namespace.now() - began);
+        let mut directories = Sums::default();
         for (ino, activity) in inodes.0 {
             directories.add(paths::with(&*kv, |paths| paths.directory_of(InodeNo(ino)))?.get(), activity);
             tokio::task::coop::consume_budget().await;

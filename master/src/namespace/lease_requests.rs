@@ -110,8 +110,8 @@ pub async fn take_entries(link: Arc<SessionLink>, read: Read) -> Result<Done, No
 /// The files of a directory page that no session has open. None: the session has no right to them.
 fn idle_files(link: &SessionLink, read: &Read) -> Option<Vec<InodeNo>> {
     let ReadOp::Query(Query { op: Some(query::Op::ReadDir(list)) }) = read.op else { return None };
-    let (dir, names) =
-        (InodeNo(list.ino), Query { op: Some(query::Op::ReadDir(v1::ReadDir { plus: false, ..list })) });
+    let dir = InodeNo(list.ino);
+    let names = Query { op: Some(query::Op::ReadDir(v1::ReadDir { plus: false, ..list })) };
     link.confinement().check_query(&names).ok()?;
     attr(link, dir).ok().filter(|dir| may_change_names(link, &read.cred, dir))?;
     let listed = state::query_below(&*link.namespace.kv(), link.rule.root(), &read.cred, &names).ok()?;

@@ -348,7 +348,8 @@ fn ask(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
 }
 
 fn add_tokens(link: &SessionLink, query: &Query, answer: &mut Answer) {
-    let (chunks, holder) = (&link.namespace.chunks, link.holder());
+    let chunks = &link.namespace.chunks;
+    let holder = link.holder();
     match (&query.op, &mut answer.body) {
         (Some(query::Op::GetChunks(get)), Some(Body::Chunks(found))) if holder.is_restricted => {
             let layout_at = |offset: &u64| {
@@ -384,7 +385,8 @@ fn lease_returned_inodes(
         }
         _ => None,
     };
-    let (mut tables, session) = (link.namespace.tables(), link.session);
+    let mut tables = link.namespace.tables();
+    let session = link.session;
     let dir = match &query.op {
         Some(Op::Lookup(lookup)) => Some(lookup.parent),
         Some(Op::ReadDir(read)) => Some(read.ino),
@@ -506,7 +508,8 @@ impl Opening {
     }
 
     fn look(&self, cred: &Cred, open: &v1::Open, seen: Clock) -> Result<Shown, Unready> {
-        let (kv, session) = (self.link.namespace.kv(), self.link.session);
+        let kv = self.link.namespace.kv();
+        let session = self.link.session;
         let refused = |error: FsError| Ok(Shown::new(failed(error), seen));
         if self.link.namespace.tables().leases.is_hidden(session, self.ino) {
             return Err(Unready::Hidden(self.ino));
@@ -565,7 +568,8 @@ impl Opening {
     /// Small-file readahead: returns the layouts of neighbouring files that the session holds leases on, and the leases granted
     /// here. Leases granted earlier are sent with their own responses.
     fn prefetch_layouts(&self, cred: &Cred, seen: Clock) -> (Vec<v1::Layout>, Vec<InodeNo>) {
-        let (link, session) = (&self.link, self.link.session);
+        let link = &self.link;
+        let session = self.link.session;
         let mut granted = Vec::new();
         let may_have = |ino| {
             let mut tables = link.namespace.tables();

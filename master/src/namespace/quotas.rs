@@ -138,7 +138,8 @@ pub fn initial_credit(link: &SessionLink, ino: InodeNo) -> Option<u64> {
 
 /// Reserves a size for a file. `wanted`: the least that helps; None: the lease is new. The error lists the files whose credit is in the way.
 fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64, Vec<InodeNo>> {
-    let (namespace, kv) = (&link.namespace, link.namespace.kv());
+    let namespace = &link.namespace;
+    let kv = link.namespace.kv();
     let committed = |ino| state::attr(&*kv, ino).ok().flatten().map_or(0, |attr| attr.size);
     let mut credits = namespace.quotas.credits.lock().unwrap_or_else(PoisonError::into_inner);
     credits.retain(|ino, credit| namespace.tables().leases.held(credit.session, *ino) == Some(Kind::Write));
@@ -146,7 +147,8 @@ fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64,
     let others = credits.iter().filter(|(other, _)| **other != ino);
     let unused: Vec<_> =
         others.map(|(ino, credit)| (*ino, credit, credit.size.saturating_sub(committed(*ino)))).collect();
-    let (size, limits) = (committed(ino), limits(namespace, ino));
+    let size = committed(ino);
+    let limits = limits(namespace, ino);
     let growth = wanted.unwrap_or(0).saturating_sub(size);
     let mut extra = u64::MAX;
     for limit in &limits {

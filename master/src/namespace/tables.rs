@@ -410,7 +410,8 @@ mod tests {
         let [comes_back, waits, holds] = [1, 2, 3].map(SessionId);
         let sessions = [comes_back, waits, holds].map(|id| (id, SessionRow::default()));
         let mut tables = SessionTables::new(sessions.to_vec(), BTreeMap::new(), now);
-        let (one, other) = (InodeNo(7), InodeNo(8));
+        let one = InodeNo(7);
+        let other = InodeNo(8);
         for id in [comes_back, waits, holds] {
             tables.assert_held(id, [], &[], Some(Vec::new()), now);
             for kind in [Kind::Read, Kind::Write] {
@@ -420,7 +421,8 @@ mod tests {
         assert!(tables.claim(holds, What::Take(Kind::Write), vec![other], now).1.is_none());
         let (_, change) = tables.claim(comes_back, What::Change, vec![one, other], now);
         let (_, lease) = tables.claim(waits, What::Take(Kind::Read), vec![one], now);
-        let (mut change, mut lease) = (change.expect("somebody writes"), lease.expect("it came later"));
+        let mut change = change.expect("somebody writes");
+        let mut lease = lease.expect("it came later");
         assert!(change.try_recv().is_err() && lease.try_recv().is_err());
         assert!(tables.attach(comes_back, now).is_some());
         assert_eq!(lease.try_recv(), Ok(()));

@@ -147,10 +147,8 @@ impl Barrier {
     }
 
     async fn attempt(mut self, dir: InodeNo, op: &tree_change::Op) -> Result<Self, NotLeading> {
-        let (creates, deletes) = (
-            matches!(op, tree_change::Op::CreateSnapshot(_)),
-            matches!(op, tree_change::Op::DeleteSnapshot(_)),
-        );
+        let creates = matches!(op, tree_change::Op::CreateSnapshot(_));
+        let deletes = matches!(op, tree_change::Op::DeleteSnapshot(_));
         let count = snapshots::count(&Tx::new(&*self.namespace.kv()), dir, 2).unwrap_or(0);
         if (creates && count == 0) || (deletes && count <= 1) {
             self.claim = Some(Claim::by_leader(&self.namespace, &[dir]).await?);

@@ -44,7 +44,8 @@ pub(super) async fn snapshot_what_the_log_lacks(
 
 /// Triggers a checkpoint whenever one is due and the disk has space for it.
 pub(super) async fn take_snapshots(raft: Raft, shared: Arc<ReplicaState>) {
-    let (mut due, mut disk_reserve) = (shared.snapshots_due(), shared.disk_reserve.changes());
+    let mut due = shared.snapshots_due();
+    let mut disk_reserve = shared.disk_reserve.changes();
     let mut metrics = raft.metrics();
     loop {
         let newest = metrics.borrow().snapshot;
@@ -120,7 +121,8 @@ impl CheckpointBuilder {
     /// # Errors
     /// When the store cannot be read or the snapshot cannot be written.
     pub async fn build(&mut self) -> io::Result<Option<Kept>> {
-        let (shared, number) = (Arc::clone(&self.shared), self.number);
+        let shared = Arc::clone(&self.shared);
+        let number = self.number;
         let begun = shared.env.clock.boot();
         let header = AppliedRow::of_snapshot(&self.meta, &shared.cluster);
         tracing::info!(snapshot = %self.meta.snapshot_id, "checkpoint started");
@@ -131,7 +133,8 @@ impl CheckpointBuilder {
             env.blocking(move || CheckpointWriter::new(shared.snapshots.draft(&name)?, &header)).await?
         };
         loop {
-            let (from, asked) = (Arc::clone(&shared), env.clock.boot());
+            let from = Arc::clone(&shared);
+            let asked = env.clock.boot();
             let piece = move || from.write_piece(number, &mut writer).map(|next| (writer, next));
             let next;
             (writer, next) = env.blocking(piece).await?;

@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn a_lease_ends_with_its_time_its_term_or_a_revocation() {
-        let (lease, at) = (LeaderLease::default(), Duration::from_millis);
+        let lease = LeaderLease::default();
+        let at = Duration::from_millis;
         assert!(!lease.is_valid(0, at(0)));
         lease.renew(3, at(40));
         lease.renew(3, at(35));

@@ -161,7 +161,8 @@ impl Node {
             fails: fails.clone(),
             sole_voter: Arc::clone(&sole_voter),
         };
-        let (id, election) = (config.id, config.election.1);
+        let id = config.id;
+        let election = config.election.1;
         let admission = Admission {
             id,
             raft: raft.clone(),
@@ -187,7 +188,9 @@ impl Node {
             tokio::spawn(watch_disk_space(Arc::clone(&shared))),
         ];
         if !config.join {
-            let (raft, network, shared) = (raft.clone(), network.clone(), Arc::clone(&shared));
+            let raft = raft.clone();
+            let network = network.clone();
+            let shared = Arc::clone(&shared);
             tasks.push(tokio::spawn(form_cluster(raft, network, shared, config.id, config.peers)));
         }
         Ok(Arc::new(Self {
@@ -325,7 +328,9 @@ impl Node {
     /// The gRPC service for the other masters.
     #[must_use]
     pub fn service(&self) -> RaftServer<RaftService> {
-        let (raft, auth, shared) = (self.raft.clone(), self.auth.clone(), Arc::clone(&self.shared));
+        let raft = self.raft.clone();
+        let auth = self.auth.clone();
+        let shared = Arc::clone(&self.shared);
         RaftServer::new(RaftService { raft, auth, shared })
             .max_decoding_message_size(limits::MESSAGE_MAX)
             .max_encoding_message_size(limits::MESSAGE_MAX)
@@ -408,7 +413,8 @@ impl Node {
             // Aborted above, so an error only reports the cancellation.
             drop(task.await);
         }
-        let (log, store) = (self.log.clone(), Arc::clone(&self.shared.store));
+        let log = self.log.clone();
+        let store = Arc::clone(&self.shared.store);
         let marks = Arc::clone(&self.marks);
         let closing = self.env.blocking(move || {
             marks.save();
@@ -429,7 +435,8 @@ fn raft_settings(env: &Env, config: &RaftConfig) -> Result<Config, StartError> {
         return Err(StartError::Usage(format!("master {} is not among the peers", config.id)));
     }
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let (least, most) = (millis(config.election.0), millis(config.election.1));
+    let least = millis(config.election.0);
+    let most = millis(config.election.1);
     // openraft would draw the timeout from its own generator. Here each master draws it from its own part of the range, so that
     // two masters rarely start an election at once and a simulation is reproducible.
     let part = most.saturating_sub(least) / config.peers.len() as u64;

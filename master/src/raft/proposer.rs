@@ -112,7 +112,8 @@ impl Proposer {
                     Ok(None) => {}
                     Ok(Some((batch, waiters))) => match self.raft.client_write_ff(batch).await {
                         Ok(result) => {
-                            let (metrics, shared) = (self.raft.metrics(), Arc::clone(&self.shared));
+                            let metrics = self.raft.metrics();
+                            let shared = Arc::clone(&self.shared);
                             let given_up = move || {
                                 let last = metrics.borrow().last_log_index.unwrap_or(0);
                                 shared.owed.fetch_max(last, Ordering::AcqRel);

@@ -24,7 +24,8 @@ pub async fn run(
     readers: mpsc::Receiver<Reader>,
 ) {
     in_rounds(readers, || async {
-        let (term, began) = (leadership.borrow().term, shared.env.clock.boot());
+        let term = leadership.borrow().term;
+        let began = shared.env.clock.boot();
         if shared.leader_lease.is_valid(term, began) {
             return Ok(());
         }

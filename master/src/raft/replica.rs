@@ -83,8 +83,10 @@ impl ReplicaState {
         snapshot_every: u64,
     ) -> io::Result<Self> {
         let applied = Mutex::new(store.applied()?);
-        let (exports, export_number) = (Exports::default(), AtomicU64::new(1));
-        let (purge, due) = (watch::Sender::new(None), watch::Sender::new(0));
+        let exports = Exports::default();
+        let export_number = AtomicU64::new(1);
+        let purge = watch::Sender::new(None);
+        let due = watch::Sender::new(0);
         let last_snapshot = match snapshots.list()?.first() {
             Some((meta, data)) => (meta.last_log_id.map_or(0, |id| id.index), data.length()?),
             None => (0, 0),

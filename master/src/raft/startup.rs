@@ -34,8 +34,12 @@ pub(super) async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, Start
         #[cfg(any(test, feature = "sim"))]
         Storage::Sim(storage) => open_sim(storage, &config.cluster_id, config.id, others),
         Storage::Disk => {
-            let (disks, dir, cluster) = (env.clone(), config.dir.clone(), config.cluster_id.clone());
-            let (id, cache, reserve) = (config.id, config.state_cache_bytes, config.reserve_bytes);
+            let disks = env.clone();
+            let dir = config.dir.clone();
+            let cluster = config.cluster_id.clone();
+            let id = config.id;
+            let cache = config.state_cache_bytes;
+            let reserve = config.reserve_bytes;
             env.blocking(move || Ok(open_disk(&disks, &dir, &cluster, id, others, cache, reserve)))
                 .await
                 .unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))
@@ -150,7 +154,8 @@ fn refusal(hole: &str) -> io::Error {
 }
 
 fn open_log(dir: &Path, disk_reserve: &Arc<DiskReserve>) -> io::Result<DiskLog> {
-    let (log, next) = (dir.join(LOG), dir.join(NEXT_LOG));
+    let log = dir.join(LOG);
+    let next = dir.join(NEXT_LOG);
     if next.exists() && !log.exists() {
         // The master stopped in the middle of `reset_log`.
         fs::rename(next, &log)?;
@@ -172,7 +177,9 @@ fn reset_log(
     for (_, data) in snapshots.list()? {
         snapshots.put_aside(&data)?;
     }
-    let (place, next, old) = (dir.join(LOG), dir.join(NEXT_LOG), dir.join(OLD_LOG));
+    let place = dir.join(LOG);
+    let next = dir.join(NEXT_LOG);
+    let old = dir.join(OLD_LOG);
     for left in [&next, &old] {
         match fs::remove_dir_all(left) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -115,7 +115,9 @@ mod tests {
 
     fn in_memory(env: Env) -> Arc<ReplicaState> {
         let opened = open_sim(&SimStorage::new(), "c", 1, false).unwrap();
-        let (cluster, store, snapshots) = ("c".to_owned(), opened.store, opened.snapshots);
+        let cluster = "c".to_owned();
+        let store = opened.store;
+        let snapshots = opened.snapshots;
         Arc::new(
             ReplicaState::new(env, cluster, store, snapshots, opened.joining, opened.disk_reserve, u64::MAX)
                 .unwrap(),

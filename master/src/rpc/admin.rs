@@ -226,7 +226,8 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::ChangeNodeRequest>,
     ) -> Result<Response<v1::ChangeNodeReply>, Status> {
         let request = request.into_inner();
-        let (change, node) = (request.change(), NodeId(request.node));
+        let change = request.change();
+        let node = NodeId(request.node);
         let what = match change {
             Change::Drain => "drain node",
             Change::Undrain => "undrain node",

@@ -201,7 +201,8 @@ impl Probation {
     }
 
     async fn evaluate(&mut self) -> Result<(), Refusal> {
-        let (manager, hello) = (&self.manager, &self.hello);
+        let manager = &self.manager;
+        let hello = &self.hello;
         while let Ok(Some(frame)) = self.inbound.message().await {
             let Some(report) = frame.report else { continue };
             admission::check_report(&manager.leader.master.cluster()?, hello.node, &report)
@@ -218,7 +219,8 @@ impl Probation {
 
 /// Authenticates a daemon; the negotiated protocol version.
 fn check(master: &MasterContext, hello: &NodeHello, peer: &IdentifiedPeer) -> Result<u32, FsError> {
-    let (offered, ours) = (Versions::offered(hello.version, hello.max_version), Versions::SUPPORTED);
+    let offered = Versions::offered(hello.version, hello.max_version);
+    let ours = Versions::SUPPORTED;
     let Some(version) = ours.negotiate(offered) else {
         let text = format!("the daemon speaks protocol version {offered}, this master version {ours}");
         return Err(FsError::new(ErrorCode::ErrorVersion, text));

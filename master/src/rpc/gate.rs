@@ -140,7 +140,8 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         // The instance that was polled is the one that is ready.
         let Self { supervisor, mut services } = std::mem::replace(self, self.clone());
-        let (peer, uri) = (IdentifiedPeer::of(request.extensions()), request.uri().clone());
+        let peer = IdentifiedPeer::of(request.extensions());
+        let uri = request.uri().clone();
         Box::pin(async move {
             let Err(status) = admit(&supervisor, uri.path(), &peer).await else {
                 let response = PEER.scope(peer.clone(), services.call(request)).await?;

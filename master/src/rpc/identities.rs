@@ -103,7 +103,8 @@ impl v1::identities_server::Identities for IdentitiesService {
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Reply<v1::RenewReply> {
-        let (master, peer) = (&self.0.master, IdentifiedPeer::of(request.extensions()));
+        let master = &self.0.master;
+        let peer = IdentifiedPeer::of(request.extensions());
         let authorities = master.authority.as_ref().map_or(0, |authority| authority.current().row.version);
         let mut reply =
             v1::RenewReply { masters: master.node.voters(), authorities, ..v1::RenewReply::default() };

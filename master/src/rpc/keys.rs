@@ -30,7 +30,8 @@ pub async fn run(term: &Subsystems, action: i32) -> Result<KeysReply, Status> {
     master.confirm().await.map_err(|_| redirect_to_leader())?;
     let changed = action != Action::List && change(term, action).await?;
     let row = read_keyring(term)?;
-    let (current, mut usage) = (state::keyring::current(&row), usage(term).await?);
+    let current = state::keyring::current(&row);
+    let mut usage = usage(term).await?;
     for key in &row.keys {
         usage.entry(key.id).or_default().created = key.created;
     }
@@ -118,7 +119,8 @@ fn check_levels(term: &Subsystems) -> Result<(), Status> {
 /// Seals the open chunks of earlier keys, so that the daemons refuse further data under those keys. The chunk scanner continues
 /// after a time-out or a failover.
 async fn seal_outdated(term: &Subsystems) -> io::Result<()> {
-    let (kv, deadline) = (term.leader.kv(), Instant::now() + SEAL_TIMEOUT);
+    let kv = term.leader.kv();
+    let deadline = Instant::now() + SEAL_TIMEOUT;
     let current = term.chunks.current_key();
     loop {
         let mut waits = false;
@@ -138,7 +140,8 @@ async fn seal_outdated(term: &Subsystems) -> io::Result<()> {
 
 /// The chunks and bytes of each key that has any chunk.
 async fn usage(term: &Subsystems) -> io::Result<BTreeMap<u32, KeyUsage>> {
-    let (kv, mut after) = (term.leader.kv(), ChunkId(0));
+    let kv = term.leader.kv();
+    let mut after = ChunkId(0);
     let mut usage = BTreeMap::<u32, KeyUsage>::new();
     loop {
         let page = state::chunks(&*kv, after, PAGE)?;

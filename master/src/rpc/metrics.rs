@@ -22,8 +22,10 @@ impl Source for Supervisor<Subsystems> {
     }
 
     fn scrape(&self, scrape: &mut Scrape) {
-        let (master, term) = (&self.master, self.current());
-        let (raft, cache) = (master.node.status(), master.node.cache_hits());
+        let master = &self.master;
+        let term = self.current();
+        let raft = master.node.status();
+        let cache = master.node.cache_hits();
         scrape.gauge("master_leader", "Whether this master leads", term.is_some());
         scrape.counter("master_raft_elections", "The Raft term, which every election raises", raft.term);
         scrape.counter("master_raft_applied_entries", "The last applied log entry", raft.applied);
@@ -97,7 +99,8 @@ fn members(scrape: &mut Scrape, status: &StatusReply, last_log: u64) {
 }
 
 fn storage(scrape: &mut Scrape, status: &StatusReply) {
-    let (repair, compaction) = (status.repair.unwrap_or_default(), status.compaction.unwrap_or_default());
+    let repair = status.repair.unwrap_or_default();
+    let compaction = status.compaction.unwrap_or_default();
     for (name, help, value) in [
         ("cluster_capacity_bytes", "Usable space at the default replication factor", status.total_bytes),
         ("cluster_free_bytes", "The part of the usable space that is free", status.free_bytes),
@@ -191,7 +194,8 @@ fn quotas(scrape: &mut Scrape, term: &Subsystems) -> io::Result<()> {
 }
 
 fn audit(scrape: &mut Scrape, term: &Subsystems) -> io::Result<()> {
-    let (log, alerts) = (read::state(&*term.leader.kv())?, read::alerts(&*term.leader.kv())?.alerts);
+    let log = read::state(&*term.leader.kv())?;
+    let alerts = read::alerts(&*term.leader.kv())?.alerts;
     scrape.counter("cluster_audit_records", "Records written to the audit log", log.next);
     scrape.counter(
         "cluster_audit_dropped_records",

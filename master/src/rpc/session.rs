@@ -137,7 +137,8 @@ async fn attach(
 ) -> Result<(Arc<SessionLink>, RequestObserver, Welcome), Refusal> {
     let master = &supervisor.master;
     let version = check(master, &hello)?;
-    let (cluster, max_level) = (master.cluster()?, FeatureLevel::of(hello.max_level));
+    let cluster = master.cluster()?;
+    let max_level = FeatureLevel::of(hello.max_level);
     // Followers refuse too: a client gives up only when every master has refused it.
     state::feature_level::check_client(&cluster, max_level)?;
     let term = supervisor.term().await?;
@@ -164,8 +165,8 @@ async fn attach(
         Confinement { namespace: &namespace, session, rule: &rule }.restrict_hello(&mut hello).await;
     let mut locks = held_locks(session, &hello.locks);
     let leases = hello.takes_leases.then(|| held_leases(&hello));
-    let (mut readers, writers) =
-        (openers(&rule, &hello, |open| &open.reader), openers(&rule, &hello, |open| &open.writer));
+    let mut readers = openers(&rule, &hello, |open| &open.reader);
+    let writers = openers(&rule, &hello, |open| &open.writer);
     let opens = held_opens(&namespace, &rule, hello.opens)?;
     let mut readable: BTreeSet<u64> =
         opens.iter().filter(|(_, _, access)| access.read).map(|(ino, ..)| ino.get()).collect();
@@ -222,7 +223,8 @@ async fn attach(
 
 /// The negotiated protocol version, if the client is one of this cluster.
 fn check(master: &MasterContext, hello: &Hello) -> Result<u32, FsError> {
-    let (offered, ours) = (Versions::offered(hello.version, hello.max_version), Versions::SUPPORTED);
+    let offered = Versions::offered(hello.version, hello.max_version);
+    let ours = Versions::SUPPORTED;
     let Some(version) = ours.negotiate(offered) else {
         let text = format!("the client speaks protocol version {offered}, this master version {ours}");
         return Err(FsError::new(ErrorCode::ErrorVersion, text));

@@ -73,7 +73,8 @@ impl Connection {
         first: ClientFrame,
         predecessor: Option<Predecessor>,
     ) -> Option<Self> {
-        let (ended, replaced) = (link.namespace.leader.ended(), link.replaced.clone());
+        let ended = link.namespace.leader.ended();
+        let replaced = link.replaced.clone();
         let wake = link.namespace.tables().sessions.get(&link.session)?.wake.clone();
         let mut connection = Self {
             link,
@@ -163,7 +164,8 @@ impl Connection {
             namespace.tables().locks.cancel_waits(self.link.session);
         }
         if !frame.locks.is_empty() || !frame.returned.is_empty() {
-            let (mut tables, now) = (namespace.tables(), namespace.now());
+            let mut tables = namespace.tables();
+            let now = namespace.now();
             if !tables.serves(self.link.session, self.link.generation) {
                 // The client reclaims what it holds on the stream that replaced this one.
                 return Ok(());
@@ -208,7 +210,8 @@ impl Connection {
         self.observer.reported(&frame.activity);
         for mut request in frame.requests {
             let link = Arc::clone(&self.link);
-            let (seq, cred) = (request.seq, link.rule.cred(request.cred.take()));
+            let seq = request.seq;
+            let cred = link.rule.cred(request.cred.take());
             let span = self
                 .observer
                 .begin(&mut request, &cred)
@@ -325,7 +328,8 @@ impl Connection {
             // Pending recalls and callbacks belong to the stream that replaced this one.
             return None;
         }
-        let (recalls, asks) = (tables.take_recalls(session), tables.take_asks(session));
+        let recalls = tables.take_recalls(session);
+        let asks = tables.take_asks(session);
         let surplus = tables.take_surplus(session) as u64;
         let revoked_leases = tables.take_revoked(session);
         let news = !recalls.is_empty()

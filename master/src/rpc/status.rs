@@ -35,7 +35,8 @@ pub(super) fn overview(term: &Subsystems) -> Result<StatusReply, Status> {
     let reviews = state::pending_replication_changes(&*kv, InodeNo(0), PENDING_CHANGES_MAX)
         .map_err(|error| failed("reading the pending replication changes", error))?
         .len();
-    let (raft, cache) = (master.node.status(), master.node.cache_hits());
+    let raft = master.node.status();
+    let cache = master.node.cache_hits();
     let scan_summary = term.chunks.scan_summary.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let storage = super::storage::status(&term.chunks, scan_summary.forms.clone())
         .map_err(|error| failed("reading the tiers", error))?;

@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn few_extended_attributes_change_with_the_bytes_of_a_file() {
-        let (root, user) = (Cred::default(), Cred { uid: 5, ..Cred::default() });
+        let root = Cred::default();
+        let user = Cred { uid: 5, ..Cred::default() };
         for name in ["security.selinux", "trusted.x", "system.posix_acl_default"] {
             assert!(!changes_with_bytes(&get(name), &user, &value()), "{name}");
         }

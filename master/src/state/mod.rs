@@ -100,7 +100,8 @@ pub fn apply(kv: &dyn Kv, batch: &v1::Batch) -> io::Result<(WriteSet, Vec<Applie
 
 /// The state at the start of the batch. In a store without a cluster, the first Init creates one; other commands get None.
 fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<Option<ApplyContext<'k>>> {
-    let (tracks_replication, takes_steps) = (version >= REPLICATION_CHANGES_SINCE, version >= STEPS_SINCE);
+    let tracks_replication = version >= REPLICATION_CHANGES_SINCE;
+    let takes_steps = version >= STEPS_SINCE;
     let tx = kv::Tx::new(kv);
     let key = keys::cluster();
     let (mut cluster, fresh) = match (tx.row::<v1::ClusterRow>(&key)?, init_of(command)) {

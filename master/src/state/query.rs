@@ -201,7 +201,8 @@ impl<'k> Reader<'k> {
 fn page(tx: &Tx<'_>, dir: InodeNo, cookie: u64, wanted: usize) -> io::Result<(Vec<v1::DirEntry>, bool)> {
     let (from, to) = keys::dentries_after(dir, cookie.max(cookie::RESERVED));
     let mut entries: Vec<v1::DirEntry> = Vec::new();
-    let (mut failure, mut end) = (None, true);
+    let mut failure = None;
+    let mut end = true;
     tx.scan(&from, &to, &mut |key, value| {
         let entry = match read_entry(key, value) {
             Ok(entry) => entry,
@@ -223,7 +224,8 @@ fn page(tx: &Tx<'_>, dir: InodeNo, cookie: u64, wanted: usize) -> io::Result<(Ve
 fn read_entry(key: &[u8], value: &[u8]) -> io::Result<v1::DirEntry> {
     let row: v1::DentryRow = decode(key, value)?;
     let name = keys::tail(key, 2).ok_or_else(|| corrupt(key, "a dentry without a name"))?;
-    let (name, cookie) = (Bytes::copy_from_slice(name), number(key, 1)?);
+    let name = Bytes::copy_from_slice(name);
+    let cookie = number(key, 1)?;
     Ok(v1::DirEntry { name, ino: row.ino, kind: row.kind, cookie, attr: None })
 }
 
@@ -392,7 +394,8 @@ fn layout_of(
     included: &mut BTreeSet<ChunkId>,
 ) -> OpResult<v1::Layout> {
     let limit = if max == 0 { LAYOUT_SLICES_MAX } else { max.min(LAYOUT_SLICES_MAX) } as usize;
-    let (from, to) = (ByteOffset(offset), ByteOffset(offset.saturating_add(length).min(FILE_SIZE_MAX)));
+    let from = ByteOffset(offset);
+    let to = ByteOffset(offset.saturating_add(length).min(FILE_SIZE_MAX));
     // Beyond its size, a view would only skip what was appended later.
     let end = if inode.ino().is_live() { to } else { to.min(ByteOffset(inode.attr.size)) };
     let found = slices::overlapping(tx, inode.ino(), from, end, limit)?;

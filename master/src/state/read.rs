@@ -246,7 +246,9 @@ pub fn slice_after(
 
 /// Whether other files also use the extent of this slice. An extent with very many users counts as shared.
 pub fn is_shared(kv: &dyn Kv, ino: InodeNo, slice: &v1::SliceRow) -> io::Result<bool> {
-    let (tx, chunk, extent) = (Tx::new(kv), ChunkId(slice.chunk), ByteOffset(slice.extent));
+    let tx = Tx::new(kv);
+    let chunk = ChunkId(slice.chunk);
+    let extent = ByteOffset(slice.extent);
     let Some(row) = tx.row::<v1::ExtentRow>(&keys::extent(chunk, extent))? else { return Ok(true) };
     if row.has_first && row.first_ino != ino.get() {
         return Ok(true);
@@ -285,7 +287,8 @@ pub fn further_users(
 
 /// The files with bytes in a chunk, at most `limit` of them.
 pub fn files_in(kv: &dyn Kv, chunk: ChunkId, limit: usize) -> io::Result<BTreeSet<InodeNo>> {
-    let (mut files, mut from) = (BTreeSet::new(), ByteOffset(0));
+    let mut files = BTreeSet::new();
+    let mut from = ByteOffset(0);
     while files.len() < limit {
         let page = extents(kv, chunk, from, PAGE)?;
         let Some((at, _)) = page.last() else { break };
@@ -304,7 +307,8 @@ pub fn files_in(kv: &dyn Kv, chunk: ChunkId, limit: usize) -> io::Result<BTreeSe
 
 /// One path for each of these inodes that has a name. Reads all entries, and keeps those of directories in memory.
 pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<InodeNo, Vec<u8>>> {
-    let (tx, mut entries) = (Tx::new(kv), BTreeMap::new());
+    let tx = Tx::new(kv);
+    let mut entries = BTreeMap::new();
     let (mut from, to) = keys::table(tag::DENTRY);
     loop {
         let range = (from, to.clone());
@@ -320,7 +324,8 @@ pub fn paths(kv: &dyn Kv, inos: &BTreeSet<InodeNo>) -> io::Result<BTreeMap<Inode
         from = keys::successor(last);
     }
     let path_of = |ino: InodeNo| {
-        let (mut names, mut at) = (Vec::new(), ino);
+        let mut names = Vec::new();
+        let mut at = ino;
         while at != InodeNo::ROOT {
             let (parent, name) = entries.get(&at)?;
             names.push(name.as_slice());

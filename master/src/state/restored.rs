@@ -145,7 +145,8 @@ mod tests {
 
     /// The state that results from restoring `kv`.
     pub fn restored(kv: &dyn Kv, restoring: &Restoring) -> MemKv {
-        let (mut rows, (from, to)) = (WriteSet::new(), keys::everything());
+        let mut rows = WriteSet::new();
+        let (from, to) = keys::everything();
         kv.scan(&from, &to, &mut |key, value| {
             if let Some(value) = restoring.row(key, value.to_vec()).unwrap() {
                 rows.insert(key.into(), Some(value));
@@ -219,7 +220,8 @@ mod tests {
 
     #[test]
     fn chunks_that_the_backup_does_not_know_are_kept_unless_that_is_not_wanted() {
-        let (kv, now) = (state(), Base::of_second(1_800_000_000));
+        let kv = state();
+        let now = Base::of_second(1_800_000_000);
         let cluster = |kv: &MemKv| state::cluster_row(kv).unwrap().unwrap();
         let kept = cluster(&restored(&kv, &Restoring::new(now, false)));
         assert!(state::was_given(&kept, ChunkId(19)), "it was dropped before the backup");

@@ -57,7 +57,8 @@ pub fn is_held(kv: &dyn Kv, chunk: ChunkId) -> io::Result<bool> {
 pub(super) fn covers(tx: &Tx<'_>, chunk: ChunkId) -> io::Result<bool> {
     let Some(idle_since) = tx.row::<Timestamp>(&keys::idle(chunk))? else { return Ok(false) };
     // Backups are taken one after another, so the newest hold before that time has a bound above all that the earlier backups name.
-    let (from, to) = (keys::table(tag::HOLD).0, keys::hold(seconds(Some(idle_since)) + 1, 0));
+    let from = keys::table(tag::HOLD).0;
+    let to = keys::hold(seconds(Some(idle_since)) + 1, 0);
     let Some((key, value)) = tx.last(&from, &to)? else { return Ok(false) };
     let existed = chunk.get() < decode::<BackupHold>(&key, &value)?.chunk_bound;
     Ok(existed && tx.find_chunk(chunk)?.is_some_and(|chunk| chunk.committed > 0))

@@ -91,7 +91,8 @@ impl Tx<'_> {
         limit: usize,
         mut read: impl FnMut(&[u8], &[u8]) -> io::Result<T>,
     ) -> io::Result<Vec<T>> {
-        let (mut rows, mut failure) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut failure = None;
         if limit == 0 {
             return Ok(rows);
         }
@@ -204,7 +205,8 @@ impl Inode {
 
     pub fn from_row(key: &[u8], row: v1::InodeRow) -> io::Result<Self> {
         let attr = row.attr.ok_or_else(|| corrupt(key, "an inode without attributes"))?;
-        let (mapped, preallocation) = (ByteLen(row.mapped_bytes), Preallocation::from_row(row.preallocation));
+        let mapped = ByteLen(row.mapped_bytes);
+        let preallocation = Preallocation::from_row(row.preallocation);
         Ok(Self {
             attr,
             target: row.target,

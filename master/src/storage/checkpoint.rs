@@ -197,7 +197,8 @@ impl CheckpointReader {
         let mut rest = payload.as_slice();
         let mut rows = Rows::new();
         while !rest.is_empty() {
-            let (key, value) = (number(&mut rest)? as usize, number(&mut rest)? as usize);
+            let key = number(&mut rest)? as usize;
+            let value = number(&mut rest)? as usize;
             if key.checked_add(value).is_none_or(|both| both > rest.len()) {
                 return Err(invalid("a row of the checkpoint is damaged"));
             }

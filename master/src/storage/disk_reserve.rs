@@ -104,7 +104,8 @@ impl DiskReserve {
 
     /// Opens the reserve of a data directory that this process has locked. Blocks.
     pub fn open(env: &Env, dir: &Path, reserve: u64) -> Self {
-        let (disk, place) = (Arc::clone(&env.disk), dir.to_owned());
+        let disk = Arc::clone(&env.disk);
+        let place = dir.to_owned();
         Self::over(dir, reserve, Box::new(move || Ok(disk.space(&place)?.free_bytes)))
     }
 

@@ -122,7 +122,8 @@ impl Decode for StoredPayload {
     fn decode<R: Read>(mut from: R) -> io::Result<Self> {
         let header = read::<16>(&mut from)?;
         let number = |at: usize| u32::from_be_bytes(header[at..at + 4].try_into().expect("four bytes"));
-        let (kind, length) = (number(4), number(8));
+        let kind = number(4);
+        let length = number(8);
         if header != payload_header(kind, length) || length > PAYLOAD_MAX {
             return Err(invalid("a damaged payload header"));
         }

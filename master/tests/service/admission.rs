@@ -9,7 +9,8 @@ use dfs_proto::v1::{ChunkFound, ChunkReport, ErrorCode, Failure, Hello, NodeFram
 async fn peers_of_another_history_are_refused_and_leave_no_trace() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
-    let (address, other) = (master.address(), "ffffffffffffffff".to_owned());
+    let address = master.address();
+    let other = "ffffffffffffffff".to_owned();
     let history = status(address).await.history;
     for hello in [
         NodeHello { history: other.clone(), ..daemon::hello(1, 1) },

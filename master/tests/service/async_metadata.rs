@@ -36,9 +36,11 @@ fn made(seq: u64, parent: u64, name: &str, kind: Kind, ino: u64) -> Request {
 async fn a_tree_is_made_in_one_frame_and_others_wait_for_its_acknowledged_operations() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     let range = reserve(&mut a).await;
-    let (mut parent, mut requests) = (ROOT, Vec::new());
+    let mut parent = ROOT;
+    let mut requests = Vec::new();
     // Each in the one before, which is not there yet.
     for depth in 0..100 {
         requests.push(made(1000 + depth, parent, "d", Kind::Dir, range.from + depth));
@@ -87,7 +89,8 @@ async fn changes_that_come_in_one_frame_share_an_entry_of_the_log() {
     let mut entries = Vec::new();
     // Now and then the log notes meanwhile where there are leases.
     for round in 0..4 {
-        let (first, before) = (round * CHANGES, master.node().status().last_log);
+        let first = round * CHANGES;
+        let before = master.node().status().last_log;
         client.send_frame(frame((first..first + CHANGES).map(file).collect())).await;
         for at in first..first + CHANGES {
             assert_eq!(code(&client.answer(2000 + at).await), ErrorCode::ErrorOk);
@@ -102,7 +105,8 @@ async fn changes_that_come_in_one_frame_share_an_entry_of_the_log() {
 async fn a_number_of_somebody_else_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     let range = reserve(&mut a).await;
     b.send_frame(ClientFrame {
         requests: vec![made(9, ROOT, "x", Kind::File, range.from)],

@@ -431,7 +431,8 @@ async fn what_was_deleted_is_kept_for_keep_deleted_and_no_longer() {
 async fn drain(address: &str, node: u64) {
     let env = Env::real();
     let channel = rpc::connect(&env, address, rpc::Tuning::default()).await.expect("connects");
-    let (now_ms, challenge) = (env.clock.system_ms(), status(address).await.challenge);
+    let now_ms = env.clock.system_ms();
+    let challenge = status(address).await.challenge;
     let proof = key().proof("drain node", node, now_ms, challenge).to_vec().into();
     let request = ChangeNodeRequest { node, change: Change::Drain.into(), now_ms, proof };
     AdminClient::new(channel).change_node(request).await.expect("it is drained");
@@ -446,7 +447,8 @@ async fn chunks_under_keep_deleted_are_re_replicated_and_moved_off_a_drained_dae
     writer.stay_alive();
     let daemons = daemons(master.address(), &[1, 2, 3]).await;
     let access = alloc(&mut writer, 2).await;
-    let (kept, unused) = (access[0].chunk, access[1].chunk);
+    let kept = access[0].chunk;
+    let unused = access[1].chunk;
     let file = writer.create("f", true).await;
     assert_eq!(commit(&mut writer, file.ino, &access[0], 100).await, ErrorCode::ErrorOk);
     for daemon in &daemons {
@@ -497,7 +499,8 @@ async fn the_cluster_is_full_when_no_free_space_is_offline_or_about_to_be_freed(
     let access = alloc(&mut writer, 5).await;
     let replicas: Vec<usize> = access.iter().map(|chunk| chunk.replicas.len()).collect();
     assert_eq!(replicas, [3], "another one would have a single replica");
-    let (chunk, length) = (access[0].chunk, 2 << 20);
+    let chunk = access[0].chunk;
+    let length = 2 << 20;
     let file = writer.create("f", true).await;
     assert_eq!(commit(&mut writer, file.ino, &access[0], length).await, ErrorCode::ErrorOk);
     daemons.iter().for_each(|daemon| daemon.hold(chunk, length));
@@ -589,7 +592,8 @@ async fn very_many_pieces_of_a_file_are_removed_in_steps() {
     let _daemons = daemons(master.address(), &[1]).await;
     let access = alloc(&mut client, 1).await.remove(0);
     let file = client.create("f", true).await;
-    let (ino, most) = (file.ino, limits::REAP_ROWS_MAX as u64);
+    let ino = file.ino;
+    let most = limits::REAP_ROWS_MAX as u64;
     let cut = SetAttr { ino, size: Some(5), by_handle: true, ..SetAttr::default() };
     let hole = Fallocate {
         ino,
@@ -685,7 +689,8 @@ async fn operations_that_need_an_open_file_are_refused_without_a_matching_open()
 
     let mut liar = client(master.address()).await;
     let mine = liar.create("mine", true).await;
-    let (ok, no) = (ErrorCode::ErrorOk, ErrorCode::ErrorAccess);
+    let ok = ErrorCode::ErrorOk;
+    let no = ErrorCode::ErrorAccess;
     assert_eq!(by_number(&mut liar, file.ino, &access, mine.ino).await, [no; 7]);
     let open = |read, write| hold::Op::Open(Open { ino: file.ino, read, write, ..Open::default() });
     assert_eq!(code(&liar.hold(open(false, false)).await), ErrorCode::ErrorInvalid);
@@ -701,7 +706,8 @@ async fn operations_that_need_an_open_file_are_refused_without_a_matching_open()
         vec![OpenFile { ino: file.ino, count: 1, reader: Some(cred.clone()), writer: Some(cred) }]
     };
     let resume = |cred: Cred| Hello { opens: held(cred), ..liar.resume() };
-    let (theirs, roots) = (resume(user), resume(Cred::default()));
+    let theirs = resume(user);
+    let roots = resume(Cred::default());
     master.shutdown().await;
     let master = start(dir.path()).await;
     let mut liar = serve(master.address(), theirs).await.after(&liar);

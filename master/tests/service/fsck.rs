@@ -24,7 +24,8 @@ async fn fsck(address: &str, repair: bool) -> FsckReply {
     let mut replies = AdminClient::new(channel).fsck(request).await.expect("begins").into_inner();
     let mut all = FsckReply::default();
     while let Some(reply) = soon(replies.message()).await.expect("goes on") {
-        let (mut problems, mut mended) = (all.problems, all.mended);
+        let mut problems = all.problems;
+        let mut mended = all.mended;
         problems.extend(reply.problems.iter().cloned());
         mended.extend(reply.mended.iter().cloned());
         all = FsckReply { problems, mended, ..reply };
@@ -110,7 +111,8 @@ async fn damage_of_a_file_that_waits_for_lost_daemons_is_left_and_other_damage_r
     let mut writer = serve(&address, Hello { takes_leases: true, ..hello() }).await;
     writer.stay_alive();
     let access = alloc(&mut writer, 1).await.remove(0);
-    let (waits, other) = (writer.create("waits", true).await.ino, writer.create("other", false).await.ino);
+    let waits = writer.create("waits", true).await.ino;
+    let other = writer.create("other", false).await.ino;
     assert_eq!(commit(&mut writer, waits, &access, 100).await, ErrorCode::ErrorOk);
     prepare(&mut writer, waits, &access).await;
     drop(daemons);

@@ -54,7 +54,8 @@ async fn an_old_client_prevents_encryption_also_before_it_has_reconnected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_master_starts_with_the_key_of_a_rotation_beyond_its_commit_index() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut configs, mut masters) = (group(dir.path()), BTreeMap::new());
+    let mut configs = group(dir.path());
+    let mut masters = BTreeMap::new();
     let source = key_file(dir.path(), &[1]);
     for (id, config) in &mut configs {
         config.encryption.source = source.clone();

@@ -60,7 +60,8 @@ async fn lease(client: &mut Client, ino: u64) {
 async fn a_change_waits_until_others_have_dropped_what_it_makes_old() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     let mut plain = client(master.address()).await;
     let ino = a.create("f", false).await.ino;
     lease(&mut a, ino).await;
@@ -107,7 +108,8 @@ async fn a_change_waits_until_others_have_dropped_what_it_makes_old() {
 async fn a_page_of_a_directory_brings_leases_on_everything_in_it() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     b.stay_alive();
     let mut inos = Vec::new();
     for n in 0..300 {
@@ -130,7 +132,8 @@ async fn a_page_of_a_directory_brings_leases_on_everything_in_it() {
 async fn what_a_writer_buffers_is_flushed_before_others_look() {
     let dir = tempfile::tempdir().unwrap();
     let master = start_with(dfs_master::Config { session_ttl_ms: 20_000, ..config(dir.path()) }).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     let made = a.create("f", true).await;
     let ino = made.ino;
     assert_eq!(code(&b.hold(take(ino, LeaseKind::LeaseWrite)).await), ErrorCode::ErrorAccess);
@@ -187,7 +190,8 @@ async fn after_a_restart_leases_are_asserted_and_only_who_may_hold_some_is_waite
     // Long enough that nothing here ends because a session expired.
     let config = || dfs_master::Config { session_ttl_ms: 20_000, ..config(dir.path()) };
     let master = start_with(config()).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     let silent = client(master.address()).await;
     let ino = a.create("f", false).await.ino;
     lease(&mut a, ino).await;
@@ -216,7 +220,8 @@ async fn after_a_restart_nobody_waits_for_who_has_given_everything_back() {
     // Longer than anybody here waits.
     let config = || dfs_master::Config { session_ttl_ms: 60_000, ..config(dir.path()) };
     let master = start_with(config()).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     let ino = a.create("f", false).await.ino;
     lease(&mut b, ino).await;
     let back = |(ino, (_, grant))| LeaseReturn { ino, grant, ..LeaseReturn::default() };
@@ -235,7 +240,8 @@ async fn after_a_restart_nobody_waits_for_who_has_given_everything_back() {
 async fn the_end_of_a_session_ends_its_leases_and_a_new_stream_says_which_are_left() {
     let dir = tempfile::tempdir().unwrap();
     let master = start_with(dfs_master::Config { session_ttl_ms: 2_000, ..config(dir.path()) }).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     let ino = a.create("f", false).await.ino;
     lease(&mut b, ino).await;
     lease(&mut b, ROOT).await;
@@ -253,7 +259,8 @@ async fn the_end_of_a_session_ends_its_leases_and_a_new_stream_says_which_are_le
 async fn an_answer_that_is_repeated_brings_no_lease() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, serve(master.address(), leasing()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = serve(master.address(), leasing()).await;
     let warm = a.create("warm", false).await.ino;
     lease(&mut a, warm).await;
     let seq = a.send(mutation_op(create("f", false))).await;
@@ -274,7 +281,8 @@ async fn a_lock_waiter_yields_once_to_a_delegation_and_survives_a_close() {
     use dfs_proto::v1::{Lock, ReleaseLocks, lock};
     let dir = tempfile::tempdir().unwrap();
     let master = start_with(dfs_master::Config { session_ttl_ms: 20_000, ..config(dir.path()) }).await;
-    let (mut a, mut b) = (serve(master.address(), leasing()).await, client(master.address()).await);
+    let mut a = serve(master.address(), leasing()).await;
+    let mut b = client(master.address()).await;
     let ino = b.create("f", true).await.ino;
     let lock =
         || hold::Op::Lock(Lock { ino, r#type: lock::Type::Write.into(), wait: true, ..Lock::default() });

@@ -23,7 +23,8 @@ fn run(arguments: &[&str]) -> (Option<i32>, String) {
 fn write(dir: &Path, listen: &str, extra: &str) -> String {
     std::fs::write(dir.join("key"), "a cluster key for tests").unwrap();
     let path = dir.join("master.toml");
-    let (data, key) = (dir.join("data"), dir.join("key"));
+    let data = dir.join("data");
+    let key = dir.join("key");
     let text = format!(
         "id = 1\nlisten = {listen:?}\ndata = {:?}\ncluster_key_file = {:?}\n{extra}",
         data.display().to_string(),

@@ -288,7 +288,8 @@ async fn root_of_a_squashed_network_is_nobody() {
 async fn an_inode_may_be_opened_by_number_while_it_is_being_freed() {
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
-    let (mut owner, mut other) = (client(master.address()).await, client(master.address()).await);
+    let mut owner = client(master.address()).await;
+    let mut other = client(master.address()).await;
     let mut stale = 0;
     for round in 0..100 {
         let name = format!("f{round}");

@@ -29,7 +29,8 @@ pub struct Caller {
 
 impl Caller {
     pub fn of(request: &Request) -> Self {
-        let (uid, gid) = (request.uid().unwrap_or(NO_ID), request.gid().unwrap_or(NO_ID));
+        let uid = request.uid().unwrap_or(NO_ID);
+        let gid = request.gid().unwrap_or(NO_ID);
         Self { uid, gid, thread: request.pid(), owner: None }
     }
 

@@ -147,7 +147,8 @@ impl MountState {
 
     /// Whether it is too early to report a new size; see [`crate::kernel_cache::inflight_io::InflightIo::has_no_end`].
     pub fn ends_too_early(&self, attr: &Attr) -> bool {
-        let (ino, end) = (InodeNo(attr.ino), attr.size);
+        let ino = InodeNo(attr.ino);
+        let end = attr.size;
         // What the kernel does not know it has no pages of. The requests have one lock for all files: they are asked last.
         self.inodes.reported_size(ino).is_some_and(|size| size != end) && self.requests.has_no_end(ino, end)
     }
@@ -225,7 +226,8 @@ mod tests {
 
     #[test]
     fn a_recipient_is_done_after_its_next_request_or_the_time_limit() {
-        let (recipients, ino) = (SizeRecipients::default(), InodeNo(3));
+        let recipients = SizeRecipients::default();
+        let ino = InodeNo(3);
         let threads = || recipients.of(ino).iter().map(|recipient| recipient.thread).collect::<Vec<_>>();
         // However long this test has no processor.
         let replied_at = Instant::now() + 1000 * RECIPIENT_WAIT;

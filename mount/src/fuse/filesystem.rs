@@ -240,7 +240,8 @@ impl Filesystem for Dfs {
         reply: ReplyOpen,
     ) {
         let _measured = measure("open");
-        let (ino, caller) = (self.inode(node), Caller::of(request));
+        let ino = self.inode(node);
+        let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.open(caller, ino, flags.0, answer).await;
         });
@@ -410,7 +411,8 @@ impl Filesystem for Dfs {
     fn opendir(&self, request: &Request, node: fuser::INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let _measured = measure("opendir");
         // The kernel has checked the right to read it, and the master will with every page.
-        let (ino, fs) = (self.inode(node), &self.0);
+        let ino = self.inode(node);
+        let fs = &self.0;
         let (reader, mode) = fs.listings.open(ino, fs.client.edition(ino), fs.inodes.now());
         let handle = fs.dirs.insert(Dir::new(ino, Caller::of(request).reader(fs), reader));
         fs.atime.dir_opened(handle, flags.0);
@@ -491,7 +493,8 @@ impl Filesystem for Dfs {
         let _measured = measure("fsyncdir");
         // The kernel does not pass sync(2) and syncfs(2) to a FUSE file system, so fsync of the root replaces them
         // (`dfs sync`, umount.fuse.dfs).
-        let (ino, root) = (self.inode(node), self.0.inodes.root());
+        let ino = self.inode(node);
+        let root = self.0.inodes.root();
         self.change(request, reply, move |fs, _| async move {
             let _locked = fs.inodes.names.request_in(ino);
             let synced = if ino == root { fs.client.sync().await } else { fs.client.fsync(ino).await };
@@ -538,13 +541,15 @@ impl Filesystem for Dfs {
 
     fn removexattr(&self, request: &Request, node: fuser::INodeNo, key: &OsStr, reply: ReplyEmpty) {
         let _measured = measure("removexattr");
-        let (ino, key) = (self.inode(node), name(key));
+        let ino = self.inode(node);
+        let key = name(key);
         self.change(request, reply, move |fs, caller| async move { fs.removexattr(caller, ino, &key).await });
     }
 
     fn access(&self, request: &Request, node: fuser::INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let _measured = measure("access");
-        let (ino, mask) = (self.inode(node), mask.bits().unsigned_abs());
+        let ino = self.inode(node);
+        let mask = mask.bits().unsigned_abs();
         self.change(request, reply, move |fs, caller| async move {
             fs.client.access(&caller.cred(&fs), ino, mask).await
         });
@@ -625,7 +630,9 @@ impl Filesystem for Dfs {
         reply: ReplyIoctl,
     ) {
         let _measured = measure("ioctl");
-        let (ino, caller, input) = (self.inode(node), Caller::of(request), input.to_vec());
+        let ino = self.inode(node);
+        let caller = Caller::of(request);
+        let input = input.to_vec();
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.ioctl(caller, ino, command, input, buffer_size, answer).await;
         });

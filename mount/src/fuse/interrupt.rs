@@ -90,7 +90,8 @@ pub struct ReplySlot<R> {
 impl<R: ErrorReply> ReplySlot<R> {
     #[must_use]
     pub fn new(reply: R) -> Arc<Self> {
-        let (timed_out, interrupted) = (AtomicBool::new(false), Notify::new());
+        let timed_out = AtomicBool::new(false);
+        let interrupted = Notify::new();
         Arc::new(Self { reply: Mutex::new(Some(reply)), timed_out, interrupted })
     }
 
@@ -261,7 +262,8 @@ impl PendingRequests {
         let mut seen: IdMap<u32, bool> = IdMap::default();
         let mut killed = |thread| *seen.entry(thread).or_insert_with(|| is_killed(thread));
         for waiting in old {
-            let (age, PendingRequest { thread, policy, signalled, request, .. }) = (age(&waiting), waiting);
+            let age = age(&waiting);
+            let PendingRequest { thread, policy, signalled, request, .. } = waiting;
             let is_overdue = self.limit.is_none() && age >= EXIT_WAIT;
             match policy {
                 InterruptPolicy::AnySignal if signalled => request.cancel(),

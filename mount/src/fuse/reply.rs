@@ -147,7 +147,8 @@ impl Responder<ReplyEntry> {
         };
         match fs.shown(&attr) {
             Ok(shown) => {
-                let (ino, delivery) = (InodeNo(attr.ino), NameReply::to(self.thread));
+                let ino = InodeNo(attr.ino);
+                let delivery = NameReply::to(self.thread);
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
                 let ttl = name.map_or(Duration::ZERO, |name| fs.name_ttl(&delivery, name, &attr));
                 let attr_ttl = attr_ttl(&attr);
@@ -215,7 +216,8 @@ impl MountState {
     ) {
         let slot = ReplySlot::new(reply);
         let interrupt = Arc::clone(&slot) as Arc<dyn Interrupt>;
-        let (unique, thread) = (request.request_id().0, request.pid());
+        let unique = request.request_id().0;
+        let thread = request.pid();
         let work = metrics::take_over().finish_with(work(Arc::clone(self), Responder { slot, thread }));
         // A reply that is dropped is EIO.
         dfs_env::begin(&self.runtime, work, || self.registry.add(unique, thread, policy, interrupt));

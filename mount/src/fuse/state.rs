@@ -178,7 +178,8 @@ pub fn negotiate(fs: &MountState, config: &mut KernelConfig) {
             tracing::info!(?flag, "this kernel lacks a FUSE capability");
         }
     }
-    let (fuser::Version(major, minor), offered) = (config.kernel_abi(), config.capabilities().bits());
+    let fuser::Version(major, minor) = config.kernel_abi();
+    let offered = config.capabilities().bits();
     let mut enabled = offered & wanted_capabilities(fs).bits();
     if fs.idmap && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_err() {
         tracing::warn!("option 'idmap' has no effect: it needs Linux 6.12 and allow_other");

@@ -192,7 +192,8 @@ mod tests {
 
     #[test]
     fn entries_are_kept_while_their_edition_lasts_and_the_names_are_cached() {
-        let (all, one) = (DirCache::default(), edition(1, 1));
+        let all = DirCache::default();
+        let one = edition(1, 1);
         assert_eq!([list(&all, one), list(&all, one)], [DirCacheMode::Fill, DirCacheMode::Keep]);
         assert_eq!(all.open(DIR, one, 17).1, DirCacheMode::Fill, "the names must be sent again");
         assert_eq!(all.open(DIR, None, 0).1, DirCacheMode::Off);
@@ -205,7 +206,9 @@ mod tests {
 
     #[test]
     fn an_answer_that_may_be_taken_in_late_keeps_the_next_edition_out() {
-        let (all, one, two) = (DirCache::default(), edition(1, 1), edition(1, 2));
+        let all = DirCache::default();
+        let one = edition(1, 1);
+        let two = edition(1, 2);
         let (mut slow, _) = all.open(DIR, one, 0);
         all.reads(DIR, &mut slow);
         all.answers(DIR, &mut slow, one);
@@ -218,7 +221,9 @@ mod tests {
 
     #[test]
     fn what_was_there_before_is_not_kept_before_the_kernel_has_dropped_it() {
-        let (all, one, two) = (DirCache::default(), edition(1, 1), edition(1, 2));
+        let all = DirCache::default();
+        let one = edition(1, 1);
+        let two = edition(1, 2);
         list(&all, one);
         let (mut first, mode) = all.open(DIR, two, 0);
         assert_eq!((mode, all.open(DIR, two, 0).1), (DirCacheMode::Fill, DirCacheMode::Fill));
@@ -229,7 +234,9 @@ mod tests {
 
     #[test]
     fn entries_of_several_editions_are_not_kept() {
-        let (all, one, two) = (DirCache::default(), edition(1, 1), edition(1, 2));
+        let all = DirCache::default();
+        let one = edition(1, 1);
+        let two = edition(1, 2);
         let (mut reader, _) = all.open(DIR, one, 0);
         all.reads(DIR, &mut reader);
         all.answers(DIR, &mut reader, two);

@@ -67,7 +67,8 @@ impl InflightRequest {
 
     /// The pages that the kernel holds locked for it: of a read all, of a write the last one if it writes a part of it.
     fn pages(&self) -> Range<u64> {
-        let (first, end) = (self.range.start / page_size(), self.range.end.div_ceil(page_size()));
+        let first = self.range.start / page_size();
+        let end = self.range.end.div_ceil(page_size());
         let last = end.saturating_sub(1);
         match self.left_out {
             Some(_) => first..end,
@@ -177,7 +178,8 @@ impl InflightIo {
 
     /// A read begins.
     pub fn begin_read(&self, ino: InodeNo, id: u64, range: Range<u64>) {
-        let (left_out, passed) = (Some(false), false);
+        let left_out = Some(false);
+        let passed = false;
         let read = InflightRequest { id, began: Instant::now(), range, left_out, passed, holds: None };
         self.lock().waiting.entry(ino).or_default().push(read);
         self.begun.notify_waiters();
@@ -256,7 +258,8 @@ impl InflightIo {
     pub fn written(&self, ino: InodeNo, id: u64) -> bool {
         let mut known = self.lock();
         let Some(write) = known.of(ino).find(|other| other.id == id) else { return false };
-        let (range, passed) = (write.range.clone(), write.passed);
+        let range = write.range.clone();
+        let passed = write.passed;
         known.read_again(ino, &range);
         passed
     }
@@ -306,7 +309,8 @@ impl InflightIo {
 
 /// What is left of some pages without others, each range as offset and length; length 0: to the end of the file.
 pub fn without(all: &Range<u64>, others: &[Range<u64>]) -> Vec<(u64, u64)> {
-    let (mut ranges, mut at) = (Vec::new(), all.start);
+    let mut ranges = Vec::new();
+    let mut at = all.start;
     for pages in others {
         let end = pages.start.min(all.end);
         if end > at {
@@ -329,7 +333,8 @@ mod tests {
 
     #[test]
     fn pages_of_requests_that_wait_are_left_out() {
-        let (requests, ino) = (InflightIo::default(), InodeNo(3));
+        let requests = InflightIo::default();
+        let ino = InodeNo(3);
         assert_eq!(without(&all_pages(), &requests.leave_out(ino).unwrap()), [(0, 0)]);
         requests.begin_write(ino, 1, 100..200);
         requests.begin_write(ino, 2, 0..2 * page_size());
@@ -365,7 +370,8 @@ mod tests {
 
     #[test]
     fn no_size_is_reported_in_a_page_that_is_being_read_or_dropped() {
-        let (requests, ino) = (InflightIo::default(), InodeNo(3));
+        let requests = InflightIo::default();
+        let ino = InodeNo(3);
         requests.begin_read(ino, 1, page_size()..2 * page_size());
         let has_none = |end| requests.has_no_end(ino, end);
         assert_eq!(
@@ -385,7 +391,8 @@ mod tests {
 
     #[test]
     fn a_read_that_was_left_out_begins_again() {
-        let (requests, ino) = (InflightIo::default(), InodeNo(3));
+        let requests = InflightIo::default();
+        let ino = InodeNo(3);
         requests.begin_read(ino, 1, 0..page_size());
         assert!(!requests.end_read_if(ino, 1, || false), "its lease has ended");
         requests.leave_out(ino).unwrap();
@@ -396,7 +403,8 @@ mod tests {
 
     #[test]
     fn no_thread_waits_in_the_kernel_for_a_stuck_write() {
-        let (requests, ino) = (InflightIo::default(), InodeNo(3));
+        let requests = InflightIo::default();
+        let ino = InodeNo(3);
         requests.begin_write(ino, 1, 0..100);
         assert_eq!(requests.leave_out(ino), Err(vec![(1, 0)]));
         requests.lock().of(ino).next().unwrap().began -= STUCK;
@@ -405,7 +413,8 @@ mod tests {
 
     #[test]
     fn a_write_detects_reads_that_ended_while_it_waited() {
-        let (requests, ino) = (InflightIo::default(), InodeNo(3));
+        let requests = InflightIo::default();
+        let ino = InodeNo(3);
         requests.begin_write(ino, 1, 0..100);
         requests.begin_read(ino, 2, page_size()..2 * page_size());
         requests.end(ino, 2);
@@ -420,7 +429,8 @@ mod tests {
 
     #[test]
     fn a_page_may_be_held_for_a_write_that_came_after_a_read_was_given_up() {
-        let (requests, ino) = (InflightIo::default(), InodeNo(3));
+        let requests = InflightIo::default();
+        let ino = InodeNo(3);
         requests.begin_read(ino, 1, 0..page_size());
         requests.begin_write(ino, 2, 0..100);
         requests.end(ino, 1);
@@ -429,7 +439,9 @@ mod tests {
 
     #[test]
     fn a_write_detects_later_reads_that_ended_before_it_was_seen() {
-        let (requests, ino, other) = (InflightIo::default(), InodeNo(3), InodeNo(4));
+        let requests = InflightIo::default();
+        let ino = InodeNo(3);
+        let other = InodeNo(4);
         let read = |ino, id, at| {
             requests.begin_read(ino, id, at * page_size()..(at + 1) * page_size());
             requests.end(ino, id);

@@ -227,7 +227,8 @@ impl InodeTable {
     /// Records a name and attributes that the kernel may cache for these times.
     pub fn record_entry(&self, what: &Attr, name: Duration, attr: Duration) {
         let passed = self.began.elapsed();
-        let (name, attr) = (seconds(passed + name), seconds(passed + attr));
+        let name = seconds(passed + name);
+        let attr = seconds(passed + attr);
         if let Some(known) = self.shard(InodeNo(what.ino)).get_mut(&InodeNo(what.ino)) {
             known.gives_rights |= gives_rights(what);
             known.report_owner(what.uid, seconds(passed));
@@ -372,7 +373,8 @@ impl InodeTable {
     /// All inodes that the kernel references. No request may be in progress.
     #[must_use]
     pub fn save(&self) -> Vec<SavedInode> {
-        let (mut saved, now) = (Vec::new(), self.now());
+        let mut saved = Vec::new();
+        let now = self.now();
         for shard in &self.shards {
             let shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
             saved.extend(shard.iter().map(|(ino, known)| {
@@ -398,10 +400,12 @@ impl InodeTable {
 
     /// Adds the inodes that the previous process saved.
     pub fn restore(&self, saved: Vec<SavedInode>) {
-        let (reply, soon) = (NameReply::to(0), self.now().saturating_add(2));
+        let reply = NameReply::to(0);
+        let soon = self.now().saturating_add(2);
         for SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, names } in saved {
             // A directory's pages hold its listing.
-            let (ino, has_pages) = (InodeNo(ino), has_pages || is_dir);
+            let ino = InodeNo(ino);
+            let has_pages = has_pages || is_dir;
             let rights = if gives_rights { u32::MAX } else { 0 };
             let known = InodeEntry {
                 lookups,
@@ -479,7 +483,8 @@ mod tests {
     #[test]
     fn cached_names_and_attributes_end_by_expiry_or_invalidation() {
         let inodes = InodeTable::new(InodeNo::ROOT);
-        let (long, all) = (Duration::from_secs(18), Unexpired { name: Some(18), attr: true });
+        let long = Duration::from_secs(18);
+        let all = Unexpired { name: Some(18), attr: true };
         inodes.record_entry(&attr(), long, long);
         assert_eq!(inodes.unexpired(INO), Unexpired::default(), "it does not know it");
         inodes.looked_up(INO, false, 1);
@@ -528,7 +533,8 @@ mod tests {
 
     #[test]
     fn a_late_exec_gets_the_reply_that_shows_lost_privileges() {
-        let (mut inodes, other) = (InodeTable::new(InodeNo::ROOT), InodeNo(8));
+        let mut inodes = InodeTable::new(InodeNo::ROOT);
+        let other = InodeNo(8);
         for (ino, mode) in [(INO, 0o4755), (other, 0o755)] {
             inodes.looked_up(ino, false, 1);
             inodes.record_entry(&Attr { ino: ino.get(), mode, ..attr() }, Duration::ZERO, Duration::ZERO);

@@ -223,7 +223,8 @@ impl NameTable {
         reply: &NameReply,
     ) -> bool {
         let now = Instant::now();
-        let (until, delivery) = (now + ttl + DELIVERY_MAX, Arc::clone(&reply.0));
+        let until = now + ttl + DELIVERY_MAX;
+        let delivery = Arc::clone(&reply.0);
         let mut state = self.lock();
         let mut is_bound = false;
         if let Some(dir) = state.cached.get_mut(&dir)
@@ -311,12 +312,14 @@ impl NameTable {
     }
 
     fn add_stale(&self, state: &mut State, dir: InodeNo, name: Bytes, mut cached: CachedName) -> Recalled {
-        let (id, is_first) = (state.next_id(), !state.stale.contains_key(&dir));
+        let id = state.next_id();
+        let is_first = !state.stale.contains_key(&dir);
         let entry = state.stale.entry(dir).or_insert_with(|| {
             let task = Task { progress: watch::Sender::new(Progress::Running), wake: Notify::new() };
             StaleDir { names: HashMap::new(), task: Arc::new(task) }
         });
-        let (mut is_changed, mut first_id) = (false, id);
+        let mut is_changed = false;
+        let mut first_id = id;
         if let Some(earlier) = entry.names.remove(&name) {
             first_id = earlier.first_id;
             // The kernel may still have either binding.
@@ -374,7 +377,8 @@ impl NameTable {
     /// For a directory's task: removes the names that it has invalidated and those that have timed out, and returns the
     /// rest. If there are none, the task must end.
     pub fn remaining(&self, dir: InodeNo, invalidated: &[StaleName]) -> Vec<StaleName> {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let mut state = self.lock();
+        let now = Instant::now();
         let Some(StaleDir { names, .. }) = state.stale.get_mut(&dir) else { return Vec::new() };
         for done in invalidated {
             if names.get(&done.name).is_some_and(|stale| stale.id == done.id) {
@@ -427,7 +431,8 @@ impl NameTable {
     /// The cached names of an inode, with the time that each has left.
     #[must_use]
     pub fn names_of(&self, ino: InodeNo) -> Vec<(InodeNo, Bytes, Duration)> {
-        let (state, now) = (self.lock(), Instant::now());
+        let state = self.lock();
+        let now = Instant::now();
         let left = |(dir, name): &(InodeNo, Bytes)| {
             let left = state.cached.get(dir)?.names.get(name)?.until.checked_duration_since(now)?;
             Some((*dir, name.clone(), left))
@@ -481,7 +486,8 @@ mod tests {
             record(&table, DIR, &A, FILE);
             (table.recall(FILE)[0].new_task.is_some(), stale(&table, DIR))
         };
-        let ((starts, first), (starts_again, second)) = (recall(), recall());
+        let (starts, first) = recall();
+        let (starts_again, second) = recall();
         assert!(starts && !starts_again);
         assert!(table.remaining(DIR, &first).len() == 1 && table.is_pending(DIR, &first[0]));
         assert!(table.remaining(DIR, &second).is_empty());

@@ -182,7 +182,8 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Action, Fa
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     // mount(8) and umount(8) call their helpers by these names.
     let program = arguments.first().and_then(|name| Path::new(name).file_name()).unwrap_or_default();
-    let (is_mount_helper, umount) = (program == "mount.fuse.dfs", program == "umount.fuse.dfs");
+    let is_mount_helper = program == "mount.fuse.dfs";
+    let umount = program == "umount.fuse.dfs";
     if program.as_encoded_bytes() == watchdog::NAME.to_bytes() {
         return Ok(Action::Watchdog);
     }

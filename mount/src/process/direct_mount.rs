@@ -41,8 +41,10 @@ pub fn mount(
     if options.dirsync {
         flags |= libc::MS_DIRSYNC;
     }
-    let (source, path) = (CString::new(source)?, CString::new(place.as_os_str().as_bytes())?);
-    let (fs_type, data) = (CString::new(FS_TYPE)?, CString::new(data.join(","))?);
+    let source = CString::new(source)?;
+    let path = CString::new(place.as_os_str().as_bytes())?;
+    let fs_type = CString::new(FS_TYPE)?;
+    let data = CString::new(data.join(","))?;
     namespace.enter(|| {
         // SAFETY: all four strings end with a zero byte and outlive the call.
         match unsafe {

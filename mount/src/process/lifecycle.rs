@@ -161,9 +161,10 @@ pub fn take_over(
     let served = Served::new(namespace, request.place.clone(), client, runtime, config);
 
     let fs = served.file_system(InodeNo(snapshot.root), &request.options);
-    let (state, config) =
-        (fs.shared(), kernel_config(&request.options, &served.client.cluster_id(), is_root()));
-    let (connection, lock_waits) = (snapshot.connection, std::mem::take(&mut snapshot.lock_waits));
+    let state = fs.shared();
+    let config = kernel_config(&request.options, &served.client.cluster_id(), is_root());
+    let connection = snapshot.connection;
+    let lock_waits = std::mem::take(&mut snapshot.lock_waits);
     state.restore(snapshot);
     state.mounts.set_device(major, minor);
     let (replay, session) = Replay::begin(fs, config, connection.unwrap_or_default(), lock_waits)?;
@@ -204,7 +205,8 @@ struct ShutdownRequests {
 impl ShutdownRequests {
     fn listen(runtime: &Runtime) -> io::Result<Self> {
         let _runtime = runtime.enter();
-        let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let terminate = signal(SignalKind::terminate())?;
+        let interrupt = signal(SignalKind::interrupt())?;
         Ok(Self { terminate, interrupt, forwarded: signal(SignalKind::user_defined1())?, requested: false })
     }
 
@@ -413,7 +415,8 @@ impl Served {
         request: &MountRequest,
         shutdown_requests: &mut ShutdownRequests,
     ) -> Outcome {
-        let (mut unmounted, mut ended) = (false, (0, Duration::MAX));
+        let mut unmounted = false;
+        let mut ended = (0, Duration::MAX);
         loop {
             let takeover = self.runtime.block_on(async {
                 let accepted = async {
@@ -487,7 +490,8 @@ impl Served {
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Stopping]) {
             tracing::debug!(%error, "cannot notify systemd");
         }
-        let (mut outcome, mut forced) = ((1, Duration::ZERO), false);
+        let mut outcome = (1, Duration::ZERO);
+        let mut forced = false;
         tokio::select! {
             done = self.flush_all() => outcome = done,
             () = shutdown_requests.next() => forced = true,

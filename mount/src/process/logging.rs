@@ -106,7 +106,8 @@ impl SyslogQueue {
         send: impl Fn(Level, String) + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, receiver) = sync_channel::<(Level, String)>(QUEUE_MAX);
-        let (prefix, shared) = (escape(&place.to_string_lossy()), Arc::clone(&backlog));
+        let prefix = escape(&place.to_string_lossy());
+        let shared = Arc::clone(&backlog);
         std::thread::Builder::new().name("syslog".to_owned()).spawn(move || {
             for (level, line) in receiver {
                 send(level, format!("{prefix}: {line}"));

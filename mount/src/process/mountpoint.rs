@@ -322,7 +322,8 @@ mod tests {
     fn a_mount_covers_paths_below_it_also_through_symlinks() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let top = dir.path().canonicalize().expect("there");
-        let (place, link) = (top.join("mnt"), top.join("link"));
+        let place = top.join("mnt");
+        let link = top.join("link");
         std::fs::create_dir(&place).expect("made");
         std::os::unix::fs::symlink(&place, &link).expect("made");
         assert!(covers(&place, &place.join("log")) && covers(&place, &link.join("log")));

@@ -91,7 +91,8 @@ pub async fn assist(
     command.args(["--assist", &name]).arg(place).process_group(0);
     namespace.pass_to(&mut command)?;
     let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    let (mut helper, deadline) = (HelperProcess(child), Instant::now() + bound);
+    let mut helper = HelperProcess(child);
+    let deadline = Instant::now() + bound;
     loop {
         if let Some(status) = helper.0.try_wait()? {
             return match status.code() {

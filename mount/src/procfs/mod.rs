@@ -121,7 +121,8 @@ fn parse_has_fatal_signal(status: &str) -> bool {
 
 /// What a file of `/proc` says now. There may be a thread's name in it, which need not be text.
 fn read(file: &File) -> io::Result<String> {
-    let (mut text, mut length) = (vec![0; STATUS_BUFFER], 0);
+    let mut text = vec![0; STATUS_BUFFER];
+    let mut length = 0;
     loop {
         length += file.read_at(&mut text[length..], length as u64)?;
         // A read fills the buffer if it can, so a short read is the end.

@@ -77,7 +77,8 @@ impl MountTable {
 
     /// The same, at most [`FOREIGN_TTL`] old. Otherwise the first read of every file would resolve a path in `/proc`.
     fn recent_namespace(&self, thread: u32) -> Option<PathBuf> {
-        let (mut cached, now) = (self.threads.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let mut cached = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         cached.retain(|(_, until, _)| now < *until);
         if let Some((_, _, namespace)) = cached.iter().find(|(of, _, _)| *of == thread) {
             return namespace.clone();
@@ -121,7 +122,8 @@ impl MountTable {
     }
 
     fn read(&self, file: &mut File) -> Option<Mounts> {
-        let (device, mut text) = (self.device.get()?, Vec::new());
+        let device = self.device.get()?;
+        let mut text = Vec::new();
         file.rewind().and_then(|()| file.read_to_end(&mut text)).ok()?;
         Some(String::from_utf8_lossy(&text).lines().filter_map(|line| parse_mount(line, device)).collect())
     }
@@ -139,7 +141,8 @@ fn parse_mount(line: &str, device: &str) -> Option<MountFlags> {
     let id = fields.next()?.parse().ok()?;
     fields.nth(1).filter(|found| *found == device)?;
     // The options of the mount, and after the optional fields those of the superblock.
-    let (options, shared) = (fields.nth(2)?, fields.skip_while(|field| *field != "-").nth(3)?);
+    let options = fields.nth(2)?;
+    let shared = fields.skip_while(|field| *field != "-").nth(3)?;
     let has = |options: &str, name| options.split(',').any(|option| option == name);
     Some(MountFlags {
         id,

@@ -101,7 +101,8 @@ fn parse_groups(status: &str) -> Vec<u32> {
 fn parse_id_map(map: &str) -> Vec<RangeInclusive<u32>> {
     let range = |line: &str| {
         let mut numbers = line.split_ascii_whitespace().skip(1).map(|number| number.parse::<u32>().ok());
-        let (first, count) = (numbers.next()??, numbers.next()??);
+        let first = numbers.next()??;
+        let count = numbers.next()??;
         Some(first..=first.checked_add(count)?.checked_sub(1)?)
     };
     map.lines().filter_map(range).collect()

@@ -30,7 +30,8 @@ pub fn fingerprint(certificate: &[u8]) -> [u8; 16] {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (authority, secret) = (hex::encode(self.authority), hex::encode(self.secret));
+        let authority = hex::encode(self.authority);
+        let secret = hex::encode(self.secret);
         write!(f, "dfs1.{}.{authority}.{secret}@{}", self.role.name(), self.masters.join(","))
     }
 }

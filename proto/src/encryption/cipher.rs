@@ -29,7 +29,8 @@ impl Cipher {
 
     /// Appends the ciphertext and its tag to `out`. A nonce must never be used for two different inputs.
     pub fn encrypt(&self, nonce: [u8; NONCE_LEN], associated: &[u8], plaintext: &[u8], out: &mut Vec<u8>) {
-        let (nonce, start) = (Nonce::assume_unique_for_key(nonce), out.len());
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let start = out.len();
         out.resize(start + plaintext.len() + TAG_LEN, 0);
         let (ciphertext, tag) = out[start..].split_at_mut(plaintext.len());
         let done =
@@ -47,7 +48,8 @@ impl Cipher {
         out: &mut Vec<u8>,
     ) -> Option<()> {
         let (ciphertext, tag) = stored.split_last_chunk::<TAG_LEN>()?;
-        let (nonce, start) = (Nonce::assume_unique_for_key(nonce), out.len());
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let start = out.len();
         out.resize(start + ciphertext.len(), 0);
         let done =
             self.0.open_separate_gather(nonce, Aad::from(associated), ciphertext, tag, &mut out[start..]);

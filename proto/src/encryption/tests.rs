@@ -27,7 +27,8 @@ proptest! {
         let from = from % length;
         let len = 1 + len % (length - from);
         let slice = Slice { chunk_offset: start + from, length: len, envelope: Some(envelope), ..Slice::default() };
-        let (range, (units, skip)) = (slice.stored_range(), envelope.covering(start + from, len));
+        let range = slice.stored_range();
+        let (units, skip) = envelope.covering(start + from, len);
         let mut fetched = stored[(range.start - start) as usize..(range.end - start) as usize].to_vec();
         let read = key().decrypt(&units, &fetched).unwrap();
         prop_assert_eq!(&read[skip as usize..][..len as usize], &plaintext[from as usize..][..len as usize]);
@@ -39,7 +40,8 @@ proptest! {
 
 #[test]
 fn a_unit_is_authentic_only_as_a_whole_and_at_its_own_place() {
-    let (stored, envelope) = (encrypted(&key(), 5, 100, b"secret"), Envelope::at(5, 100, 6));
+    let stored = encrypted(&key(), 5, 100, b"secret");
+    let envelope = Envelope::at(5, 100, 6);
     assert_eq!(key().decrypt(&envelope, &stored).unwrap(), b"secret");
     for other in [Envelope::at(6, 100, 6), Envelope::at(5, 101, 6), Envelope::at(5, 100, 5)] {
         assert_eq!(key().decrypt(&other, &stored).unwrap_err().code, ErrorCode::ErrorCorrupt);

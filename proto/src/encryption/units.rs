@@ -34,7 +34,8 @@ impl DataKey {
     /// Without the secret, or beyond the maximum chunk size.
     pub fn encrypt(&self, chunk: u64, offset: u64, plaintext: &[u8], out: &mut Vec<u8>) {
         assert!(self.has_secret(), "data key {} has no secret", self.id);
-        let (cipher, id) = (self.cipher(chunk), self.id.to_le_bytes());
+        let cipher = self.cipher(chunk);
+        let id = self.id.to_le_bytes();
         for (unit, offset) in plaintext.chunks(UNIT as usize).zip((offset..).step_by(STORED_UNIT)) {
             let nonce =
                 nonce(self.salt.to_le_bytes(), u32::try_from(offset).expect("a chunk has at most 4 GiB"));

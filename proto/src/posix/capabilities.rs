@@ -128,7 +128,8 @@ mod tests {
     }
 
     fn container_root() -> Cred {
-        let (uids, gids) = (vec![7..=7, 100..=199], vec![300..=399]);
+        let uids = vec![7..=7, 100..=199];
+        let gids = vec![300..=399];
         let capabilities = Capabilities { set: Capability::Chown.bit(), uids, gids };
         Cred { uid: 7, gid: 300, groups: vec![8] }.with_capabilities(&capabilities)
     }

@@ -11,7 +11,8 @@ impl Timestamp {
             Ok(after) => Self { seconds: after.as_secs().cast_signed(), nanos: after.subsec_nanos() },
             Err(before) => {
                 let before = before.duration();
-                let (seconds, nanos) = (before.as_secs().cast_signed(), before.subsec_nanos());
+                let seconds = before.as_secs().cast_signed();
+                let nanos = before.subsec_nanos();
                 if nanos == 0 {
                     // The earliest second there is has no positive counterpart.
                     Self { seconds: seconds.wrapping_neg(), nanos: 0 }
@@ -57,7 +58,8 @@ impl Timestamp {
 #[must_use]
 pub fn skew_warning(owner: &str, offset_ms: i64) -> Option<String> {
     (offset_ms.unsigned_abs() >= crate::limits::CLOCK_WARNING_MS).then(|| {
-        let (seconds, side) = (offset_ms.unsigned_abs() / 1000, if offset_ms > 0 { "ahead of" } else { "behind" });
+        let seconds = offset_ms.unsigned_abs() / 1000;
+        let side = if offset_ms > 0 { "ahead of" } else { "behind" };
         format!(
             "the clock of {owner} is {seconds} s {side} the leader's: synchronise the clocks (signed requests fail at {} s)",
             crate::limits::PROOF_MS / 1000

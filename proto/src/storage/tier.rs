@@ -73,7 +73,8 @@ impl BucketKeys {
     pub fn parse(text: &str, profile: Option<&str>) -> Self {
         let lines = || text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim);
         let has_choice = profile.is_some() || lines().filter(|line| line.starts_with('[')).count() > 1;
-        let (mut keys, mut is_chosen) = (Self::default(), true);
+        let mut keys = Self::default();
+        let mut is_chosen = true;
         for line in lines() {
             if let Some(section) = line.strip_prefix('[').and_then(|rest| rest.split(']').next()) {
                 is_chosen = !has_choice || section.trim() == profile.unwrap_or("default");

@@ -69,7 +69,8 @@ async fn a_user_gets_no_byte_of_a_neighbour_in_its_chunk_and_none_after_revocati
     {
         secure.files.write(path, contents).await.expect("written");
     }
-    let (before, own) = (secure.set("/before", 0o600, 2000).await, secure.set("/own", 0o600, 1000).await);
+    let before = secure.set("/before", 0o600, 2000).await;
+    let own = secure.set("/own", 0o600, 1000).await;
     let hidden = secure.set("/private/file", 0o644, 0).await;
     let env = secure.identity("user", message!(IdentityRow { user: Some(user(1000)) }), 0).await;
     let claim = |ino| v1::OpenFile { ino, count: 1, reader: Some(user(2000)), writer: None };
@@ -137,7 +138,8 @@ async fn an_untrusted_writer_keeps_no_set_id_bit_passes_no_flag_and_blocks_no_lo
         ("squashed", message!(IdentityRow { root_squash: true })),
     ];
     for (name, rule) in rules {
-        let (env, path) = (secure.identity(name, rule, 0).await, format!("/{name}"));
+        let env = secure.identity(name, rule, 0).await;
+        let path = format!("/{name}");
         secure.files.write(&path, "program").await.expect("written");
         let ino = secure.set(&path, 0o6777, 0).await;
         let opens = vec![v1::OpenFile { ino, count: 1, reader: None, writer: Some(user(0)) }];

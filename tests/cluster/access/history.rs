@@ -16,24 +16,25 @@ async fn tree(session: &mut RawSession, op: request::Op) -> v1::TreeReport {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_inode_number_leads_into_the_history_of_others() {
     let secure = Secure::start().await;
-    let (inside, outside) = (secure.dir("/inside", 0o755).await, secure.dir("/outside", 0o700).await);
+    let inside = secure.dir("/inside", 0o755).await;
+    let outside = secure.dir("/outside", 0o700).await;
     secure.dir("/inside/private", 0o700).await;
     let mut files = Vec::new();
     for (path, uid) in [("/inside/own", 1000), ("/inside/private/file", 0), ("/outside/secret", 0)] {
         secure.files.write(path, "contents").await.expect("written");
         files.push(secure.set(path, 0o644, uid).await);
     }
-    let (own, private, secret, mut admin) =
-        (files[0], files[1], files[2], secure.attach(&secure.admin, hello()).await);
+    let own = files[0];
+    let private = files[1];
+    let secret = files[2];
+    let mut admin = secure.attach(&secure.admin, hello()).await;
     tree(&mut admin, change(secret, Change::SetVersions(1))).await;
     let mut first = async |op| tree(&mut admin, op).await.snapshots[0].attr.expect("attributes").ino;
     let snapshot = |dir| change(dir, Change::CreateSnapshot(message!(CreateSnapshot { name: "s".into() })));
     let version = first(report(secret, Topic::Snapshots, "")).await;
-    let (in_inside, in_outside, in_root) = (
-        first(snapshot(inside)).await - inside,
-        first(snapshot(outside)).await - outside,
-        first(snapshot(1)).await - 1,
-    );
+    let in_inside = first(snapshot(inside)).await - inside;
+    let in_outside = first(snapshot(outside)).await - outside;
+    let in_root = first(snapshot(1)).await - 1;
     admin.attr(op!(mutation SetAttr { ino: secret, size: Some(1) })).await;
     secure.set("/inside/private", 0o755, 0).await;
     for path in ["/inside/own", "/outside/secret"] {

@@ -126,10 +126,8 @@ impl Secure {
 
     /// Creates a machine, or with `rule.user` a user.
     async fn identity(&self, name: &str, rule: IdentityRow, lifetime_ms: u64) -> Env {
-        let (key, role) = (
-            PrivateKey::generate().expect("a key"),
-            if rule.user.is_some() { Role::User } else { Role::Machine },
-        );
+        let key = PrivateKey::generate().expect("a key");
+        let role = if rule.user.is_some() { Role::User } else { Role::Machine };
         let identity = Some(IdentityRow { name: name.to_owned(), role: role.into(), ..rule });
         let request =
             v1::CreateIdentityRequest { identity, public_key: key.public().to_vec().into(), lifetime_ms };

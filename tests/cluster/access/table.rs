@@ -67,8 +67,8 @@ fn definitions() -> Vec<String> {
 async fn refusal(address: &str, env: &Env, rpc: &str) -> Option<String> {
     let mut client = tonic::client::Grpc::new(channel(env, address).await);
     client.ready().await.expect("ready");
-    let (path, codec) =
-        (format!("/dfs.v1.{rpc}").parse().expect("a path"), tonic_prost::ProstCodec::<(), ()>::default());
+    let path = format!("/dfs.v1.{rpc}").parse().expect("a path");
+    let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let status = timeout(BOUND, client.server_streaming(tonic::Request::new(()), path, codec))
         .await
         .expect("in time")
@@ -81,7 +81,8 @@ async fn refusal(address: &str, env: &Env, rpc: &str) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_rpc_admits_exactly_its_roles() {
-    let (mut service, mut defined) = (String::new(), BTreeSet::new());
+    let mut service = String::new();
+    let mut defined = BTreeSet::new();
     for pair in definitions().windows(2) {
         if pair[0] == "service" {
             service.clone_from(&pair[1]);
@@ -92,7 +93,8 @@ async fn every_rpc_admits_exactly_its_roles() {
     assert_eq!(defined, RPCS.iter().map(|(rpc, _)| (*rpc).to_owned()).collect(), "each RPC needs a row");
 
     let secure = Secure::start().await;
-    let (master, chunkd) = (secure.cluster.master.address(), secure.cluster.chunkd.address());
+    let master = secure.cluster.master.address();
+    let chunkd = secure.cluster.chunkd.address();
     let strangers =
         Authorities::new(&ClusterKey::new(&[7; 16]).expect("long enough"), v1::Authorities::default());
     let mut foreign = strangers
@@ -205,7 +207,8 @@ fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static s
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_operation_follows_the_rule_of_its_identity() {
-    let (words, listed) = (definitions(), format!("{:?}", operations(0, 0, 0)));
+    let words = definitions();
+    let listed = format!("{:?}", operations(0, 0, 0));
     for kind in ["Mutation", "Query", "Hold", "TreeChange"] {
         let at = words.windows(2).position(|words| words == ["message", kind]).expect("defined");
         let fields = words[at..].iter().skip_while(|word| *word != "oneof").take_while(|word| *word != "}");
@@ -220,7 +223,8 @@ async fn every_operation_follows_the_rule_of_its_identity() {
     let secure = Secure::start().await;
     let elsewhere = secure.dir("/elsewhere", 0o755).await;
     for column in 0..7 {
-        let (dir, path) = (secure.dir(&format!("/{column}"), 0o755).await, format!("/{column}/file"));
+        let dir = secure.dir(&format!("/{column}"), 0o755).await;
+        let path = format!("/{column}/file");
         secure.files.write(&path, "contents").await.expect("written");
         let file = secure.set(&path, 0o600, 0).await;
         let create = op!(mutation Create { parent: dir, name: "symlink".into(), kind: v1::Kind::Symlink.into(), target: "x".into() });

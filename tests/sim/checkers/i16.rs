@@ -58,7 +58,9 @@ impl Forms {
         replicas: &Replicas,
         lost: &Lost,
     ) -> Result<(), Violation> {
-        let (form, mut hosts, mut complete) = (chunk.form(), BTreeSet::new(), Vec::new());
+        let form = chunk.form();
+        let mut hosts = BTreeSet::new();
+        let mut complete = Vec::new();
         for id in form.fragments(ChunkId(chunk.chunk)) {
             let held: Vec<_> = replicas
                 .get(&id)
@@ -96,7 +98,8 @@ impl Forms {
 fn objects(chunk: &ChunkState, history: String) -> Result<(), Violation> {
     let objects = ChunkObjects { history, owner: chunk.owner, chunk: chunk.chunk, length: chunk.committed };
     for offset in objects.blocks().filter(|_| chunk.form().tier != 0) {
-        let (name, range) = (objects.name(offset), objects.stored_range(offset));
+        let name = objects.name(offset);
+        let range = objects.stored_range(offset);
         let stored = bucket::state()
             .objects
             .get(&name)

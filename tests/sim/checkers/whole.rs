@@ -14,7 +14,9 @@ use std::sync::Arc;
 /// What is not as it must be, if anything.
 pub fn check(master: &SimStorage, disks: &[(String, SimDisk)]) -> Result<(), Violation> {
     let failed = |error| format!("cannot read a state: {error}");
-    let (kv, alive, replicas) = (master.kv(), chunks::nodes(disks), chunks::on_disks(disks));
+    let kv = master.kv();
+    let alive = chunks::nodes(disks);
+    let replicas = chunks::on_disks(disks);
     let mut expected: BTreeSet<(ChunkId, String)> = BTreeSet::new();
     let current_key = state::cluster_row(kv).map_err(failed)?.map_or(0, |cluster| cluster.data_key);
     for chunk in state::chunks(kv, ChunkId(0), usize::MAX).map_err(failed)? {

@@ -48,7 +48,8 @@ impl Subscriber for CpuMeter {
     }
     fn exit(&self, _: &Id) {
         let Accounts { running, since, hosts } = &mut *self.0.lock().expect("one thread");
-        let (step, usage) = (cpu_time() - *since, hosts.entry(std::mem::take(running)).or_default());
+        let step = cpu_time() - *since;
+        let usage = hosts.entry(std::mem::take(running)).or_default();
         *usage = CpuUsage { total: usage.total + step, longest_step: usage.longest_step.max(step) };
     }
     fn record(&self, _: &Id, _: &Record<'_>) {}
@@ -77,7 +78,8 @@ unsafe extern "C" {
 /// The bytes that this thread has allocated and not freed.
 pub fn heap_bytes() -> u64 {
     let counter = |name: &CStr| {
-        let (mut value, mut size) = (0_u64, size_of::<u64>());
+        let mut value = 0_u64;
+        let mut size = size_of::<u64>();
         // SAFETY: the call writes at most `size` bytes to `value`, and is given no new value to read.
         let status = unsafe {
             _rjem_mallctl(name.as_ptr(), (&raw mut value).cast(), &raw mut size, std::ptr::null_mut(), 0)

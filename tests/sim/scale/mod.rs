@@ -109,7 +109,9 @@ impl Cluster<'_> {
 
     /// Runs until `is_over`, and prints what that cost.
     fn phase(&mut self, name: &str, is_over: impl Fn(&Self) -> bool) {
-        let (began, copies, mut heap) = (self.sim.elapsed(), self.fleet.copies.get(), 0);
+        let began = self.sim.elapsed();
+        let copies = self.fleet.copies.get();
+        let mut heap = 0;
         loop {
             for _ in 0..CHECK_STEPS {
                 self.preloaded.lookups.store(0, Relaxed);
@@ -156,8 +158,9 @@ impl Cluster<'_> {
     }
 
     fn start_daemons(&mut self, seed: u64) {
-        let (env, fleet, preloaded) =
-            (host_env(seed << 16), Rc::clone(&self.fleet), Arc::clone(&self.preloaded));
+        let env = host_env(seed << 16);
+        let fleet = Rc::clone(&self.fleet);
+        let preloaded = Arc::clone(&self.preloaded);
         let count = preloaded.daemons;
         self.spawn("daemons", count, move |node| {
             Daemon { env: env.clone(), fleet: Rc::clone(&fleet), preloaded: Arc::clone(&preloaded), node }
@@ -181,19 +184,22 @@ impl Cluster<'_> {
     }
 
     fn start_clients(&mut self, seed: u64) {
-        let (env, fleet, count) =
-            (host_env(seed << 24), Rc::clone(&self.fleet), self.preloaded.daemons * CLIENTS_PER_DAEMON);
+        let env = host_env(seed << 24);
+        let fleet = Rc::clone(&self.fleet);
+        let count = self.preloaded.daemons * CLIENTS_PER_DAEMON;
         self.spawn("clients", count, move |number| Client::run(env.clone(), Rc::clone(&fleet), number));
         self.phase("clients connect", |cluster| cluster.fleet.served_clients.get() == count);
     }
 
     /// Kills the leader. Each daemon's next report lacks an early and a late replica, which the new leader must restore.
     fn fail_over(&mut self) {
-        let (daemons, chunks) = (self.preloaded.daemons, self.preloaded.chunks());
+        let daemons = self.preloaded.daemons;
+        let chunks = self.preloaded.chunks();
         self.fleet.missing.replace(
             (1..=daemons).flat_map(|node| [(node, node), (node, chunks - daemons + node)]).collect(),
         );
-        let (clients, heap) = (self.fleet.served_clients.take(), heap_bytes());
+        let clients = self.fleet.served_clients.take();
+        let heap = heap_bytes();
         self.sim.crash(masters()[self.fleet.leader.get()].as_str());
         println!("heap freed by killing the leader: {} KiB", heap.saturating_sub(heap_bytes()) >> 10);
         self.phase("failover", |cluster| cluster.fleet.served_clients.get() == clients);

@@ -41,7 +41,8 @@ pub struct Fleet {
 
 /// Connects to the next master that accepts a connection.
 async fn dial(env: &Env, master: &mut usize) -> Channel {
-    let (addresses, tuning) = (addresses(), rpc::Tuning { connect: RETRY, ..rpc::Tuning::default() });
+    let addresses = addresses();
+    let tuning = rpc::Tuning { connect: RETRY, ..rpc::Tuning::default() };
     loop {
         sleep(RETRY).await;
         *master = (*master + 1) % addresses.len();
@@ -89,7 +90,9 @@ impl Daemon {
         self.fleet.attached_daemons.update(|count| count + 1);
         out.unbounded_send(self.heartbeat(0)).ok()?;
         self.report(&out)?;
-        let (mut beats, mut seq, mut answered) = (timer(&self.env, HEARTBEAT_MS), 0, 0);
+        let mut beats = timer(&self.env, HEARTBEAT_MS);
+        let mut seq = 0;
+        let mut answered = 0;
         while !self.has_failed() {
             tokio::select! {
                 _ = beats.tick() => {
@@ -110,7 +113,8 @@ impl Daemon {
     }
 
     fn hello(&self) -> v1::NodeHello {
-        let (node, instance) = (self.node, 1_u64);
+        let node = self.node;
+        let instance = 1_u64;
         v1::NodeHello {
             version: PROTOCOL_VERSION,
             cluster_id: key().cluster_id(),
@@ -211,7 +215,8 @@ pub struct Client {
 
 impl Client {
     pub async fn run(env: Env, fleet: Rc<Fleet>, number: u64) {
-        let (mut client, mut master) = (Self { number, ..Self::default() }, 0);
+        let mut client = Self { number, ..Self::default() };
+        let mut master = 0;
         loop {
             let channel = dial(&env, &mut master).await;
             client.serve(&env, &fleet, channel).await;
@@ -235,7 +240,8 @@ impl Client {
         self.session = inbound.message().await.ok()??.welcome?.session;
         self.next_request(false);
         out.unbounded_send(self.frame(self.unanswered.values().cloned().collect())).ok()?;
-        let (mut keep_alives, mut is_served) = (timer(env, KEEP_ALIVE_MS), false);
+        let mut keep_alives = timer(env, KEEP_ALIVE_MS);
+        let mut is_served = false;
         loop {
             tokio::select! {
                 _ = keep_alives.tick(), if is_served => {
@@ -279,7 +285,8 @@ impl Client {
     }
 
     fn next_request(&mut self, allocates: bool) -> v1::Request {
-        let (parent, name) = (InodeNo::ROOT.get(), format!("file-{}", self.number).into());
+        let parent = InodeNo::ROOT.get();
+        let name = format!("file-{}", self.number).into();
         let mutation = |op| request::Op::Mutation(v1::Mutation { op: Some(op) });
         let op = if self.seq == 0 {
             mutation(mutation::Op::Create(v1::Create {

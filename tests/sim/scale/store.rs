@@ -73,7 +73,8 @@ impl Preloaded {
         };
         let chunks =
             (start(tag::CHUNK, 0)..=self.chunks()).map(|id| (keys::chunk(ChunkId(id)), self.row(id)));
-        let (first_node, first_chunk) = (start(tag::REPLICA, 0), start(tag::REPLICA, 1));
+        let first_node = start(tag::REPLICA, 0);
+        let first_chunk = start(tag::REPLICA, 1);
         let replicas = (first_node..=self.daemons).flat_map(move |node| {
             self.chunks_on(node, if node == first_node { first_chunk } else { 1 })
                 .map(move |id| (keys::replica(NodeId(node), ChunkId(id)), Vec::new()))

@@ -30,12 +30,14 @@ static WEIGHTS: LazyLock<Mutex<LruCache<Pattern, Weights>>> =
 
 /// Appends the parity to the data, and checks that a decode from it gives the data back.
 pub fn encode(form: Form, data: Vec<Bytes>) -> io::Result<Vec<Bytes>> {
-    let (length, count) = (data[0].len(), form.parity as usize);
+    let length = data[0].len();
+    let count = form.parity as usize;
     let mut parity: Vec<_> = (0..count).map(|_| Vec::with_capacity(length)).collect();
     let mut encoder = ReedSolomonEncoder::new(data.len(), count, STEP).map_err(io::Error::other)?;
     // The check decodes the first M fragments from the last K.
     let decoders = (0..count).map(|lost| Decoder::new(&(form, (count..form.width()).collect(), lost)));
-    let (mut decoders, mut decoded) = (decoders.collect::<io::Result<Vec<_>>>()?, Vec::new());
+    let mut decoders = decoders.collect::<io::Result<Vec<_>>>()?;
+    let mut decoded = Vec::new();
     for step in steps(length) {
         let mut ranges: Vec<&[u8]> = data.iter().map(|range| &range[step.clone()]).collect();
         extend_parity(&mut encoder, &ranges, &mut parity).map_err(io::Error::other)?;
@@ -118,7 +120,9 @@ impl Decoder {
 
 /// Decodes blocks in which source i has a one in element i. Element i of the target is then the weight of source i.
 fn weights((form, sources, target): &Pattern) -> Result<Weights, Error> {
-    let (field, data, parity) = (tables::get_exp_log(), form.data as usize, form.parity as usize);
+    let field = tables::get_exp_log();
+    let data = form.data as usize;
+    let parity = form.parity as usize;
     let unit = |(element, index): (usize, &usize)| {
         let mut block: Block = [0; BLOCK];
         [block[element], block[element + BLOCK / 2]] = field.exp[0].to_le_bytes();
@@ -177,7 +181,8 @@ mod tests {
         fn any_k_fragments_give_any_range_of_any_other(
             data in 2_u32..=16, parity in 1_u32..=4, blocks in 1_usize..400, skip: usize, order in Just(Vec::from_iter(0..20_usize)).prop_shuffle()
         ) {
-            let ((form, all), from) = (fragments(data, parity, blocks), skip % blocks * BLOCK);
+            let (form, all) = fragments(data, parity, blocks);
+            let from = skip % blocks * BLOCK;
             let ranges: Vec<_> = order.into_iter().filter_map(|index| Some((index, all.get(index)?.slice(from..)))).collect();
             let (sources, lost) = ranges.split_at(data as usize);
             for (index, range) in lost {

@@ -26,7 +26,8 @@ struct Contents<'o> {
 
 impl<'o> Contents<'o> {
     fn new(copier: &'o Copier, order: &'o GatherOrder) -> Self {
-        let (mut runs, mut start) = (Vec::<(u64, GatherPiece)>::new(), 0);
+        let mut runs = Vec::<(u64, GatherPiece)>::new();
+        let mut start = 0;
         for piece in &order.pieces {
             match runs.last_mut() {
                 Some((_, last))
@@ -44,11 +45,13 @@ impl<'o> Contents<'o> {
     /// Up to a record's length, with zeros beyond the end, within the bandwidth limit.
     async fn read(&mut self, offset: u64, length: u64) -> FsResult<Bytes> {
         self.throttle.pass(length, self.order.bytes_per_second).await;
-        let (end, mut parts) = (offset + length, Vec::new());
+        let end = offset + length;
+        let mut parts = Vec::new();
         let overlapping = self.runs.partition_point(|(start, run)| start + run.length <= offset)
             ..self.runs.partition_point(|(start, _)| *start < end);
         for (start, run) in &self.runs[overlapping] {
-            let (from, to) = (offset.max(*start), end.min(start + run.length));
+            let from = offset.max(*start);
+            let to = end.min(start + run.length);
             let source = &self.order.sources[run.source as usize];
             parts.push(
                 self.copier
@@ -63,7 +66,8 @@ impl<'o> Contents<'o> {
 impl Copier {
     /// Returns the checksums of the fragments that passed the decode. The leader compares them with what the holders read back.
     pub async fn encode(&self, order: EncodeOrder) -> FsResult<OrderDone> {
-        let (gather, form) = (order.contents.unwrap_or_default(), order.form.unwrap_or_default());
+        let gather = order.contents.unwrap_or_default();
+        let form = order.form.unwrap_or_default();
         if !form.is_coded() || !form.is_valid() || order.targets.len() != form.width() {
             return Err(FsError::new(
                 ErrorCode::ErrorInvalid,
@@ -72,11 +76,14 @@ impl Copier {
         }
         let encode = async {
             // Streams of its own, so that clients' appends do not queue behind it.
-            let (mut contents, holders) = (Contents::new(self, &gather), Forwarder::new(self.env.clone()));
-            let (capacity, mut fragments) = (form.fragment_len(gather.length), vec![0; form.width()]);
+            let mut contents = Contents::new(self, &gather);
+            let holders = Forwarder::new(self.env.clone());
+            let capacity = form.fragment_len(gather.length);
+            let mut fragments = vec![0; form.width()];
             for offset in (0..capacity).step_by(RECORD_MAX) {
-                let (length, mut data, mut replies) =
-                    ((capacity - offset).min(RECORD_MAX as u64), Vec::new(), Vec::new());
+                let length = (capacity - offset).min(RECORD_MAX as u64);
+                let mut data = Vec::new();
+                let mut replies = Vec::new();
                 for index in 0..u64::from(form.data) {
                     data.push(contents.read(index * capacity + offset, length).await?);
                 }
@@ -84,14 +91,13 @@ impl Copier {
                     self.env.blocking(move || Ok(with_processor_time(|| codec::encode(form, data)))).await?;
                 self.forms.store.0.counters.encode_micros.add(time.as_micros() as u64);
                 for (index, payload) in ranges?.into_iter().enumerate() {
-                    let (target, checksums) = (&order.targets[index], unit_checksums(&payload));
+                    let target = &order.targets[index];
+                    let checksums = unit_checksums(&payload);
                     fragments[index] =
                         digest(fragments[index], ByteOffset(offset), length as u32, &checksums);
-                    let (chunk, epoch, token) = (
-                        ChunkId(gather.chunk).fragment(index).get(),
-                        Epoch::FIRST.get(),
-                        target.token.clone(),
-                    );
+                    let chunk = ChunkId(gather.chunk).fragment(index).get();
+                    let epoch = Epoch::FIRST.get();
+                    let token = target.token.clone();
                     let request = AppendRequest {
                         version: PROTOCOL_VERSION,
                         chunk,
@@ -119,11 +125,13 @@ impl Copier {
 
     /// Returns when every object has been read back.
     pub async fn upload(&self, order: UploadOrder) -> FsResult<OrderDone> {
-        let (gather, tier) = (order.contents.unwrap_or_default(), self.forms.tiers.get(order.tier)?);
-        let (bucket, objects) =
-            (tier.bucket.clone()?, tier.objects(order.owner, gather.chunk, gather.length));
+        let gather = order.contents.unwrap_or_default();
+        let tier = self.forms.tiers.get(order.tier)?;
+        let bucket = tier.bucket.clone()?;
+        let objects = tier.objects(order.owner, gather.chunk, gather.length);
         let upload = async {
-            let (mut contents, mut object) = (Contents::new(self, &gather), Vec::new());
+            let mut contents = Contents::new(self, &gather);
+            let mut object = Vec::new();
             for offset in objects.blocks() {
                 objects.encode(offset, &contents.read(offset, objects.block_len(offset)).await?, &mut object);
                 if objects.ends_object(offset) {

@@ -28,7 +28,8 @@ impl Forms {
                 format!("chunk {} ends before {}", locator.chunk, range.end),
             ));
         }
-        let (fragment_len, mut parts) = (locator.fragment_len(), Vec::new());
+        let fragment_len = locator.fragment_len();
+        let mut parts = Vec::new();
         while !range.is_empty() {
             let offset = range.start % fragment_len;
             let length = (range.end - range.start).min(fragment_len - offset).min(RANGE_MAX);
@@ -79,7 +80,8 @@ impl Forms {
         let decoded = Either::Right(self.decode(locator, index, offset, length));
         let is_suspect = self.is_suspect(locator, index);
         let (first, second) = if is_suspect { (decoded, stored) } else { (stored, decoded) };
-        let (mut first, second) = (pin!(first), pin!(second));
+        let mut first = pin!(first);
+        let second = pin!(second);
         let (result, other) = match timeout(HEDGE, &mut first).await {
             Ok(result) => (result, second),
             Err(_) => {
@@ -103,7 +105,8 @@ impl Forms {
         offset: u64,
         length: usize,
     ) -> FsResult<Bytes> {
-        let (form, start) = (locator.form(), offset - offset % ALIGNMENT);
+        let form = locator.form();
+        let start = offset - offset % ALIGNMENT;
         let aligned = ((offset + length as u64).next_multiple_of(ALIGNMENT) - start) as usize;
         let mut order: Vec<_> = (0..form.width()).filter(|index| *index != target).collect();
         order.sort_by_cached_key(|index| (self.is_suspect(locator, *index), !self.holds(locator, *index)));
@@ -119,7 +122,8 @@ impl Forms {
             range.map(|range| (index, range))
         });
         let mut reads: FuturesUnordered<_> = unasked.by_ref().take(form.data as usize).collect();
-        let (mut sources, mut cause) = (Vec::new(), FsError::from(ErrorCode::ErrorNoChunk));
+        let mut sources = Vec::new();
+        let mut cause = FsError::from(ErrorCode::ErrorNoChunk);
         while sources.len() < form.data as usize {
             match timeout(HEDGE, reads.next()).await {
                 Ok(Some(Ok(source))) => sources.push(source),

@@ -40,12 +40,14 @@ impl Forms {
 
     /// Reads whole units that cover a range, from a local replica or from the fragments.
     pub async fn read(&self, locator: &Locator, offset: u64, length: usize) -> FsResult<Piece> {
-        let (chunk, units) = (ChunkId(locator.chunk), whole_units(locator, offset, length)?);
+        let chunk = ChunkId(locator.chunk);
+        let units = whole_units(locator, offset, length)?;
         if !locator.form().is_coded() {
             return self.store.read(chunk, offset, length).await;
         }
         // The usual case: the client has asked the holder, whose stored checksums go out unchanged.
-        let (index, within) = (offset / locator.fragment_len(), offset % locator.fragment_len());
+        let index = offset / locator.fragment_len();
+        let within = offset % locator.fragment_len();
         if within + length as u64 <= locator.fragment_len()
             && let Ok(piece) = self.store.read(chunk.fragment(index as usize), within, length).await
         {
@@ -63,8 +65,9 @@ impl Forms {
 
 /// Widens a read to checksum units, which restart with each fragment.
 fn whole_units(locator: &Locator, offset: u64, length: usize) -> FsResult<Range<u64>> {
-    let (end, unit, fragment) =
-        (offset.saturating_add(length as u64), CHECKSUM_UNIT as u64, locator.fragment_len());
+    let end = offset.saturating_add(length as u64);
+    let unit = CHECKSUM_UNIT as u64;
+    let fragment = locator.fragment_len();
     if !(1..=STORED_READ_MAX).contains(&length) || end > locator.length {
         return Err(FsError::new(
             ErrorCode::ErrorRange,

@@ -57,7 +57,8 @@ impl Forms {
         offset: u64,
         length: usize,
     ) -> FsResult<Bytes> {
-        let (form, decoded) = (origin.form(), self.decode(origin, target, offset, length).await);
+        let form = origin.form();
+        let decoded = self.decode(origin, target, offset, length).await;
         // The old fragment may be intact where too many others are corrupt.
         if decoded.is_err()
             && let Ok(stored) = self.read_stored(origin, target, offset, length).await

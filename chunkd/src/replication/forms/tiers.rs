@@ -89,7 +89,8 @@ impl Tiers {
 
     /// A range of a chunk, cut off at the chunk's end.
     pub async fn read(&self, locator: &Locator, range: Range<u64>) -> FsResult<Bytes> {
-        let (tier, end) = (self.get(locator.form().tier)?, range.end.min(locator.length));
+        let tier = self.get(locator.form().tier)?;
+        let end = range.end.min(locator.length);
         if range.start >= end {
             return Ok(Bytes::new());
         }
@@ -114,7 +115,8 @@ impl Tiers {
 
     /// Starts or joins the fetch of a block. It outlives its readers, so a slow bucket still fills the cache for their retries.
     fn fetch(&self, tier: &Arc<Tier>, objects: &ChunkObjects, offset: u64) -> FsResult<Fetch> {
-        let (id, mut blocks) = ((objects.chunk, offset), lock(&tier.blocks));
+        let id = (objects.chunk, offset);
+        let mut blocks = lock(&tier.blocks);
         if let Some(block) = blocks.cached.get(&id) {
             return Ok(ready(Ok(block.clone())).boxed().shared());
         }
@@ -124,8 +126,10 @@ impl Tiers {
         if blocks.fetching.len() >= FETCHES_MAX {
             return Err(FsError::new(ErrorCode::ErrorUnavailable, "too many requests wait for the bucket"));
         }
-        let (bucket, tier, objects, store) =
-            (tier.bucket.clone()?, Arc::clone(tier), objects.clone(), self.store.clone());
+        let bucket = tier.bucket.clone()?;
+        let tier = Arc::clone(tier);
+        let objects = objects.clone();
+        let store = self.store.clone();
         let fetch = async move {
             let block = objects.read(&bucket, offset).await;
             let mut blocks = lock(&tier.blocks);

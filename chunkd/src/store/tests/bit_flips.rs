@@ -62,7 +62,8 @@ async fn written(dir: &Path) -> Vec<Written> {
 
 /// Checks that every byte read equals the byte written at its offset. Returns how many are readable.
 async fn readable_bytes(store: &Store, chunk: &Written, length: usize) -> usize {
-    let (whole, mut readable) = (&chunk.payload, 0);
+    let whole = &chunk.payload;
+    let mut readable = 0;
     for entry in entries(&chunk.lengths).iter().filter(|entry| entry.end() <= length as u64) {
         // A client looks at the checksums, too; a daemon says nothing that does not fit them.
         let Ok(piece) = store.read(chunk.id, entry.offset, entry.length as usize).await else { continue };
@@ -87,7 +88,9 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
     }
     let mut rng = SmallRng::seed_from_u64(7);
     let mut random = |below: usize| usize::try_from(rng.next_u64() % below as u64).expect("small");
-    let (mut damaged, mut healed, mut shorter) = (0, 0, 0);
+    let mut damaged = 0;
+    let mut healed = 0;
+    let mut shorter = 0;
     for case in 0..1000 {
         let chunk = &all[case % all.len()];
         let (at, bit) = match random(4) {
@@ -101,7 +104,8 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
         bytes[at] ^= 1 << bit;
         std::fs::write(&place, &bytes).expect("written");
         let store = open(dir.path()).await;
-        let (whole, shown) = (chunk.payload.len(), format!("case {case}, chunk {}, byte {at}", chunk.id));
+        let whole = chunk.payload.len();
+        let shown = format!("case {case}, chunk {}, byte {at}", chunk.id);
         match store.found(chunk.id) {
             None => damaged += 1,
             Some(found) => {

@@ -43,7 +43,8 @@ impl Content {
         let inside = |at: usize| range.contains(&(at as u64));
         for sector in self.sectors().filter(|sector| self.is_given_up(sector)).collect::<Vec<_>>() {
             if inside(sector.start) && inside(sector.end - 1) {
-                let (there, zeroes) = (self.durable.get(sector.clone()), vec![0; sector.len()]);
+                let there = self.durable.get(sector.clone());
+                let zeroes = vec![0; sector.len()];
                 let there = there.unwrap_or(&zeroes).to_vec();
                 self.live[sector].copy_from_slice(&there);
             }

@@ -133,7 +133,8 @@ async fn that_a_disk_hung_says_nothing_against_what_is_on_it() {
     let seal = || store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 100 });
     seal().await.expect("sealed");
     let found = || store.found(ID).map(|found| (found.damaged, found.away));
-    let (chunk, dir) = (store.known(ID).expect("known"), store.dir_of(ID).expect("it has a file"));
+    let chunk = store.known(ID).expect("known");
+    let dir = store.dir_of(ID).expect("it has a file");
     tokio::time::pause();
     let hanging = dir.changes.begin();
     tokio::time::advance(HUNG).await;

@@ -80,7 +80,8 @@ pub(super) async fn read(store: &Store, offset: u64, length: usize) -> FsResult<
 }
 
 pub(super) fn entries(lengths: &[usize]) -> Vec<Entry> {
-    let (mut offset, mut position) = (0, FILE_HEADER as u64);
+    let mut offset = 0;
+    let mut position = FILE_HEADER as u64;
     lengths
         .iter()
         .map(|length| {
@@ -494,7 +495,8 @@ async fn flipped_bits_in_a_sealed_chunk_are_found_by_reads_and_the_store_lives_o
     let store = open(&disk).await;
     build(&store, &[100, 100], true).await;
     store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 200 }).await.expect("sealed");
-    let (first, second) = (entries(&[100, 100])[0], entries(&[100, 100])[1]);
+    let first = entries(&[100, 100])[0];
+    let second = entries(&[100, 100])[1];
     disk.tamper(&path(), |bytes| {
         bytes[usize::try_from(first.payload_position()).expect("small") + 3] ^= 1;
         bytes[usize::try_from(second.position).expect("small") + 30] ^= 1;
@@ -686,7 +688,9 @@ proptest! {
         runtime.block_on(async {
             let disk = TestDisk::default();
             let store = open(&disk).await;
-            let (mut end, mut synced, mut lengths) = (0, 0, Vec::new());
+            let mut end = 0;
+            let mut synced = 0;
+            let mut lengths = Vec::new();
             for (length, sync) in steps {
                 let held = add(&store, 1, end, length, sync == 0).await.expect("appended");
                 lengths.push(length);
@@ -742,7 +746,8 @@ proptest! {
             *lock(&disk.faults.changes_left) = Some(changes);
             // The client: every record is synced, some are committed. Then the chunk is fenced and sealed there.
             let committed = entries(&lengths)[committed.index(lengths.len())].end();
-            let (mut synced, mut end) = (0, 0);
+            let mut synced = 0;
+            let mut end = 0;
             for length in &lengths {
                 if let Ok(held) = add(&store, 1, end, *length, true).await {
                     (synced, end) = (held.synced, held.length);

@@ -42,7 +42,8 @@ impl Reader {
 
     /// Runs on another thread between the next unlink or rename and the update of the chunk's state.
     fn run_after_unlink(self, disk: &TestDisk, chunk: &Arc<Chunk>) -> mpsc::Receiver<Outcome> {
-        let (chunk, (outcome, receiver)) = (Arc::clone(chunk), mpsc::channel());
+        let chunk = Arc::clone(chunk);
+        let (outcome, receiver) = mpsc::channel();
         disk.faults.at(Point::AfterUnlink, move || {
             let (running, ended) = mpsc::channel::<()>();
             std::thread::spawn(move || {
@@ -109,7 +110,8 @@ async fn a_chunk_whose_deletion_is_in_progress_is_missing_and_not_corrupt() {
 #[tokio::test]
 async fn a_reader_does_not_keep_a_deleted_file_open() {
     let (disk, store, chunk) = replica(&[100, 200], true).await;
-    let (deleted, generation) = (Arc::clone(&chunk), chunk.snapshot().generation);
+    let deleted = Arc::clone(&chunk);
+    let generation = chunk.snapshot().generation;
     disk.faults.at(Point::AfterOpen, move || deleted.delete().expect("deleted"));
     let outcome = Reader::Read.run(&chunk);
     assert!(store.0.cache.file((ID, generation)).is_none());
@@ -133,7 +135,8 @@ async fn a_replica_whose_replacement_is_in_progress_is_read_from_the_new_file() 
 async fn a_replica_replaced_before_a_reader_opens_it_is_read_from_the_new_file() {
     for (reader, sealed) in CASES {
         let (disk, store, chunk) = replica(&[100, 200], sealed).await;
-        let (draft, replaced) = (copy_for(&store).await, Arc::clone(&chunk));
+        let draft = copy_for(&store).await;
+        let replaced = Arc::clone(&chunk);
         disk.faults.at(Point::BeforeOpen, move || {
             replaced.install(draft).expect("installed");
         });

@@ -118,7 +118,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     };
     let request =
         ReadAuditRequest { from: args.from, since_ms, follow: args.follow, ..ReadAuditRequest::default() };
-    let (mut pages, mut was_recording) = (Pages::new(context, key, request), true);
+    let mut pages = Pages::new(context, key, request);
+    let mut was_recording = true;
     let line = if context.output.json { to_json } else { to_text };
     while let Some((page, from)) = pages.next().await? {
         if std::mem::replace(&mut was_recording, page.recording) && !page.recording {
@@ -170,7 +171,9 @@ pub fn actor_cells(actor: Option<&Actor>) -> [String; 3] {
 
 fn to_text(number: u64, time: Timestamp, record: &AuditRecord) -> String {
     let [identity, uid, address] = actor_cells(record.actor.as_ref());
-    let (time, op, path) = (format::log_time(time), field(record.op.as_bytes()), field(&record.path));
+    let time = format::log_time(time);
+    let op = field(record.op.as_bytes());
+    let path = field(&record.path);
     let repeats = if record.repeats > 0 { record.repeats.to_string() } else { String::new() };
     let optional = [
         ("to", &record.new_path[..]),

@@ -18,7 +18,8 @@ pub fn anchor(text: &str) -> std::result::Result<Anchor, &'static str> {
 }
 
 pub async fn run(context: &Context, mut pages: Pages<'_>, anchor: Option<Anchor>) -> Result {
-    let (mut verifier, mut state) = (Verifier::default(), AuditState::default());
+    let mut verifier = Verifier::default();
+    let mut state = AuditState::default();
     let is_anchor = |next: u64, hash: &[u8]| {
         anchor.as_ref().is_some_and(|anchor| (anchor.0, &anchor.1[..]) == (next, hash))
     };
@@ -51,8 +52,8 @@ pub async fn run(context: &Context, mut pages: Pages<'_>, anchor: Option<Anchor>
         }
         None => {}
     }
-    let (records, anchor) =
-        (state.next.saturating_sub(state.first), format!("{}:{}", state.next, hex::encode(&state.head)));
+    let records = state.next.saturating_sub(state.first);
+    let anchor = format!("{}:{}", state.next, hex::encode(&state.head));
     if context.output.json {
         return context
             .output

@@ -95,7 +95,8 @@ async fn measure(
     args: &Args,
     workspace: &Workspace,
 ) -> Result<Vec<(&'static str, f64, &'static str)>> {
-    let (mut data, mut rates) = (vec![0; STEP], Vec::new());
+    let mut data = vec![0; STEP];
+    let mut rates = Vec::new();
     rand::fill(&mut data[..]);
     for (test, operation, is_stream) in [
         ("stream write", Operation::Write, true),
@@ -110,7 +111,8 @@ async fn measure(
         } else {
             (args.files, &data[..SMALL_FILE_BYTES], 1)
         };
-        let (_progress, began) = (context.output.activity(test), Instant::now());
+        let _progress = context.output.activity(test);
+        let began = Instant::now();
         for name in (0..files).map(|number| if is_stream { STREAM.to_owned() } else { number.to_string() }) {
             match operation {
                 Operation::Write => workspace.write(&name, block, blocks).await.about(test)?,

@@ -62,7 +62,8 @@ impl Workspace {
         let mut is_equal = true;
         match self {
             Self::Local(dir) => {
-                let (mut file, mut buffer) = (File::open(dir.join(name))?, vec![0; block.len()]);
+                let mut file = File::open(dir.join(name))?;
+                let mut buffer = vec![0; block.len()];
                 posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
                 for _ in 0..blocks {
                     file.read_exact(&mut buffer)?;

@@ -21,7 +21,8 @@ fn latency(micros: Option<u64>) -> String {
 
 impl Rates {
     fn of(reply: &TopReply, activity: Option<Activity>) -> Self {
-        let (sum, ms) = (activity.unwrap_or_default(), reply.elapsed_ms.max(1));
+        let sum = activity.unwrap_or_default();
+        let ms = reply.elapsed_ms.max(1);
         Self {
             operations: (sum.operations.saturating_mul(10_000) / ms) as f64 / 10.0,
             read_bytes: sum.read_bytes.saturating_mul(1000) / ms,

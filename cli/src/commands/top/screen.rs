@@ -83,7 +83,9 @@ async fn show(context: &Context, args: &Args, terminal: &mut DefaultTerminal) ->
         sleep(pause).await;
         measure(context, args).await
     };
-    let (mut measuring, mut due, mut is_changed) = (Box::pin(next(Duration::ZERO)), None, true);
+    let mut measuring = Box::pin(next(Duration::ZERO));
+    let mut due = None;
+    let mut is_changed = true;
     loop {
         if std::mem::replace(&mut is_changed, true) {
             terminal.draw(|frame| view.draw(frame)).about("the terminal")?;

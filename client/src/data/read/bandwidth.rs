@@ -101,7 +101,8 @@ mod tests {
     fn a_slow_link_is_given_time_and_less_to_do() {
         let pace = Bandwidth::default();
         assert_eq!(pace.ahead(), u64::MAX, "nothing speaks against it yet");
-        let (first, second) = (pace.begin_request(BLOCK), pace.begin_request(BLOCK));
+        let first = pace.begin_request(BLOCK);
+        let second = pace.begin_request(BLOCK);
         first.came(1 << 20, SECOND);
         second.came(1 << 20, 2 * SECOND);
         assert_eq!(pace.ahead(), 0, "two blocks are under way, and one comes in a second");

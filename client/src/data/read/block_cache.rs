@@ -119,7 +119,8 @@ impl BlockCache {
         let bytes =
             if run.bytes.len() <= COPY_MAX { Bytes::copy_from_slice(&run.bytes) } else { run.bytes.clone() };
         let mut shard = self.shard(chunk, run.start >> 20).lock().unwrap_or_else(PoisonError::into_inner);
-        let (key, end) = ((chunk, run.start), run.start + bytes.len() as u64);
+        let key = (chunk, run.start);
+        let end = run.start + bytes.len() as u64;
         // A shorter run at the same offset would hide the rest of the longer one.
         if shard.runs.peek(&key).is_some_and(|old| old.len() >= bytes.len()) {
             return;

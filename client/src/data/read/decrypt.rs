@@ -111,7 +111,9 @@ impl Decryptor {
     /// Tries each replica in turn. Repeats that for the operation time-out while one that does not respond may have the data.
     async fn search_replicas(&self, units: &Units) -> FsResult<Run> {
         let Part { place, from, len, .. } = units.stored();
-        let (peers, chunk, began) = (self.fetcher.peers(), place.chunk, Instant::now());
+        let peers = self.fetcher.peers();
+        let chunk = place.chunk;
+        let began = Instant::now();
         let mut fresh = false;
         loop {
             let access = self.accesses.get(place, from, len, fresh).await?;
@@ -153,11 +155,13 @@ impl Reader {
 
     /// Starts to fetch and decrypt a part, or joins such a fetch.
     pub(super) fn send_for_units(&self, units: Units) -> Ticket {
-        let (part, chunk) = (units.part, units.part.place.chunk);
-        let (covers, range) =
-            ((part.cache_offset(), part.len), (PLAINTEXT_BASE + part.fetch_from, part.fetch_len));
+        let part = units.part;
+        let chunk = units.part.place.chunk;
+        let covers = (part.cache_offset(), part.len);
+        let range = (PLAINTEXT_BASE + part.fetch_from, part.fetch_len);
         self.single_flight.join(&self.handle, chunk, covers, range, || {
-            let (decryptor, blocks) = (Arc::clone(&self.decryptor), Arc::clone(&self.blocks));
+            let decryptor = Arc::clone(&self.decryptor);
+            let blocks = Arc::clone(&self.blocks);
             let is_short = part.fetch_len <= SHORT;
             let ticket = is_short.then(|| self.begin(&units.stored()));
             async move {

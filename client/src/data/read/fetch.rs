@@ -88,7 +88,8 @@ impl Fetcher {
     /// responded within the operation time-out.
     pub(crate) async fn fetch(&self, place: ChunkRef, from: u64, len: usize) -> FsResult<Run> {
         let chunk = place.chunk;
-        let (mut pause, mut waited) = (Duration::from_millis(20), Duration::ZERO);
+        let mut pause = Duration::from_millis(20);
+        let mut waited = Duration::ZERO;
         for round in 0_u32.. {
             // This clock stops while the machine is suspended.
             let began = Instant::now();

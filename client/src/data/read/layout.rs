@@ -414,7 +414,8 @@ mod tests {
 
     #[test]
     fn one_read_spans_more_slices_than_are_cached() {
-        let (layouts, page) = (Layouts::new(None), u64::from(LAYOUT_SLICES_MAX));
+        let layouts = Layouts::new(None);
+        let page = u64::from(LAYOUT_SLICES_MAX);
         for first in (0..=SLICES_EACH as u64).step_by(LAYOUT_SLICES_MAX as usize) {
             let slices = (first..first + page).map(|at| slice(at * 16, 1, at * 8, 8)).collect();
             let layout = Layout { slices, ..Layout::default() };

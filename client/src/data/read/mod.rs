@@ -244,7 +244,8 @@ impl Reader {
             return Ok((segments, to));
         }
         let private = Layouts::new(None);
-        let (mut at, mut end) = (from, to);
+        let mut at = from;
+        let mut end = to;
         // In a heavily fragmented file, each random read would fetch thousands of slices and evict the cached ones.
         // Allow that only occasionally, in case the hot region has moved.
         let few = !whole
@@ -341,7 +342,8 @@ impl Reader {
             (false, false) => Pattern::Random,
             (false, true) => Pattern::Scattered,
         };
-        let (range, version) = (offset..end, attr.version);
+        let range = offset..end;
+        let version = attr.version;
         let mut result = self.read_once(ino, range.clone(), version, pattern, plan.ahead.clone()).await;
         // Compaction may have moved the data since the layout was cached, so query the master. It may move again meanwhile.
         for _ in 0..LAYOUTS_MAX {
@@ -367,7 +369,8 @@ impl Reader {
         pattern: Pattern,
         ahead: Range<u64>,
     ) -> FsResult<Bytes> {
-        let (Range { start: offset, end }, whole) = (range, pattern == Pattern::Sequential);
+        let Range { start: offset, end } = range;
+        let whole = pattern == Pattern::Sequential;
         let (segments, end) = self.segments(ino, offset, end, version, whole).await?;
         // If the cache cannot hold a block, every read would fetch the whole block again.
         let whole = whole && self.blocks.keeps(BLOCK);
@@ -471,7 +474,9 @@ impl Reader {
         if let Some(units) = part.units() {
             return self.send_for_units(units);
         }
-        let (place, from, len) = (part.place, part.fetch_from, part.fetch_len);
+        let place = part.place;
+        let from = part.fetch_from;
+        let len = part.fetch_len;
         let covers = (part.from, part.len);
         // Neighbouring data is useful only if the cache can hold it.
         let length = self.accesses.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
@@ -482,7 +487,8 @@ impl Reader {
             }
             return ticket;
         }
-        let (fetcher, blocks) = (Arc::clone(&self.fetcher), Arc::clone(&self.blocks));
+        let fetcher = Arc::clone(&self.fetcher);
+        let blocks = Arc::clone(&self.blocks);
         self.single_flight.join(&self.handle, place.chunk, covers, (from, len), move || async move {
             let run = fetcher.fetch(place, from, len).await?;
             blocks.put(place.chunk, &run);
@@ -492,8 +498,10 @@ impl Reader {
 
     /// Fetches a whole region. A failure yields an empty run, because corruption next to a part must not fail its read.
     fn fetch_wide(&self, place: ChunkRef, covers: (u64, usize), range: Range<u64>) -> Ticket {
-        let (fetcher, blocks) = (Arc::clone(&self.fetcher), Arc::clone(&self.blocks));
-        let (from, len) = (range.start, short(range.end - range.start));
+        let fetcher = Arc::clone(&self.fetcher);
+        let blocks = Arc::clone(&self.blocks);
+        let from = range.start;
+        let len = short(range.end - range.start);
         self.single_flight.join(&self.handle, place.chunk, covers, (from, len), move || async move {
             match fetcher.try_fetch(place, from, len).await {
                 Ok(run) => {
@@ -535,7 +543,8 @@ impl Reader {
     /// Reads a part by checksum units. Corruption next to the part then does not fail the read, and replicas that are
     /// corrupt in different places can supply it together.
     async fn read_by_units(&self, part: &Part) -> FsResult<Bytes> {
-        let (mut at, end) = (part.from, part.from + part.len as u64);
+        let mut at = part.from;
+        let end = part.from + part.len as u64;
         let mut data = BytesMut::with_capacity(part.len);
         let mut most = 1;
         while at < end {

@@ -71,8 +71,11 @@ mod tests {
     #[test]
     fn a_sequential_reader_gets_a_growing_window_and_every_block_once() {
         let state = ReadState::default();
-        let (size, step) = (100 * MIB, 128 << 10);
-        let (mut fetched, mut offset, mut longest) = (MIB, 0, 0);
+        let size = 100 * MIB;
+        let step = 128 << 10;
+        let mut fetched = MIB;
+        let mut offset = 0;
+        let mut longest = 0;
         while offset < size {
             let plan = state.plan(offset, offset + step, size, 16 * MIB);
             assert!(plan.sequential);

@@ -21,12 +21,14 @@ pub(super) struct StoredFile<'a> {
 
 impl<'a> StoredFile<'a> {
     pub fn of(access: &'a ChunkAccess, from: u64, len: usize) -> Option<Self> {
-        let (chunk, form) = (ChunkId(access.chunk), access.form.unwrap_or_default());
+        let chunk = ChunkId(access.chunk);
+        let form = access.form.unwrap_or_default();
         if form.has_replicas() {
             return Some(Self { id: chunk, start: 0, holders: &access.replicas });
         }
         let length = form.fragment_len(access.length);
-        let (index, start) = (usize::try_from(from / length).ok()?, from - from % length);
+        let index = usize::try_from(from / length).ok()?;
+        let start = from - from % length;
         let holders = access.replicas.get(index..=index)?;
         (form.is_coded() && from + len as u64 <= start + length).then_some(Self {
             id: chunk.fragment(index),
@@ -43,7 +45,8 @@ impl<'a> StoredFile<'a> {
 
 /// The daemons to try in turn, and the shortest delay before a hedged read.
 pub(super) fn plan(peers: &Peers, access: &ChunkAccess, from: u64) -> (Vec<Arc<Peer>>, Duration) {
-    let (chunk, form) = (ChunkId(access.chunk), access.form.unwrap_or_default());
+    let chunk = ChunkId(access.chunk);
+    let form = access.form.unwrap_or_default();
     let mut order = peers.order(chunk, &access.replicas);
     if form.has_replicas() {
         return (order, Duration::ZERO);

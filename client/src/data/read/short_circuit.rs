@@ -96,7 +96,8 @@ impl Files {
         checksums: Checksums,
     ) -> FsResult<Option<Run>> {
         let Some(file) = self.open_sealed(disk, chunk, OpenMode::Read) else { return Ok(None) };
-        let (records, key) = (ChunkFile { file: &*file, chunk }, (chunk, self.number));
+        let records = ChunkFile { file: &*file, chunk };
+        let key = (chunk, self.number);
         if let Some(index) = indexes.get(&key) {
             match read_run(records, &index, from, len, checksums) {
                 // A repaired replica may have another index.
@@ -186,8 +187,9 @@ impl ShortCircuit {
         checksums: Checksums,
     ) -> FsResult<Option<Run>> {
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else { return Ok(None) };
-        let (disk, indexes, its) =
-            (Arc::clone(&self.env.disk), Arc::clone(&self.indexes), Arc::clone(&files));
+        let disk = Arc::clone(&self.env.disk);
+        let indexes = Arc::clone(&self.indexes);
+        let its = Arc::clone(&files);
         let read = self.env.blocking(move || {
             let read = its.read(&*disk, &indexes, chunk, from, len, checksums);
             // Release the permit only now: the caller may have stopped waiting earlier.
@@ -226,7 +228,8 @@ impl ShortCircuit {
     fn prefetch(&self, files: Arc<Files>, chunk: ChunkId) {
         let Ok(turn) = Arc::clone(&self.prefetcher).try_acquire_owned() else { return };
         self.prefetches.begun((chunk, files.number), self.env.clock.boot());
-        let (env, disk) = (self.env.clone(), Arc::clone(&self.env.disk));
+        let env = self.env.clone();
+        let disk = Arc::clone(&self.env.disk);
         let bring = move || {
             let _turn = turn;
             let file = files.open_sealed(&*disk, chunk, OpenMode::Read);

@@ -101,7 +101,8 @@ impl SingleFlight {
         let (sender, landing) = watch::channel(None);
         inner.next += 1;
         inner.bytes += range.1;
-        let (key, number) = ((chunk, range.0), inner.next);
+        let key = (chunk, range.0);
+        let number = inner.next;
         let entry = Entry { end: range.0 + range.1 as u64, number, landing: landing.clone() };
         // A shorter fetch at the same offset keeps its waiters. Later reads join this one.
         inner.entries.insert(key, entry);

@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn sequential_small_file_reads_fetch_whole_regions_and_prefetch_the_next() {
-        let (small_files, length) = (SmallFileReadahead::default(), 3 * REGION + 500);
+        let small_files = SmallFileReadahead::default();
+        let length = 3 * REGION + 500;
         assert_eq!(small_files.wide(CHUNK, 1000, 4000, length), None, "one alone is one alone");
         let second = small_files.wide(CHUNK, 9000, 4000, length).unwrap();
         assert_eq!(second, Wide { now: 0..REGION, next: None });
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn random_or_large_reads_fetch_only_the_requested_range() {
-        let (small_files, length) = (SmallFileReadahead::default(), 1 << 30);
+        let small_files = SmallFileReadahead::default();
+        let length = 1 << 30;
         let mut wide = 0;
         let mut at: u64 = 12345;
         for _ in 0..1000 {

@@ -89,7 +89,8 @@ async fn replicas_that_are_damaged_in_different_places_have_all_bytes_together()
     // One unit is corrupt on both replicas. The rest is still readable.
     flip("data0", 400_000);
     flip("data1", 400_000);
-    let (reader, attr) = (cluster.client(), sized(bytes.len() as u64));
+    let reader = cluster.client();
+    let attr = sized(bytes.len() as u64);
     let part = async |at: usize| reader.read(InodeNo(6), &ReadState::default(), &attr, at as u64, 4096).await;
     for at in [0, 100_000, 300_000, 450_000] {
         assert!(part(at).await.unwrap() == bytes[at..at + 4096]);
@@ -101,7 +102,8 @@ async fn replicas_that_are_damaged_in_different_places_have_all_bytes_together()
 async fn short_records_next_to_a_corrupt_one_are_read_with_few_requests() {
     const RECORD: usize = 64;
     let cluster = Cluster::start(1, 1, 1 << 20).await;
-    let (writer, bytes) = (cluster.client(), pattern(8, 200 * RECORD));
+    let writer = cluster.client();
+    let bytes = pattern(8, 200 * RECORD);
     for (nth, record) in bytes.chunks(RECORD).enumerate() {
         write(&writer, 7, (nth * RECORD) as u64, record, RECORD).await;
         writer.flush(InodeNo(7)).await.unwrap();
@@ -162,7 +164,8 @@ async fn an_error_that_no_caller_received_goes_to_the_next_caller() {
     let mut cluster = Cluster::start(1, 1, 64 << 20).await;
     cluster.stop_daemons().await;
     let config = DataConfig { operation_timeout: Some(Duration::from_secs(3)), ..DataConfig::default() };
-    let (data, ino) = (cluster.client_with(config), InodeNo(6));
+    let data = cluster.client_with(config);
+    let ino = InodeNo(6);
     write(&data, 6, 0, &[1; 10], 10).await;
     lose_data_during(&data, data.sync(ino, None)).await.unwrap_err().tell(|_| false);
     assert!(data.flush(ino).await.is_err());
@@ -178,7 +181,8 @@ async fn an_error_that_no_caller_received_goes_to_the_next_caller() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_that_a_write_was_answered_does_not_come_back_for_ever() {
     let cluster = Cluster::start(1, 1, 64 << 20).await;
-    let (data, ino) = (cluster.client(), InodeNo(6));
+    let data = cluster.client();
+    let ino = InodeNo(6);
     let fails = || {
         data.keep_error(ino, ErrorCode::ErrorIo.into());
         data.try_write(ino, 0, &[1; 10]).unwrap().unwrap_err()
@@ -201,7 +205,8 @@ async fn an_error_that_a_write_was_answered_does_not_come_back_for_ever() {
 async fn a_sync_reports_data_loss_that_another_callers_write_reported() {
     let mut cluster = Cluster::start(1, 1, 64 << 20).await;
     let config = DataConfig { operation_timeout: Some(Duration::from_secs(3)), ..DataConfig::default() };
-    let (data, ino) = (cluster.client_with(config), InodeNo(6));
+    let data = cluster.client_with(config);
+    let ino = InodeNo(6);
     // An error that an earlier write returned does not fail this one.
     data.keep_error(ino, ErrorCode::ErrorIo.into());
     data.try_write(ino, 0, &[1; 10]).unwrap().unwrap_err();

@@ -47,11 +47,13 @@ async fn a_stream_is_read_ahead_from_the_chunks_that_follow() {
     const MIB: usize = 1 << 20;
     // Each chunk holds a megabyte, and there is no second replica to hedge to.
     let cluster = Cluster::start(1, 1, MIB as u64).await;
-    let (writer, bytes) = (cluster.client(), pattern(2, 6 * MIB));
+    let writer = cluster.client();
+    let bytes = pattern(2, 6 * MIB);
     write(&writer, 7, 0, &bytes, MIB).await;
     writer.flush(InodeNo(7)).await.unwrap();
     let reader = cluster.client_with(DataConfig { local_reads: false, ..DataConfig::default() });
-    let (state, attr) = (ReadState::default(), sized(bytes.len() as u64));
+    let state = ReadState::default();
+    let attr = sized(bytes.len() as u64);
     for at in (0..3 * MIB).step_by(MIB) {
         let part = reader.read(InodeNo(7), &state, &attr, at as u64, MIB).await.unwrap();
         assert!(part == bytes[at..at + MIB]);
@@ -68,12 +70,14 @@ async fn a_stream_is_read_ahead_from_the_chunks_that_follow() {
 async fn without_a_block_cache_only_the_requested_range_is_fetched() {
     const STEP: usize = 4096;
     let cluster = Cluster::start(1, 1, 4 << 20).await;
-    let (writer, bytes) = (cluster.client(), pattern(3, 4 << 20));
+    let writer = cluster.client();
+    let bytes = pattern(3, 4 << 20);
     write(&writer, 7, 0, &bytes, 1 << 20).await;
     writer.flush(InodeNo(7)).await.unwrap();
     let config = DataConfig { read_cache: 4 << 20, local_reads: false, ..DataConfig::default() };
     let reader = cluster.client_with(config);
-    let (state, attr) = (ReadState::default(), sized(bytes.len() as u64));
+    let state = ReadState::default();
+    let attr = sized(bytes.len() as u64);
     for at in (0..16 * STEP).step_by(STEP) {
         let part = reader.read(InodeNo(7), &state, &attr, at as u64, STEP).await.unwrap();
         assert!(part == bytes[at..at + STEP]);
@@ -121,7 +125,8 @@ async fn thousands_of_scattered_slices_take_few_layout_queries() {
     let slices = (0..3 * PIECES).map(piece).collect();
     let commit = v1::Commit { ino: 9, slices, ..v1::Commit::default() };
     cluster.master.commit(&Cred::default(), commit, &[]).await.unwrap();
-    let (reader, attr) = (cluster.client(), sized(begin + 3 * PIECES * 16));
+    let reader = cluster.client();
+    let attr = sized(begin + 3 * PIECES * 16);
     let before = cluster.books(|books| books.layout_queries);
     for nth in 0..3 {
         let at = begin + nth * PIECES * 16;
@@ -135,15 +140,15 @@ async fn thousands_of_scattered_slices_take_few_layout_queries() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_reads_are_cached_only_if_the_file_fits_in_the_cache() {
-    let (cluster, bytes) = (Cluster::start(1, 1, 16 << 20).await, pattern(1, 10 << 20));
+    let cluster = Cluster::start(1, 1, 16 << 20).await;
+    let bytes = pattern(1, 10 << 20);
     let writer = cluster.client();
     write(&writer, 7, 0, &bytes, 1 << 20).await;
     writer.flush(InodeNo(7)).await.unwrap();
     for (read_cache, fetches) in [(16 << 20, 2), (9 << 20, 4)] {
-        let (reader, state) = (
-            cluster.client_with(DataConfig { read_cache, local_reads: false, ..DataConfig::default() }),
-            ReadState::default(),
-        );
+        let reader =
+            cluster.client_with(DataConfig { read_cache, local_reads: false, ..DataConfig::default() });
+        let state = ReadState::default();
         for at in [3 << 20, 8 << 20, 3 << 20, 8 << 20] {
             let page =
                 reader.read(InodeNo(7), &state, &sized(bytes.len() as u64), at as u64, 4096).await.unwrap();

@@ -18,7 +18,8 @@ impl SlowLink {
 #[async_trait]
 impl Net for SlowLink {
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>> {
-        let (stream, free_at) = (dfs_env::net::Tcp.dial(address).await?, Arc::clone(&self.0));
+        let stream = dfs_env::net::Tcp.dial(address).await?;
+        let free_at = Arc::clone(&self.0);
         let due = Box::pin(tokio::time::sleep(Duration::ZERO));
         Ok(Box::new(SlowStream { stream, free_at, piece: Bytes::new(), due }))
     }
@@ -79,7 +80,8 @@ impl AsyncWrite for SlowStream {
 async fn over_a_slow_link_nothing_is_requested_three_times() {
     const BLOCKS: usize = 12;
     let cluster = Cluster::start(3, 3, 64 << 20).await;
-    let (writer, bytes) = (cluster.client(), pattern(6, BLOCKS << 20));
+    let writer = cluster.client();
+    let bytes = pattern(6, BLOCKS << 20);
     write(&writer, 7, 0, &bytes, 1 << 20).await;
     writer.flush(InodeNo(7)).await.unwrap();
     let env = Env { net: Arc::new(SlowLink(Arc::new(Mutex::new(Instant::now())))), ..Env::real() };

@@ -498,7 +498,8 @@ impl<P: PoolKey> Core<P> {
     #[must_use]
     pub fn dirty(&self, ino: InodeNo) -> Option<Dirty> {
         let inode = self.inodes.get(&ino)?;
-        let (end, set) = (inode.extents.end(), inode.attrs_shown());
+        let end = inode.extents.end();
+        let set = inode.attrs_shown();
         let unsettled = end.is_some() || set.is_some() || inode.is_undecided();
         // Skip the gap check for large files: close waits for them anyway.
         let whole = end.is_some_and(|end| end <= SMALL) && !inode.extents.has_gap_beyond(0);

@@ -39,7 +39,8 @@ impl<P: PoolKey> Core<P> {
 
     /// Sends records while chunks can take them, then requests syncs and chunks.
     pub(super) fn dispatch(&mut self, now: Duration) {
-        let (mut blocked, first) = (0, self.actions.len());
+        let mut blocked = 0;
+        let first = self.actions.len();
         while blocked < BLOCKED_MAX.min(self.line.len()) && self.unacked < WINDOW_ALL {
             let Some(ino) = self.line.pop_front() else { break };
             let sent = self.send_one(ino, now);
@@ -65,7 +66,9 @@ impl<P: PoolKey> Core<P> {
     fn send_one(&mut self, ino: InodeNo, now: Duration) -> bool {
         let Some(inode) = self.inodes.get(&ino) else { return false };
         let Some(front) = inode.queued.front() else { return false };
-        let (policy, len, last) = (inode.policy, front.bytes.len(), inode.chunk);
+        let policy = inode.policy;
+        let len = front.bytes.len();
+        let last = inode.chunk;
         let tight = self.pools.get(&policy).and_then(|pool| pool.tight);
         // Exempt from backpressure: commits of earlier data may wait for a name change that waits for this data.
         let most = tight.filter(|_| !inode.is_followed());
@@ -173,7 +176,8 @@ impl<P: PoolKey> Core<P> {
 
     /// Picks a second chunk to stripe a file over, on other daemons. It must be nearly idle, so that the stripes are long.
     fn pick_stripe(&mut self, busy: ChunkId, len: usize, policy: P, now: Duration) -> Option<ChunkId> {
-        let (busy, pool) = (self.chunks.get(&busy)?, self.pools.get_mut(&policy)?);
+        let busy = self.chunks.get(&busy)?;
+        let pool = self.pools.get_mut(&policy)?;
         // Further open chunks are for small files, which would otherwise queue behind the stream again.
         let mut open = pool.open.iter().take(STRIPES).filter_map(|id| self.chunks.get(id));
         let idle = open.find(|chunk| {

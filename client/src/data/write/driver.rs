@@ -157,7 +157,8 @@ impl Writer {
             tasks: Mutex::new(Vec::new()),
             this: this.clone(),
         });
-        let (this, work) = (writer.this.clone(), Arc::clone(&writer.work));
+        let this = writer.this.clone();
+        let work = Arc::clone(&writer.work);
         let looks = move || {
             // Work may be left from before the task (re)started.
             work.notify_one();
@@ -290,7 +291,8 @@ impl Writer {
     }
 
     fn open_link(&self, address: &str, number: u64) -> AppendLink {
-        let (this, at) = (self.this.clone(), address.to_owned());
+        let this = self.this.clone();
+        let at = address.to_owned();
         AppendLink::open(&self.env, &self.handle, address, move |event| {
             let Some(writer) = this.upgrade() else { return };
             match event {
@@ -785,7 +787,8 @@ async fn ticks(writer: Weak<Writer>, work: Arc<Notify>) {
 async fn sessions(writer: Weak<Writer>, mut session: watch::Receiver<dfs_proto::SessionId>) {
     while session.changed().await.is_ok() {
         let Some(writer) = writer.upgrade() else { return };
-        let (policy, current) = (policy_of(writer.master.defaults()), *session.borrow_and_update());
+        let policy = policy_of(writer.master.defaults());
+        let current = *session.borrow_and_update();
         writer.with(|core, now| {
             core.set_default_policy(policy);
             core.session_changed(current, now);

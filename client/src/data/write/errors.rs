@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn an_error_is_kept_if_no_caller_received_it() {
-        let (back, ino) = (UnreportedErrors::default(), InodeNo(5));
+        let back = UnreportedErrors::default();
+        let ino = InodeNo(5);
         let error = FsError::from(ErrorCode::ErrorIo);
         let failure = || WriteBackError::new(ino, error.clone(), &back);
         drop(failure());

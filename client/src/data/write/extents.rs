@@ -182,7 +182,8 @@ impl Extents {
         for start in std::mem::take(&mut self.full) {
             let Some(Piece::Unsent { buffer, since }) = self.pieces.get_mut(&start) else { continue };
             if buffer.len() == RECORD_MAX {
-                let (buffer, since) = (std::mem::take(buffer), *since);
+                let buffer = std::mem::take(buffer);
+                let since = *since;
                 runs.push(self.make_run(start, buffer, since, next));
             }
         }
@@ -262,7 +263,8 @@ impl Extents {
                 let bytes = bytes.slice(index(to - start)..);
                 self.pieces.insert(to, Piece::Cut { run, bytes });
             }
-            let (low, high) = (start.max(from), end.min(to));
+            let low = start.max(from);
+            let high = end.min(to);
             taken.push((low, bytes.slice(index(low - start)..index(high - start))));
         }
         taken
@@ -294,7 +296,8 @@ impl Extents {
             .into_iter()
             .chain(self.pieces.range(offset..to))
             .filter_map(|(&start, piece)| {
-                let (low, high) = (start.max(offset), (start + piece.len() as u64).min(to));
+                let low = start.max(offset);
+                let high = (start + piece.len() as u64).min(to);
                 if low >= high {
                     return None;
                 }
@@ -383,7 +386,8 @@ mod tests {
             let mut model = Model { bytes: vec![0; SPACE], dirty: vec![0; SPACE] };
             // The run that owns each byte, or 0 for none.
             let mut owner: Vec<RunNo> = vec![RunNo(0); SPACE];
-            let (mut runs, mut next): (Vec<Run>, RunNo) = (Vec::new(), RunNo(0));
+            let mut runs: Vec<Run> = Vec::new();
+            let mut next: RunNo = RunNo(0);
             for op in ops {
                 match op {
                     Op::Write { offset, len, byte } => {
@@ -406,7 +410,8 @@ mod tests {
                     }
                     Op::Settle(n) if !runs.is_empty() => {
                         let run = runs[n % runs.len()].clone();
-                        let (low, high) = (run.bytes.len() as u64 / 3, 2 * run.bytes.len() as u64 / 3 + 1);
+                        let low = run.bytes.len() as u64 / 3;
+                        let high = 2 * run.bytes.len() as u64 / 3 + 1;
                         for (offset, bytes) in extents.take(run.no, run.offset + low, run.offset + high) {
                             prop_assert_eq!(&bytes, &run.bytes.slice((offset - run.offset) as usize..(offset - run.offset) as usize + bytes.len()));
                         }
@@ -436,7 +441,8 @@ mod tests {
 
     #[test]
     fn sequential_writes_become_one_run_and_reverse_ones_are_joined_when_cut() {
-        let (mut extents, mut next) = (Extents::default(), RunNo(0));
+        let mut extents = Extents::default();
+        let mut next = RunNo(0);
         for at in 0..300_u64 {
             extents.write(at * 4096, &[1; 4096], Duration::from_secs(at));
         }

@@ -388,7 +388,8 @@ impl<P: PoolKey> Inode<P> {
 
     /// Removes and returns the waiters whose data is committed, or durable if that is all they need.
     pub fn satisfied(&mut self) -> Vec<Waiter> {
-        let (durable, committed) = (self.oldest_volatile(), self.oldest_run());
+        let durable = self.oldest_volatile();
+        let committed = self.oldest_run();
         let undecided = self.is_undecided();
         let is_done = |(target, waiter): &(RunNo, Waiter)| match waiter {
             Waiter::Sync(_) => durable.is_none_or(|oldest| *target < oldest),

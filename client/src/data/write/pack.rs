@@ -41,7 +41,8 @@ impl<P: PoolKey> Core<P> {
                 self.actions.push(action);
                 continue;
             };
-            let (chunk, len) = (ChunkId(request.chunk), stored_length(&request, encryption.as_ref()));
+            let chunk = ChunkId(request.chunk);
+            let len = stored_length(&request, encryption.as_ref());
             let is_packed = len <= PIECE_MAX && self.has_space_for_packs(chunk);
             if let Some(pack) = open.get_mut(&chunk).filter(|pack| is_packed && pack.len + len <= PACK_MAX) {
                 pack.len += len;
@@ -81,7 +82,8 @@ impl<P: PoolKey> Core<P> {
         }
         // A pack does not correspond to one range of one file.
         (request.ino, request.file_offset, request.payload) = (0, 0, payload.into());
-        let (chunk, range) = (ChunkId(request.chunk), request.offset..request.offset + pack.len as u64);
+        let chunk = ChunkId(request.chunk);
+        let range = request.offset..request.offset + pack.len as u64;
         for ino in owners {
             self.note_pack(ino, chunk, &range);
         }

@@ -80,7 +80,8 @@ impl SessionState {
             if let Some(made) = &mut pending.request.behind {
                 made.needs = needs;
             }
-            let (leads, ordered) = (pending.leads, pending.request.behind.is_some());
+            let leads = pending.leads;
+            let ordered = pending.request.behind.is_some();
             let awaits = pending.place.filter(|_| pending.awaits.is_some());
             let seq = self.requests.number(pending);
             if leads {

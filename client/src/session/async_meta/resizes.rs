@@ -31,7 +31,9 @@ impl Session {
     /// Queues the open of a write-leased file without waiting for it. The file's commits and its close wait as for a resize.
     /// False: ask the master.
     pub(crate) fn open_async(&self, cred: &Cred, open: v1::Open) -> bool {
-        let (mut state, now, ino) = (self.shared.state(), Instant::now(), open.ino);
+        let mut state = self.shared.state();
+        let now = Instant::now();
+        let ino = open.ino;
         let ops = &state.async_meta;
         let is_settled =
             ops.queue.is_empty() && ops.replay.is_over() && ops.tracker.of(ino) == Barrier::Nothing;

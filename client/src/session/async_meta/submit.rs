@@ -167,7 +167,8 @@ impl SessionState {
         deadline: Option<Instant>,
     ) -> (oneshot::Receiver<Response>, Outcome) {
         let (reply, answer) = oneshot::channel();
-        let (ino, time) = (commit.ino, commit.ctime);
+        let ino = commit.ino;
+        let time = commit.ctime;
         let request = in_order(cred, mutation::Op::Commit(commit), v1::Behind::default());
         let mut pending = PendingRequest::new(request, Instant::now());
         (pending.reply, pending.deadline) = (Some(reply), deadline);
@@ -351,7 +352,8 @@ mod tests {
         of: u64,
         after_bytes: bool,
     ) -> QueuePosition {
-        let (ino, session) = (InodeNo(of), SessionId(3));
+        let ino = InodeNo(of);
+        let session = SessionId(3);
         let pending_op = PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes };
         state.submit_async(&Cred::default(), change, made, pending_op, None).expect("told").0
     }
@@ -440,7 +442,8 @@ mod tests {
         assert!(state.open_delegated(&Cred::default(), InodeNo(FILE)));
         rename(&mut state, FILE, false);
         let made = v1::Behind { made: at(5), ino: FILE, replaced: 0, needs: 0 };
-        let (ino, session) = (InodeNo(FILE), SessionId(3));
+        let ino = InodeNo(FILE);
+        let session = SessionId(3);
         let pending_op =
             PendingOp { session, ino, version: 9, other: ino, ctime: made.made, after_bytes: false };
         let unlink = mutation::Op::Unlink(v1::Unlink { parent: DIR, ..v1::Unlink::default() });
@@ -497,7 +500,8 @@ mod tests {
         let mut state = connected();
         rename(&mut state, OTHER, true);
         rename(&mut state, FILE, false);
-        let (mut bare, mut bytes) = (commit(&mut state, 0), commit(&mut state, 1));
+        let mut bare = commit(&mut state, 0);
+        let mut bytes = commit(&mut state, 1);
         assert!(sent(&mut state).is_empty(), "everything comes after the bytes of the other file");
         deliver(state.expired(8));
         let earlier = vec![EarlierSession { session: 3, nonce: 7 }];

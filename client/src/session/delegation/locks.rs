@@ -222,8 +222,10 @@ mod tests {
     fn locks_are_not_delegated_without_the_write_lease_or_while_the_master_decides() {
         let mut state = connected();
         let other = request_lock(&mut state, lock(OTHER, 1, 0, Type::Write));
-        let (first, second) = (lock(FILE, 1, 0, Type::Write), lock(FILE, 2, 20, Type::Write));
-        let (first, second) = (request_lock(&mut state, first), request_lock(&mut state, second));
+        let first = lock(FILE, 1, 0, Type::Write);
+        let second = lock(FILE, 2, 20, Type::Write);
+        let first = request_lock(&mut state, first);
+        let second = request_lock(&mut state, second);
         give(&mut state, other);
         assert!(state.lock_locally(&lock(OTHER, 1, 0, Type::Unlock)).is_none());
         give(&mut state, first);

@@ -100,7 +100,8 @@ impl AsyncMeta {
 
     /// Reserves more inode numbers in the background.
     fn reserve(&self, session: &Arc<Session>, buckets: u32) {
-        let (async_meta, session) = (self.clone(), Arc::clone(session));
+        let async_meta = self.clone();
+        let session = Arc::clone(session);
         tokio::spawn(async move {
             let of = crate::Master::session(&*session);
             let reserve = mutation::Op::ReserveInos(v1::ReserveInos { buckets });

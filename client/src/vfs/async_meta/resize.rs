@@ -40,7 +40,8 @@ fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
             ..
         }) => {
             // Without holes and preallocated blocks, the file stays fully allocated.
-            let (size, is_full) = (offset.checked_add(length)?, file.blocks == file.size.div_ceil(SECTOR));
+            let size = offset.checked_add(length)?;
+            let is_full = file.blocks == file.size.div_ceil(SECTOR);
             (is_full && offset <= file.size && size > file.size)
                 .then(|| (size, size.div_ceil(SECTOR) - file.blocks))
         }

@@ -151,7 +151,8 @@ impl ClientState {
             if self.cache.page(next, 0, 1).is_some() {
                 continue;
             }
-            let (inner, cred) = (Arc::clone(self), cred.clone());
+            let inner = Arc::clone(self);
+            let cred = cred.clone();
             let asks = async move {
                 let _coming = coming;
                 if let Err(error) = inner.fetch_page(&cred, next, 0, max, true).await {

@@ -46,7 +46,8 @@ impl<'i> Opening<'i> {
 
 impl Drop for Opening<'_> {
     fn drop(&mut self) {
-        let (inner, ino) = (self.inner, self.state.ino);
+        let inner = self.inner;
+        let ino = self.state.ino;
         if !self.opened && inner.files.closed(ino, || inner.data.keep_priv(ino)) == AfterClose::Nothing {
             inner.abandon(ino);
         }
@@ -72,7 +73,8 @@ impl Client {
         }
         let opening = Opening::begin(inner, ino);
         inner.settle_attrs(ino).await?;
-        let (ticket, layout_ticket) = (inner.cache.ticket(), inner.data.asking());
+        let ticket = inner.cache.ticket();
+        let layout_ticket = inner.data.asking();
         let query = v1::Open {
             ino: ino.get(),
             read: flags.read,
@@ -142,7 +144,8 @@ impl Client {
     }
 
     async fn read_current(&self, file: &OpenFile, offset: u64, len: usize) -> FsResult<Bytes> {
-        let (inner, leases) = (&self.inner, self.inner.session.leases());
+        let inner = &self.inner;
+        let leases = self.inner.session.leases();
         let transfer = inner.transfer(file.ino, file.uid);
         for attempt in 0.. {
             inner.settle_lost(file.ino).await?;
@@ -287,7 +290,8 @@ impl Client {
     ) -> FsResult<(u64, M)> {
         let transfer = self.inner.transfer(file.ino, file.uid);
         let _one_at_a_time = file.state.append.lock().await;
-        let (inner, ino) = (&self.inner, file.ino);
+        let inner = &self.inner;
+        let ino = file.ino;
         let leases = inner.session.leases();
         check_writable(file)?;
         inner.check_mutable(ino, u64::MAX).await?;
@@ -460,7 +464,8 @@ impl Client {
             }
             return inner.session.close(ino).await;
         }
-        let (data, session) = (Arc::clone(&inner.data), Arc::clone(&inner.session));
+        let data = Arc::clone(&inner.data);
+        let session = Arc::clone(&inner.session);
         let files = Arc::clone(&inner.files);
         let baselines = Arc::clone(&inner.recovery.baselines);
         let keeps_lease = remains == AfterClose::Named && inner.keeps_lease(&file.state);

@@ -51,7 +51,8 @@ impl Client {
     }
 
     pub(in crate::vfs) async fn create_sync(&self, cred: &Cred, what: v1::Create) -> FsResult<Entry> {
-        let (parent, name) = (InodeNo(what.parent), what.name.clone());
+        let parent = InodeNo(what.parent);
+        let name = what.name.clone();
         let anonymous = what.anonymous;
         let cache = &self.inner.cache;
         let touched = if anonymous { Touched::default() } else { Touched::name(parent, &name) };
@@ -178,7 +179,8 @@ impl Client {
             inner.take_turn(cred, parent).await;
         }
         inner.session.before_change(&[parent, new_parent], true).await?;
-        let (old, new) = ((parent, name), (new_parent, new_name));
+        let old = (parent, name);
+        let new = (new_parent, new_name);
         let try_async = || (!exchange).then(|| inner.rename_async(cred, old, new, no_replace)).flatten();
         if try_async().is_some() {
             return Ok(());
@@ -233,7 +235,8 @@ impl Client {
         let [(parent, name), (new_parent, new_name)] = ends_of(change);
         let cache = &self.inner.cache;
         let known = |dir: InodeNo, name: &[u8]| cache.name(dir, name).and_then(|(ino, _)| ino);
-        let (moved, replaced) = (known(parent, name), known(new_parent, new_name));
+        let moved = known(parent, name);
+        let replaced = known(new_parent, new_name);
         let touched = Touched::name(parent, name).and_name(new_parent, new_name).and(moved).and(replaced);
         let (made, answer) = self.inner.change(cred, mutation::Op::Rename(change.clone()), touched).await;
         for dir in [parent, new_parent] {
@@ -383,7 +386,8 @@ impl ClientState {
     fn renamed(&self, ticket: &Ticket, change: &v1::Rename, renamed: &v1::Renamed) {
         let [old, new] = ends_of(change);
         let ino = |attr: &Option<Attr>| attr.as_ref().map(|attr| InodeNo(attr.ino));
-        let (moved, replaced) = (ino(&renamed.moved), ino(&renamed.replaced));
+        let moved = ino(&renamed.moved);
+        let replaced = ino(&renamed.replaced);
         if let Some(moved) = moved {
             self.session.leases().renamed(moved);
         }

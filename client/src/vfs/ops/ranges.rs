@@ -112,7 +112,8 @@ impl Client {
         if offset >= size {
             return Err(past_the_end());
         }
-        let (mut at, mut batch) = (offset, SEEK_SLICES);
+        let mut at = offset;
+        let mut batch = SEEK_SLICES;
         while at < size {
             let from = at - at % BLOCK;
             let (slices, complete_to) =

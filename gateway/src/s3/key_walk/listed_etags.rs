@@ -53,7 +53,9 @@ impl ListedEtags {
         let cache = Arc::clone(self);
         tokio::spawn(async move {
             let Ok(_running) = cache.prefetches.try_acquire() else { return };
-            let (cache, dir, names) = (&cache, &dir, &names);
+            let cache = &cache;
+            let dir = &dir;
+            let names = &names;
             join_all(range.map(|index| async move {
                 let name = names.get(index).filter(|name| !name.ends_with(b"/"))?;
                 cache.object(sorted_dirs::child(dir, name).await.ok()??).await.ok().map(drop)

@@ -90,7 +90,8 @@ impl Store<'_> {
         top_key: &str,
         selection: &Selection<'_>,
     ) -> FsResult<(Vec<(String, Found)>, Option<Level>)> {
-        let (mut keys, &Selection { prefix, after, .. }) = (Vec::new(), selection);
+        let mut keys = Vec::new();
+        let &Selection { prefix, after, .. } = selection;
         let mut levels = vec![self.enter(top, top_key.to_owned(), selection, &mut keys).await?];
         while keys.len() <= selection.limit
             && let Some(level) = levels.last_mut()
@@ -134,7 +135,8 @@ impl Store<'_> {
         selection: &Selection<'_>,
         keys: &mut Vec<(String, Found)>,
     ) -> FsResult<Level> {
-        let (names, lowest) = (self.tenant.dirs.names(&dir).await?, selection.prefix.max(selection.after));
+        let names = self.tenant.dirs.names(&dir).await?;
+        let lowest = selection.prefix.max(selection.after);
         if *key > *selection.after && key.starts_with(selection.prefix) {
             keys.extend(
                 Object::of(dir.clone())

@@ -353,7 +353,8 @@ mod tests {
 
     #[test]
     fn the_new_chunk_is_made_where_its_bytes_are_and_never_of_fewer_replicas_than_there_were() {
-        let (first, holders) = (chunk(1, 10, 100), [holder(2), holder(3), holder(4)]);
+        let first = chunk(1, 10, 100);
+        let holders = [holder(2), holder(3), holder(4)];
         let choose = |candidates: &[Candidate], good| {
             let mut random = || 1 << 63;
             targets(&first, &holders, good, candidates, &Spread, ByteLen(10), &mut random)

@@ -223,8 +223,10 @@ fn may_expand(manager: &ChunkManager, form: v1::Form) -> bool {
 
 /// The sources of the next compaction.
 fn next(manager: &ChunkManager) -> Option<Vec<ChunkState>> {
-    let (compactions, now) = (&manager.compactions, manager.now());
-    let (mut chunks, current_key) = (Vec::new(), manager.current_key());
+    let compactions = &manager.compactions;
+    let now = manager.now();
+    let mut chunks = Vec::new();
+    let current_key = manager.current_key();
     let mut verdicts = BTreeMap::new();
     for id in compactions.due(now, manager.leader.master.settings.compact_after) {
         let form = compactions.inner().waiting.form(id);
@@ -273,10 +275,12 @@ async fn compact(manager: &ChunkManager, sources: Vec<ChunkState>) -> Result<(),
 
 /// Collects the live extents of the sources. Extents that do not fit stay, and their chunk is found again.
 async fn recipe(manager: &ChunkManager, sources: &[ChunkState]) -> std::io::Result<Recipe> {
-    let (mut recipe, kv) = (Recipe::default(), manager.kv());
+    let mut recipe = Recipe::default();
+    let kv = manager.kv();
     let limit = ByteLen(sources.first().map_or(0, |first| first.live).max(manager.leader.chunk_size));
     for (source, chunk) in (0..).zip(sources) {
-        let (id, mut from) = (ChunkId(chunk.chunk), ByteOffset(0));
+        let id = ChunkId(chunk.chunk);
+        let mut from = ByteOffset(0);
         loop {
             let page = state::extents(&*kv, id, from, PAGE)?;
             for (at, extent) in &page {

@@ -30,8 +30,8 @@ pub async fn build(
     let worker = servers
         .into_iter()
         .min_by_key(|node| (manager.nodes.health(*node), manager.leader.master.env.random()));
-    let (worker, wait) =
-        (worker.ok_or("no chunk daemon serves the data")?, Duration::from_millis(gather.wait_ms));
+    let worker = worker.ok_or("no chunk daemon serves the data")?;
+    let wait = Duration::from_millis(gather.wait_ms);
     let order = |op: Op| async move {
         repair::order_within(manager, worker, &op, wait).await.map_err(at(manager, worker))
     };

@@ -32,7 +32,8 @@ impl BackgroundJob for Examiner {
 async fn pass(manager: &ChunkManager) -> JobResult {
     let next = || manager.conversions.queue().next_unexamined(manager.now());
     while let Some(id) = next() {
-        let (chunk, mut due) = (state::chunk_state(&*manager.kv(), id)?.unwrap_or_default(), BTreeMap::new());
+        let chunk = state::chunk_state(&*manager.kv(), id)?.unwrap_or_default();
+        let mut due = BTreeMap::new();
         visit_due(manager, &chunk, |_, extent, form| {
             *due.entry(Class::of(&chunk, form)).or_default() += extent.length;
         })
@@ -52,7 +53,9 @@ pub(super) async fn visit_due(
     chunk: &ChunkState,
     mut visit: impl FnMut(ByteOffset, &ExtentRow, Form),
 ) -> io::Result<()> {
-    let (kv, id, mut from) = (manager.kv(), ChunkId(chunk.chunk), ByteOffset(0));
+    let kv = manager.kv();
+    let id = ChunkId(chunk.chunk);
+    let mut from = ByteOffset(0);
     let cluster = state::cluster_row(&*kv)?.unwrap_or_default();
     // Re-encryption comes first, so an encrypted cluster uploads no plaintext.
     if chunk.live == 0 || chunk.data_key != cluster.data_key {

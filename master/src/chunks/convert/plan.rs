@@ -101,8 +101,9 @@ pub struct Queue {
 impl Queue {
     /// Takes a row from the scanner. `delay`: how long small chunks wait for others to merge with.
     pub fn note(&mut self, chunk: &ChunkState, now: Duration, delay: Duration) {
-        let (id, state, is_open) =
-            (ChunkId(chunk.chunk), (chunk.joined, chunk.live, chunk.phase), chunk.phase() != Phase::Sealed);
+        let id = ChunkId(chunk.chunk);
+        let state = (chunk.joined, chunk.live, chunk.phase);
+        let is_open = chunk.phase() != Phase::Sealed;
         if chunk.live == 0 {
             return self.forget(id);
         }
@@ -188,7 +189,9 @@ impl Queue {
                 .filter(|(id, waiting)| waiting.retry_at <= now && !is_busy(**id))
                 .take(2 * GATHER_SOURCES_MAX);
             let (id, first) = ready.next()?;
-            let (mut chunks, mut bytes, mut is_full) = (vec![*id], first.bytes, first.failures >= ALONE);
+            let mut chunks = vec![*id];
+            let mut bytes = first.bytes;
+            let mut is_full = first.failures >= ALONE;
             for (id, waiting) in ready.filter(|(_, waiting)| first.failures.max(waiting.failures) < ALONE) {
                 if bytes + waiting.bytes <= capacity && chunks.len() < GATHER_SOURCES_MAX {
                     chunks.push(*id);
@@ -252,8 +255,8 @@ impl Queue {
             .filter(|(pool, _)| pool.is_some() == tiering)
             .map(|(_, count)| *count as u64)
             .sum();
-        let (waiting_bytes, status) =
-            (waiting.map(|waiting| waiting.bytes).sum(), &self.status[usize::from(tiering)]);
+        let waiting_bytes = waiting.map(|waiting| waiting.bytes).sum();
+        let status = &self.status[usize::from(tiering)];
         ConversionStatus {
             waiting_bytes,
             running,
@@ -292,7 +295,8 @@ mod tests {
 
     #[test]
     fn a_slow_or_unreachable_tier_takes_no_other_slots() {
-        let (mut queue, mut started) = (Queue::default(), Vec::new());
+        let mut queue = Queue::default();
+        let mut started = Vec::new();
         (0..30).for_each(|chunk| add(&mut queue, chunk.into(), chunk % 3, 100));
         while let Some(batch) =
             queue.next_batch(DELAY, DELAY, 100, |tier| tier == 1, |chunk| started.contains(&chunk))

@@ -28,7 +28,8 @@ pub struct Converter(pub Arc<ChunkManager>);
 
 impl BackgroundJob for Converter {
     async fn run(self) {
-        let (manager, mut running) = (&*self.0, FuturesUnordered::new());
+        let manager = &*self.0;
+        let mut running = FuturesUnordered::new();
         loop {
             while let Some(batch) = next(manager) {
                 running.push(carry_out(manager, batch));
@@ -83,13 +84,11 @@ async fn convert(manager: &ChunkManager, batch: &Batch) -> Outcome<u64> {
     if recipe.length == 0 {
         return Ok(0);
     }
-    let (what, tiers) = (
-        Rewrite { sources: &sources, pieces: &recipe.pieces, length: recipe.length, replicas },
-        tiers::read(&*manager.kv())?,
-    );
+    let what = Rewrite { sources: &sources, pieces: &recipe.pieces, length: recipe.length, replicas };
+    let tiers = tiers::read(&*manager.kv())?;
     let nodes = place(manager, &what, target)?.into_iter().map(NodeId::get).collect();
-    let (form, owner) =
-        ((target != Form::default()).then_some(target), tiers.get(target.tier).map_or(0, |tier| tier.owner));
+    let form = (target != Form::default()).then_some(target);
+    let owner = tiers.get(target.tier).map_or(0, |tier| tier.owner);
     let Ok(made) = rewrite::reserve_placed(
         manager,
         NewChunk { length: recipe.length, nodes, replicas, data_key, form, owner, former_form: None },
@@ -108,7 +107,8 @@ async fn convert(manager: &ChunkManager, batch: &Batch) -> Outcome<u64> {
         .filter(|limit| *limit > 0)
         .min()
         .unwrap_or(0);
-    let (id, built) = (made.id, build::build(manager, &made, &what, limit).await);
+    let id = made.id;
+    let built = build::build(manager, &made, &what, limit).await;
     let cause = match built {
         Ok(()) => {
             if compact::commit(manager, made, &recipe.moves).await? {
@@ -128,15 +128,14 @@ async fn convert(manager: &ChunkManager, batch: &Batch) -> Outcome<u64> {
 
 /// Collects the extents that are still due for the batch's form. Those that do not fit are found again.
 async fn recipe(manager: &ChunkManager, batch: &Batch) -> Outcome<(Vec<ChunkState>, Recipe)> {
-    let (mut sources, mut recipe) = (Vec::<ChunkState>::new(), Recipe::default());
+    let mut sources = Vec::<ChunkState>::new();
+    let mut recipe = Recipe::default();
     for id in &batch.chunks {
         let chunk = state::chunk_state(&*manager.kv(), *id)?
             .filter(|chunk| Class::of(chunk, batch.class.target) == batch.class);
         let Some(chunk) = chunk else { continue };
-        let (source, limit) = (
-            sources.len() as u32,
-            ByteLen(sources.first().unwrap_or(&chunk).live.max(manager.leader.chunk_size)),
-        );
+        let source = sources.len() as u32;
+        let limit = ByteLen(sources.first().unwrap_or(&chunk).live.max(manager.leader.chunk_size));
         examine::visit_due(manager, &chunk, |at, extent, form| {
             if form == batch.class.target {
                 recipe.add(source, *id, at, extent, limit);
@@ -150,7 +149,8 @@ async fn recipe(manager: &ChunkManager, batch: &Batch) -> Outcome<(Vec<ChunkStat
 
 /// Chooses the daemons for all replicas or fragments: a conversion never creates a chunk that needs repair (I16).
 fn place(manager: &ChunkManager, what: &Rewrite<'_>, target: Form) -> Outcome<Vec<NodeId>> {
-    let (master, length) = (&manager.leader.master, target.fragment_len(what.length));
+    let master = &manager.leader.master;
+    let length = target.fragment_len(what.length);
     // A full cluster depends on compaction, so that is exempt.
     let is_held = !what.sources.iter().all(|chunk| Class::of(chunk, target).is_compaction)
         && (master.settings.keep_deleted > master.settings.session_ttl

@@ -156,7 +156,8 @@ pub fn runs(
     slices: &[(ByteOffset, SliceRow)],
     mut may_move: impl FnMut(&SliceRow) -> io::Result<bool>,
 ) -> io::Result<(Vec<Run>, ByteOffset)> {
-    let (mut runs, mut growing) = (Vec::new(), Growing::default());
+    let mut runs = Vec::new();
+    let mut growing = Growing::default();
     for (at, slice) in slices {
         let moves = slice.length < DEFRAGMENT_BELOW && may_move(slice)?;
         if moves && growing.takes(*at, slice) {

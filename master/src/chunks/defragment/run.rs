@@ -137,7 +137,8 @@ impl BackgroundJob for Defragmenter {
 
 /// Defragments a file if it is due.
 async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), JobError> {
-    let (now, usual) = (manager.now(), manager.leader.master.settings.compact_after);
+    let now = manager.now();
+    let usual = manager.leader.master.settings.compact_after;
     if manager.fragmented().is_backing_off(ino, now) {
         return Ok(());
     }
@@ -151,7 +152,8 @@ async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(
         return Ok(());
     }
     let Some(cluster) = state::cluster_row(&*manager.kv())? else { return Ok(()) };
-    let (replicas, alone) = (state::replication_factor_of(&cluster, &attr), pass.isolated.remove(&ino));
+    let replicas = state::replication_factor_of(&cluster, &attr);
+    let alone = pass.isolated.remove(&ino);
     if alone || replicas != pass.replicas {
         pass.flush(manager).await?;
         pass.replicas = replicas;
@@ -166,7 +168,8 @@ async fn turn(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(
 
 /// Adds a file's worthwhile runs to the plan.
 async fn defragment(manager: &ChunkManager, ino: InodeNo, pass: &mut Pass) -> Result<(), JobError> {
-    let (limit, mut from) = (ByteLen(manager.leader.chunk_size), ByteOffset(0));
+    let limit = ByteLen(manager.leader.chunk_size);
+    let mut from = ByteOffset(0);
     loop {
         let page = state::slices(&*manager.kv(), ino, from, PAGE)?;
         if page.is_empty() {
@@ -227,7 +230,8 @@ impl Movable<'_> {
 
 /// Builds the chunk and points the files at it.
 async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result<End, JobError> {
-    let (kv, mut sources) = (manager.kv(), Vec::with_capacity(plan.sources.len()));
+    let kv = manager.kv();
+    let mut sources = Vec::with_capacity(plan.sources.len());
     for id in &plan.sources {
         // It was compacted since: its bytes are elsewhere.
         let Some(chunk) = state::chunk_state(&*kv, ChunkId(*id))? else { return Ok(End::Incomplete) };
@@ -246,7 +250,8 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
         Err(RewriteError::DataLost) => return Ok(End::DataLost),
         Err(RewriteError::NoPlace | RewriteError::Failed) => return Ok(End::Incomplete),
     };
-    let (mut new, mut live) = (Some(made.new.clone()), 0);
+    let mut new = Some(made.new.clone());
+    let mut live = 0;
     for runs in steps(&runs) {
         if new.is_none() {
             tokio::time::sleep(PAUSE).await;
@@ -265,7 +270,9 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
             }
         }
     }
-    let (pieces, id, length) = (plan.pieces.len(), made.id, made.new.length);
+    let pieces = plan.pieces.len();
+    let id = made.id;
+    let length = made.new.length;
     tracing::info!(chunk = %id, pieces, length, live, "files were defragmented");
     made.settle();
     manager.compactions.defragmented(pieces);
@@ -274,7 +281,9 @@ async fn carry_out(manager: &ChunkManager, plan: &Plan, replicas: u32) -> Result
 
 /// Splits runs into batches of one command each.
 fn steps(runs: &[Run]) -> Vec<&[Run]> {
-    let (mut steps, mut from, mut slices) = (Vec::new(), 0, 0);
+    let mut steps = Vec::new();
+    let mut from = 0;
+    let mut slices = 0;
     for (at, run) in runs.iter().enumerate() {
         if slices + run.slices.len() > MOVES_PER_COMMAND && at > from {
             steps.push(&runs[from..at]);

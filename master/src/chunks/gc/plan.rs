@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn a_chunk_that_is_idle_since_a_time_to_come_is_dropped_after_the_grace_all_the_same() {
-        let (mut idle, grace) = (Grace::default(), Duration::from_secs(20));
+        let mut idle = Grace::default();
+        let grace = Duration::from_secs(20);
         let start = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000);
         let mut is_over = |chunk: u64, since: SystemTime, seconds: u64| {
             let passed = Duration::from_secs(seconds);

@@ -61,7 +61,8 @@ impl BackgroundJob for GarbageCollector {
             tokio::time::sleep(TICK).await;
             idle.begin();
             let empty = manager.empty.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let (mut after, mut coming) = (ChunkId(0), 0);
+            let mut after = ChunkId(0);
+            let mut coming = 0;
             loop {
                 let page = match state::idle_chunks(&*manager.kv(), after, BATCH) {
                     Ok(page) => page,
@@ -138,7 +139,9 @@ fn may_drop(manager: &ChunkManager, id: ChunkId) -> bool {
 
 /// Counts what could be deleted or compacted now.
 pub async fn survey(manager: &ChunkManager) -> FsResult<v1::GcReply> {
-    let (kv, mut reply, mut after) = (manager.kv(), v1::GcReply::default(), ChunkId(0));
+    let kv = manager.kv();
+    let mut reply = v1::GcReply::default();
+    let mut after = ChunkId(0);
     let failed = |error: std::io::Error| store_failed("scanning for garbage to collect", &error);
     loop {
         let page = state::chunks(&*kv, after, SURVEY_PAGE).map_err(failed)?;

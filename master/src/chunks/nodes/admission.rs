@@ -42,7 +42,8 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
         return Err(FsError::new(ErrorCode::ErrorWrongCluster, text));
     }
     let cluster = manager.leader.master.cluster()?;
-    let (supported, level) = (FeatureLevel::of(hello.max_level), FeatureLevel::of(cluster.format));
+    let supported = FeatureLevel::of(hello.max_level);
+    let level = FeatureLevel::of(cluster.format);
     if supported < level {
         let hint = if registered {
             ""

@@ -18,7 +18,8 @@ impl BackgroundJob for HealthLog {
         let Self(manager) = self;
         // After an election every daemon is suspect until it attaches. That is no change.
         let mut logged: BTreeMap<u64, String> = BTreeMap::new();
-        let (mut slow, mut silent) = (BTreeSet::new(), BTreeSet::new());
+        let mut slow = BTreeSet::new();
+        let mut silent = BTreeSet::new();
         loop {
             for daemon in manager
                 .nodes
@@ -47,10 +48,12 @@ impl BackgroundJob for HealthLog {
             }
             let mut current = BTreeMap::new();
             for (status, ..) in manager.nodes.status() {
-                let (state, address) = (status.state.as_str(), status.address.as_str());
+                let state = status.state.as_str();
+                let address = status.address.as_str();
                 let was = logged.get(&status.node).map_or(Health::Suspect.name(), String::as_str);
                 if state != was {
-                    let (node, silent_ms) = (format!("{:016x}", status.node), status.last_seen_ms);
+                    let node = format!("{:016x}", status.node);
+                    let silent_ms = status.last_seen_ms;
                     if state == Health::Dead.name() {
                         tracing::warn!(node, address, silent_ms, "a chunk daemon is dead");
                     } else {

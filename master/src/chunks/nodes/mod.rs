@@ -426,8 +426,8 @@ impl Nodes {
 
     /// Rendezvous hashing: the daemons that serve a key, those that are up first. Other daemons' arrivals and failures rarely change them.
     pub fn rendezvous(&self, key: u64, count: usize) -> Vec<NodeId> {
-        let (now, mix) =
-            (self.clock.boot(), |value: u64| (value ^ (value >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let now = self.clock.boot();
+        let mix = |value: u64| (value ^ (value >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let rank = |(id, node): (&NodeId, &Node)| {
             (node.health(now).max(Health::Degraded), node.row.draining, mix(mix(id.get() ^ mix(key))), *id)
         };
@@ -485,7 +485,8 @@ impl Nodes {
 
     /// Every daemon with its disk load.
     pub fn loads(&self) -> Vec<v1::DaemonLoad> {
-        let (now, table) = (self.clock.boot(), self.table());
+        let now = self.clock.boot();
+        let table = self.table();
         let medians = table.medians();
         let of = |node: &Node| v1::DaemonLoad {
             node: node.row.node,
@@ -657,7 +658,8 @@ mod tests {
         let row = NodeRow { node: 1, ..NodeRow::default() };
         let nodes = Nodes::new(Arc::new(Stopped), vec![row], seconds(40.0), seconds(61.0));
         assert_eq!(nodes.health(NodeId(1)), Health::Suspect);
-        let (op, later) = (order::Op::Delete(v1::DeleteOrder { chunk: 5 }), Instant::now() + seconds(60.0));
+        let op = order::Op::Delete(v1::DeleteOrder { chunk: 5 });
+        let later = Instant::now() + seconds(60.0);
         assert!(matches!(nodes.order(1, NodeId(1), &op, later).await, Err(OrderError::Away)));
         assert!(Instant::now() < later);
         nodes.table().nodes.values_mut().for_each(|node| node.seen = seconds(39.0));

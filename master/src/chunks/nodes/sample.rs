@@ -51,7 +51,8 @@ impl Sample {
             .candidates
             .iter()
             .filter(|one| one.health == Health::Up && !one.draining && one.free >= self.ample);
-        let (mut hosts, mut racks) = (BTreeSet::new(), BTreeSet::new());
+        let mut hosts = BTreeSet::new();
+        let mut racks = BTreeSet::new();
         good.map(|one| &one.domain).any(|domain| {
             hosts.insert(&domain.host);
             racks.insert(&domain.rack);

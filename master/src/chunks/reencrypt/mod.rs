@@ -61,7 +61,8 @@ pub(super) async fn extents<'t>(
     what: &Rewrite<'_>,
     moves: &mut Vec<Move>,
 ) -> Outcome<'t> {
-    let (kv, mut contents) = (manager.kv(), Contents::default());
+    let kv = manager.kv();
+    let mut contents = Contents::default();
     for page in std::mem::take(moves).chunks(PAGE) {
         for extent in page {
             match whole_extent(&*kv, ChunkId(extent.chunk), ByteOffset(extent.extent)) {
@@ -107,7 +108,8 @@ async fn make<'t>(manager: &'t ChunkManager, what: &Rewrite<'_>, contents: &Cont
 }
 
 async fn copy(manager: &ChunkManager, made: &RewrittenChunk<'_>, contents: &Contents) -> FsResult<()> {
-    let (mut reader, mut writer) = (Reader::new(manager), Writer::open(manager, made).await?);
+    let mut reader = Reader::new(manager);
+    let mut writer = Writer::open(manager, made).await?;
     for slices in &contents.envelopes {
         for slice in slices {
             for piece in pieces(*slice) {
@@ -122,7 +124,9 @@ async fn copy(manager: &ChunkManager, made: &RewrittenChunk<'_>, contents: &Cont
 /// Authenticates the live data in one replica of an encrypted chunk, and records a fault. False: it has one, or could not be read.
 pub async fn is_authentic(manager: &ChunkManager, id: ChunkId, node: NodeId) -> bool {
     let Some(chunk) = replicas::read(manager, id).filter(|chunk| chunk.data_key != 0) else { return true };
-    let (kv, mut reader, mut from) = (manager.kv(), Reader::new(manager), ByteOffset(0));
+    let kv = manager.kv();
+    let mut reader = Reader::new(manager);
+    let mut from = ByteOffset(0);
     let check = async {
         while let Some((at, _)) = state::extents(&*kv, id, from, 1)?.pop() {
             from = at + ByteLen(1);

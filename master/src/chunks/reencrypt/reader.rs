@@ -52,7 +52,8 @@ impl<'t> Reader<'t> {
         node: NodeId,
         slice: &SliceRow,
     ) -> FsResult<Bytes> {
-        let (manager, id) = (self.manager, ChunkId(chunk.chunk));
+        let manager = self.manager;
+        let id = ChunkId(chunk.chunk);
         let Some(envelope) = slice.envelope else {
             return within(PROGRESS, self.fetch(node, chunk, slice.extent_range())).await;
         };

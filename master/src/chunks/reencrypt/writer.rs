@@ -44,7 +44,8 @@ impl<'t> Writer<'t> {
         let (requests, outgoing) = mpsc::channel(1);
         let opening = async { client.append(ReceiverStream::new(outgoing)).await.map_err(unavailable) };
         let replies = within(PROGRESS, opening).await?.into_inner();
-        let (plaintext, unsent) = (Vec::new(), Vec::new());
+        let plaintext = Vec::new();
+        let unsent = Vec::new();
         Ok(Self {
             manager,
             chunk,
@@ -114,7 +115,9 @@ impl<'t> Writer<'t> {
         if !self.unsent.is_empty() {
             self.send(self.unsent.len()).await?;
         }
-        let (manager, id, length) = (self.manager, self.chunk.id, self.chunk.new.length);
+        let manager = self.manager;
+        let id = self.chunk.id;
+        let length = self.chunk.new.length;
         debug_assert_eq!(self.sent, length, "the envelopes fill the chunk");
         let sealing = self.chunk.nodes().map(|node| async move {
             replicas::cut_one(manager, id, Epoch::FIRST.next(), ByteLen(length), node).await?;

@@ -44,8 +44,8 @@ impl<'a> Subject<'a> {
         };
         if member.state.is_fragment() {
             let others = || stripe.members.iter().filter(|other| other.state.chunk != member.state.chunk);
-            let (needed, is_alive) =
-                (stripe.chunk.form().data as usize, |holder: &&Holder| holder.health != Health::Dead);
+            let needed = stripe.chunk.form().data as usize;
+            let is_alive = |holder: &&Holder| holder.health != Health::Dead;
             if others().filter(|other| other.sources().any(|holder| is_alive(&holder))).count() >= needed {
                 subject.elsewhere = Some(
                     (others().filter(|other| other.is_intact()).count() + 1).saturating_sub(needed)

@@ -653,8 +653,8 @@ mod tests {
                             let missing = world.faults.get(&holder.node).is_some_and(|fault| fault.missing);
                             holder.health != Health::Dead && !missing
                         });
-                        let (open, sources): (Vec<_>, Vec<_>) =
-                            (open.map(|node| node.node).collect(), sources.map(|holder| holder.node).collect());
+                        let open: Vec<_> = open.map(|node| node.node).collect();
+                        let sources: Vec<_> = sources.map(|holder| holder.node).collect();
                         if matches!(world.urgency(), Some(Urgency::UnderReplicated(_))) {
                             prop_assert!(open.is_empty() || sources.is_empty(), "{:?} could be copied to one of {open:?}", world);
                         }

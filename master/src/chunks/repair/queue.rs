@@ -333,8 +333,10 @@ mod tests {
 
     #[test]
     fn a_daemon_that_failed_to_rebuild_its_replica_is_retried_later() {
-        let (repairs, now) = (Repairs::default(), Duration::from_secs(100));
-        let (chunk, node) = (ChunkId(1), NodeId(7));
+        let repairs = Repairs::default();
+        let now = Duration::from_secs(100);
+        let chunk = ChunkId(1);
+        let node = NodeId(7);
         let fault = |rebuild_failed| {
             BTreeMap::from([(node, ReplicaFault { missing: false, away: false, rebuild_failed })])
         };
@@ -350,7 +352,9 @@ mod tests {
 
     #[test]
     fn a_replica_whose_disk_hung_counts_again_unless_more_is_known_against_it() {
-        let (repairs, chunk, node) = (Repairs::default(), ChunkId(1), NodeId(7));
+        let repairs = Repairs::default();
+        let chunk = ChunkId(1);
+        let node = NodeId(7);
         repairs.mark_hung(chunk, node);
         assert!(repairs.is_away(chunk, node));
         repairs.is_there(chunk, node);
@@ -371,7 +375,8 @@ mod tests {
 
     #[test]
     fn a_chunk_with_a_single_replica_waits_for_none_of_those_with_two() {
-        let (repairs, now) = (Repairs::default(), Duration::from_secs(100));
+        let repairs = Repairs::default();
+        let now = Duration::from_secs(100);
         for (chunk, _) in (1..).zip(0..WAITING_MAX) {
             repairs.add(ChunkId(chunk), Urgency::UnderReplicated(2), now);
         }

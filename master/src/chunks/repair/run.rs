@@ -86,7 +86,8 @@ fn next(manager: &ChunkManager) -> Option<(ChunkState, Claims<'_>, Step)> {
 
 /// Examines the most urgent chunks. Returns a step, and whether any chunk left the queue without one.
 fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>, bool) {
-    let (repairs, mut forgotten) = (&manager.repairs, false);
+    let repairs = &manager.repairs;
+    let mut forgotten = false;
     let with_slots = |all: &[Candidate]| -> Vec<Candidate> {
         all.iter().filter(|one| repairs.has_slot(one.node)).cloned().collect()
     };
@@ -113,7 +114,8 @@ fn first_step(manager: &ChunkManager) -> (Option<(ChunkState, Claims<'_>, Step)>
             forgotten = true;
             continue;
         };
-        let (member, stripe) = (Member::of(manager, chunk.clone()), Stripe::of(manager, &chunk));
+        let member = Member::of(manager, chunk.clone());
+        let stripe = Stripe::of(manager, &chunk);
         let mut step =
             if stripe.is_none() && !is_waiting { sampled_step(manager, &member) } else { Step::Nothing };
         if step == Step::Nothing {
@@ -158,7 +160,8 @@ fn plan(manager: &ChunkManager, chunk: &ChunkState, subject: &Subject<'_>, targe
 
 /// The step for a chunk without a stripe, if it needs no target or a sample of the daemons has a good one.
 fn sampled_step(manager: &ChunkManager, member: &Member) -> Step {
-    let (chunk, subject) = (&member.state, Subject::plain(member, &[]));
+    let chunk = &member.state;
+    let subject = Subject::plain(member, &[]);
     match subject.replicas().urgency() {
         Some(Urgency::OverReplicated) => plan(manager, chunk, &subject, &[]),
         // A faulty replica is rebuilt on its own daemon, which the sample may lack.

@@ -117,17 +117,22 @@ mod tests {
 
     #[test]
     fn the_filter_hides_no_move() {
-        let (mut random, mut filtered) = (SmallRng::seed_from_u64(1), 0);
+        let mut random = SmallRng::seed_from_u64(1);
+        let mut filtered = 0;
         for _ in 0..5000 {
             let mut draw = |most: u64| random.random_range(1..=most);
-            let (hosts, racks, fills, count) = (draw(12), draw(4), draw(5), draw(5) as usize);
+            let hosts = draw(12);
+            let racks = draw(4);
+            let fills = draw(5);
+            let count = draw(5) as usize;
             let all: Vec<_> =
                 (1..=8).map(|node| daemon(node, draw(hosts), draw(racks), draw(fills))).collect();
             let members = match draw(2) {
                 1 => vec![member(&all[..count], 0)],
                 _ => all[..count].chunks(1).map(|one| member(one, 99)).collect(),
             };
-            let (stripe, by_fill) = (Stripe { chunk: ChunkState::default(), members }, draw(2) == 1);
+            let stripe = Stripe { chunk: ChunkState::default(), members };
+            let by_fill = draw(2) == 1;
             if MoveTargets::new(&all).for_members(&stripe.members, by_fill).is_empty() {
                 filtered += 1;
                 for member in &stripe.members {

@@ -199,7 +199,8 @@ impl<'f> ReplicationPlanner<'f> {
 
 /// A file's replication factor; None: the file no longer exists.
 fn factor_of(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<u32>> {
-    let (attr, cluster) = (state::attr(kv, ino)?, state::cluster_row(kv)?);
+    let attr = state::attr(kv, ino)?;
+    let cluster = state::cluster_row(kv)?;
     Ok(attr.zip(cluster).map(|(attr, cluster)| state::replication_factor_of(&cluster, &attr)))
 }
 
@@ -225,7 +226,8 @@ impl Users<'_> {
 /// The highest replication factor among the files that use a chunk. Reads the first users of extents before the further users: a
 /// further user cannot become a first user without changing [`ChunkState::joined`].
 async fn most(kv: &dyn Kv, chunk: &ChunkState) -> io::Result<u32> {
-    let (id, mut from) = (ChunkId(chunk.chunk), ByteOffset(0));
+    let id = ChunkId(chunk.chunk);
+    let mut from = ByteOffset(0);
     let mut users = Users { kv, enough: chunk.wanted_replicas, most: 0, last: None };
     loop {
         let page = state::extents(kv, id, from, PAGE)?;

@@ -57,7 +57,8 @@ struct Pass {
 }
 
 async fn pass(manager: &ChunkManager, settled: &mut bool) -> Result<Pass, JobError<FsError>> {
-    let (mut pass, mut after) = (Pass::default(), InodeNo(0));
+    let mut pass = Pass::default();
+    let mut after = InodeNo(0);
     loop {
         let page = state::pending_replication_changes(&*manager.kv(), after, REVIEW_FILES)?;
         let Some((last, _)) = page.last() else { return Ok(pass) };
@@ -89,7 +90,8 @@ async fn update_files(
     manager: &ChunkManager,
     files: &[PendingChange],
 ) -> Result<PlanOutcome, JobError<FsError>> {
-    let (kv, mut planner) = (manager.kv(), ReplicationPlanner::of(files));
+    let kv = manager.kv();
+    let mut planner = ReplicationPlanner::of(files);
     while let Some(todo) = planner.next(&*kv).await? {
         for chunk in todo.seals {
             manager.jobs.seal(chunk, false);

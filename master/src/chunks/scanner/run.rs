@@ -30,7 +30,8 @@ impl BackgroundJob for ChunkScanner {
         let Self(manager) = self;
         let mut dead_daemons = DeadDaemons::default();
         for walk in 0_u64.. {
-            let (mut scan_summary, mut empty) = (ScanSummary::default(), BTreeSet::new());
+            let mut scan_summary = ScanSummary::default();
+            let mut empty = BTreeSet::new();
             let mut after = ChunkId(0);
             loop {
                 let page = match state::chunks(&*manager.kv(), after, PAGE) {

@@ -175,7 +175,8 @@ impl Sealing {
                 Action::Park
             }
             (Step::Sealing { nodes, length }, Event::Sealed) => {
-                let (nodes, length) = (std::mem::take(nodes), *length);
+                let nodes = std::mem::take(nodes);
+                let length = *length;
                 self.step = Step::Ended;
                 if length == ByteLen(0) {
                     return Action::Discard { nodes };

@@ -283,7 +283,8 @@ fn place_replacement(manager: &ChunkManager, chunk: &v1::ChunkState, lacking: &[
     let fault = ReplicaFault { missing: true, away: false, rebuild_failed: true };
     let faults: BTreeMap<NodeId, ReplicaFault> = lacking.iter().map(|node| (*node, fault)).collect();
     let length = ByteLen(chunk.committed);
-    let (holders, candidates) = (manager.nodes.holders(chunk), manager.nodes.candidates_for(length));
+    let holders = manager.nodes.holders(chunk);
+    let candidates = manager.nodes.candidates_for(length);
     let mut random = || manager.leader.master.env.random();
     let replicas = Replicas::new(chunk, &holders, &faults);
     match replicas.next(&candidates, &*manager.placement, length, &mut random) {

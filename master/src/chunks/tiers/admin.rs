@@ -24,7 +24,8 @@ fn invalid(cause: &str) -> FsError {
 
 pub async fn run(manager: &ChunkManager, command: TierCommand) -> JobResult<ChangeTierReply> {
     feature_level::require(manager.leader.master.level()?, FeatureLevel::V6, FEATURE)?;
-    let (name, row) = (check_tier_name(&command.name).map_err(invalid)?, tiers::read(&*manager.kv())?);
+    let name = check_tier_name(&command.name).map_err(invalid)?;
+    let row = tiers::read(&*manager.kv())?;
     let known = row
         .tiers
         .iter()
@@ -71,10 +72,13 @@ pub async fn run(manager: &ChunkManager, command: TierCommand) -> JobResult<Chan
 }
 
 async fn add(manager: &ChunkManager, command: TierCommand) -> JobResult<u32> {
-    let (name, settings, keys) =
-        (command.name, command.settings.unwrap_or_default(), command.keys.unwrap_or_default());
+    let name = command.name;
+    let settings = command.settings.unwrap_or_default();
+    let keys = command.keys.unwrap_or_default();
     settings.check().map_err(invalid)?;
-    let (master, location, row) = (&manager.leader.master, settings.location(), tiers::read(&*manager.kv())?);
+    let master = &manager.leader.master;
+    let location = settings.location();
+    let row = tiers::read(&*manager.kv())?;
     let moves = position(&row, &name, &location)?
         .is_some_and(|at| row.tiers[at].settings().location().endpoint != location.endpoint);
     let bucket = Bucket::open(&master.env, &location, &keys)?;

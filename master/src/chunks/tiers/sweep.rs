@@ -29,7 +29,8 @@ pub async fn dropped(manager: &ChunkManager, id: u32, bucket: Option<&Bucket>) -
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = *last;
         if let Some(bucket) = bucket {
-            let (all, mut names) = (tiers::read(&*manager.kv())?, Vec::new());
+            let all = tiers::read(&*manager.kv())?;
+            let mut names = Vec::new();
             let owners: Vec<u64> = all.get(id).into_iter().flat_map(TierRow::owners).collect();
             page.retain(|(chunk, row)| owners.contains(&row.owner) && !tiers::is_held(&all, *chunk, row));
             for (chunk, row) in &page {
@@ -61,7 +62,8 @@ pub async fn abandoned(manager: &ChunkManager, tier: &TierRow, bucket: &Bucket) 
     // An upload that was under way in the restored backup may be part of a newer one.
     let keeps_newer = !manager.leader.master.cluster()?.newer.is_empty();
     for owner in Vec::from_iter(tier.owners().filter(|owner| *owner == tier.owner || !keeps_newer)) {
-        let (directory, mut after) = (directory(&manager.leader.history, owner), String::new());
+        let directory = directory(&manager.leader.history, owner);
+        let mut after = String::new();
         while let Some(page) = bucket.list(&directory, &mut after).await? {
             let mut names = Vec::new();
             for name in page {

@@ -65,7 +65,8 @@ impl AccessRule {
 
     /// Shows the session's root as inode 1, and as its own parent.
     pub fn translate_response(&self, frame: &mut MasterFrame) {
-        let (root, shown) = (self.root().get(), InodeNo::ROOT.get());
+        let root = self.root().get();
+        let shown = InodeNo::ROOT.get();
         if root == shown {
             return;
         }

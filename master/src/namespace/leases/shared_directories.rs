@@ -50,7 +50,8 @@ mod tests {
 
     /// Whether the directory is shared after each of these changes, which are `step` apart.
     fn shared(sessions: &[u64], step: Duration) -> Vec<bool> {
-        let (mut directories, mut now) = (SharedDirectories::default(), Duration::ZERO);
+        let mut directories = SharedDirectories::default();
+        let mut now = Duration::ZERO;
         let after = |session: &u64| {
             now += step;
             directories.changed(DIR, SessionId(*session), now);
@@ -61,7 +62,8 @@ mod tests {
 
     #[test]
     fn a_directory_is_shared_while_sessions_alternate_quickly() {
-        let (yes, no) = (true, false);
+        let yes = true;
+        let no = false;
         assert_eq!(shared(&[1, 2, 1, 2, 3, 3, 3, 3], PAUSE / 2), [no, no, no, no, yes, yes, yes, no]);
         assert_eq!(shared(&[1; 8], PAUSE / 2), [no; 8]);
         assert_eq!(shared(&[1, 2, 1, 2, 1, 2, 1, 2], PAUSE * 2), [no; 8]);

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 /// Decodes a lock that a client reports as held; None: it is invalid.
 pub fn held(session: SessionId, held: &v1::HeldLock) -> Option<Lock> {
-    let (range, kind) = (range_of(held.start, held.end).ok()?, kind_of(held.r#type())?);
+    let range = range_of(held.start, held.end).ok()?;
+    let kind = kind_of(held.r#type())?;
     Some(Lock { owner: Owner { session, key: held.owner }, range, kind, pid: held.pid })
 }
 

@@ -382,7 +382,8 @@ impl LockTable {
         while let Some(file) = self.files.get_mut(&ino)
             && let Some(waiter) = file.waiting.get(at)
         {
-            let (id, lock) = (waiter.id, waiter.lock);
+            let id = waiter.id;
+            let lock = waiter.lock;
             if file.held.iter().any(|held| held.conflicts(&lock)) {
                 at += 1;
                 continue;
@@ -609,7 +610,8 @@ mod tests {
             let mut model = Model::default();
             let mut queue: Vec<(WaiterId, u64, u64, u64, Kind)> = Vec::new();
             for (owner, a, b, what, wait) in steps {
-                let (start, end) = (a.min(b), a.max(b));
+                let start = a.min(b);
+                let end = a.max(b);
                 let granted = if what < 3 {
                     let kind = if what == 0 { Kind::Write } else { Kind::Read };
                     let request = lock(owner, start, end, kind);

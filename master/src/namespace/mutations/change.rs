@@ -54,7 +54,8 @@ impl Change {
         behind: &v1::Behind,
     ) -> Option<Self> {
         let inos = op.describe().changed_inodes(behind);
-        let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
+        let mut tables = link.namespace.tables();
+        let now = link.namespace.now();
         if inos.iter().any(|ino| tables.leases.held(link.session, *ino) != Some(Kind::Write)) {
             return None;
         }
@@ -151,7 +152,8 @@ impl Change {
 
     /// Claims these inodes, in place of what was claimed before.
     async fn claim(&mut self, inos: Vec<InodeNo>) -> Result<(), NotLeading> {
-        let (namespace, session) = (&self.link.namespace, self.link.session);
+        let namespace = &self.link.namespace;
+        let session = self.link.session;
         if let Some(before) = self.claim.take() {
             namespace.tables().end_claim(before, namespace.now());
         }
@@ -213,7 +215,8 @@ impl Change {
         };
         let reported = attrs.into_iter().flatten().filter(|_| self.on_parents.is_some());
         for attr in reported.filter(|attr| attr.nlink > 0 || opened) {
-            let (ino, writes) = (InodeNo(attr.ino), opened && attr.kind() == v1::Kind::File);
+            let ino = InodeNo(attr.ino);
+            let writes = opened && attr.kind() == v1::Kind::File;
             let _ = (writes && grant(&mut tables, ino, Kind::Write)) || grant(&mut tables, ino, Kind::Read);
         }
         for ino in attrs.into_iter().flatten().filter(|attr| attr.nlink == 0).map(|attr| InodeNo(attr.ino)) {

@@ -67,7 +67,8 @@ pub async fn mutate(
     }
     let Some(op) = &mutation.op else { return Ok(Done::Reply(not_understood(seq))) };
     if let mutation::Op::Commit(commit) = op {
-        let (ino, now) = (InodeNo(commit.ino), link.namespace.now());
+        let ino = InodeNo(commit.ino);
+        let now = link.namespace.now();
         link.namespace.tables().leases.progress(link.session, ino, now);
     }
     // Requests are polled in order of arrival, so they get their turns in that order.
@@ -165,7 +166,8 @@ pub async fn mutate(
     // The next operation must find the new rights in the state.
     let _turn_until_applied = turn.take_if(|_| is_postponed);
     let mut appends = Appends::None;
-    let (mut creating, mut committing) = (None, None);
+    let mut creating = None;
+    let mut committing = None;
     match &mut mutation.op {
         Some(mutation::Op::AllocChunks(alloc)) => {
             appends = Appends::All;
@@ -314,7 +316,8 @@ async fn grant_for_create(link: &SessionLink, ino: InodeNo) -> Result<(), NotLea
 
 /// Records the hints that the log added for a session's reserved inode numbers.
 fn note_reserved(link: &SessionLink, range: &v1::InoRange) {
-    let (mut tables, now) = (link.namespace.tables(), link.namespace.now());
+    let mut tables = link.namespace.tables();
+    let now = link.namespace.now();
     for first in (range.from..range.to).step_by(usize::try_from(INODES_PER_BUCKET).unwrap_or(usize::MAX)) {
         for kind in [Kind::Read, Kind::Write] {
             tables.leases.noted(link.session, kind, bucket_of(InodeNo(first)), now);
@@ -390,7 +393,8 @@ impl Creating {
     /// access.
     fn end(mut self, attr: &v1::Attr, created: bool) {
         let Some(ticket) = self.ticket.take() else { return };
-        let (session, ino) = (self.link.session, InodeNo(attr.ino));
+        let session = self.link.session;
+        let ino = InodeNo(attr.ino);
         let mut tables = self.link.namespace.tables();
         // A stream that was replaced meanwhile counts no open: its client resends the request on the new one.
         let serves = tables.serves(session, self.link.generation);

@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn asynchronous_operations_wait_only_for_other_sessions() {
-        let (mut names, async_session) = (NameLockTable::default(), |session| Some(SessionId(session)));
+        let mut names = NameLockTable::default();
+        let async_session = |session| Some(SessionId(session));
         let (other, _) = names.take(vec![name(1)], None);
         let (make, first) = names.take(vec![name(1)], async_session(5));
         let (rename, second) = names.take(vec![name(1), name(2)], async_session(5));

@@ -114,7 +114,8 @@ async fn holes(link: &SessionLink, whole: &v1::Fallocate) -> io::Result<Vec<Step
 
 /// The offsets at which to split a range of a file, so that no part has too many slices for one command.
 async fn ends(link: &SessionLink, ino: u64, mut from: u64, to: u64) -> io::Result<Vec<u64>> {
-    let (kv, mut ends) = (link.namespace.kv(), Vec::new());
+    let kv = link.namespace.kv();
+    let mut ends = Vec::new();
     let next = |from| state::slice_after(&*kv, InodeNo(ino), ByteOffset(from), ByteOffset(to), REAP_ROWS_MAX);
     while let Some(end) = next(from)? {
         from = end.get();

@@ -256,7 +256,8 @@ impl DiskLog {
     /// Reads the entries in `[from, to)`, and stops once they total `max_bytes`.
     pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<(LogId, StoredPayload)>> {
         self.with(|log| {
-            let (mut found, mut bytes) = (Vec::new(), 0);
+            let mut found = Vec::new();
+            let mut bytes = 0;
             for entry in log.read(from, to) {
                 let (id, payload) = entry?;
                 bytes += payload.data.len();

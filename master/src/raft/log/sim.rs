@@ -81,7 +81,8 @@ impl SimLog {
     }
 
     pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> Vec<(LogId, StoredPayload)> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         if from >= to {
             return found;
         }

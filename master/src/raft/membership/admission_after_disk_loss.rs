@@ -93,7 +93,8 @@ fn leaders_log(leader: &Vote, reports: &BTreeMap<u64, Report>) -> Option<LogId> 
 }
 
 fn report_wait(last: Option<LogId>, members: &Membership, confirmed: &BTreeSet<u64>) {
-    let (voters, last_entry) = (members.get_joint_config(), last.map(|id| id.index));
+    let voters = members.get_joint_config();
+    let last_entry = last.map(|id| id.index);
     if voters.is_empty() || intersects_every_quorum(members, confirmed) {
         tracing::info!(last_entry, "this master counts in no quorum until it has received the leader's log");
     } else {

@@ -140,7 +140,8 @@ impl Group {
             return Err(format!("master {id} is the only one that votes"));
         }
         if !most(&left, current) || !most(&voters, alive) {
-            let (up, of) = (left.intersection(current).count(), left.len());
+            let up = left.intersection(current).count();
+            let of = left.len();
             return Err(format!(
                 "without master {id} there is no majority: {up} of the other {of} answer and are up to date, {} must",
                 of / 2 + 1
@@ -302,7 +303,8 @@ impl Node {
 
     /// Keeps mutations accepted while a majority of the masters has free space, under a leader that has free space itself.
     pub async fn manage_disk_space(self: &Arc<Self>) {
-        let (group, short) = (self.group(), self.shared.disk_reserve.level() != SpaceLevel::Plenty);
+        let group = self.group();
+        let short = self.shared.disk_reserve.level() != SpaceLevel::Plenty;
         let voters = group.voters();
         let asked = group.nodes.iter().filter(|(id, _)| voters.contains(id) && **id != self.id);
         let answers = join_all(asked.map(|(id, address)| self.probe(*id, address, 0))).await;

@@ -49,7 +49,8 @@ fn beyond_start(start: &Position, mark: &Mark) -> Option<String> {
 /// A leader's vote and entries are durable before it sends them, and it truncates nothing while it keeps that vote.
 /// Entries of the term that it led before its start count too, although it may have stepped down since.
 fn led_further(id: u64, start: &Position, own: &Position, other: &Position) -> Option<String> {
-    let (ours, theirs) = (own.vote.leader_id(), other.vote.leader_id());
+    let ours = own.vote.leader_id();
+    let theirs = other.vote.leader_id();
     if other.vote.is_committed() && theirs.node_id == id && theirs > ours {
         return Some(format!("it had led in term {}", theirs.term));
     }
@@ -169,7 +170,8 @@ impl Detector {
 
     async fn ask_until_answered(&self) {
         let mut changes = self.raft.server_metrics();
-        let (mut asking, mut attempts) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut asking = BTreeSet::new();
+        let mut attempts = FuturesUnordered::new();
         while let Some(unanswered) = self.unanswered().await {
             for (id, address) in unanswered.into_iter().filter(|(id, _)| asking.insert(*id)) {
                 attempts.push(async move {

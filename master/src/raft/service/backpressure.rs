@@ -35,7 +35,8 @@ impl Run {
             EntryPayload::Normal(Payload(bytes)) => bytes.len() as u64,
             EntryPayload::Blank | EntryPayload::Membership(_) => 0,
         };
-        let (first, last) = (entries.first()?.log_id.index, entries.last()?.log_id.index);
+        let first = entries.first()?.log_id.index;
+        let last = entries.last()?.log_id.index;
         Some(Self { first, last, bytes: entries.iter().map(bytes).sum() })
     }
 }

@@ -60,7 +60,8 @@ pub async fn dispatch(
         }
         Some(Body::Probe(row)) => {
             let initialized = raft.is_initialized().await.map_err(stopped)?;
-            let (joining, looks_at) = (shared.joining.active(), auth.addresses.get(&row.about));
+            let joining = shared.joining.active();
+            let looks_at = auth.addresses.get(&row.about);
             let looks_at = looks_at.cloned().unwrap_or_default();
             Ok(Body::Probed(codec::ProbedRow {
                 initialized,
@@ -99,7 +100,9 @@ async fn append(
     if had_entries {
         check_disk_space(shared)?;
     }
-    let (leader, commit, previous) = (request.vote, request.leader_commit, request.prev_log_id);
+    let leader = request.vote;
+    let commit = request.leader_commit;
+    let previous = request.prev_log_id;
     // The log's first entries cannot be held back: there is no earlier entry to report as matched.
     let may_wait = had_entries && previous.is_some();
     let held_back = may_wait && !backpressure::has_capacity(shared, commit.map(|id| id.index)).await;

@@ -108,7 +108,9 @@ impl v1::raft_server::Raft for RaftService {
         &self,
         request: Request<Streaming<v1::RaftMessage>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        let (raft, shared, auth) = (self.raft.clone(), Arc::clone(&self.shared), self.auth.clone());
+        let raft = self.raft.clone();
+        let shared = Arc::clone(&self.shared);
+        let auth = self.auth.clone();
         let (sender, receiver) = mpsc::channel(REPLIES_MAX);
         tokio::spawn(serve(raft, shared, auth, request.into_inner(), sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -154,7 +156,8 @@ fn install(
     vote: Vote,
     snapshot: Snapshot<TypeConfig>,
 ) -> oneshot::Receiver<Result<SnapshotResponse<u64>, Fatal<u64>>> {
-    let (raft, installing) = (raft.clone(), elections.installing());
+    let raft = raft.clone();
+    let installing = elections.installing();
     let (answer, answered) = oneshot::channel();
     tokio::spawn(async move {
         drop(answer.send(raft.install_full_snapshot(vote, snapshot).await));
@@ -195,7 +198,8 @@ impl RaftService {
         let shared = Arc::clone(&self.shared);
         let name = format!("receive-{call:016x}");
         let mut draft = env.blocking(move || shared.snapshots.draft(&name)).await.map_err(refuse)?;
-        let (mut part, mut at) = (first, 0);
+        let mut part = first;
+        let mut at = 0;
         loop {
             self.auth.open_part(call, at, &part)?;
             if part.last {
@@ -246,7 +250,8 @@ mod tests {
             let row = AppendRow { vote: Some((&vote).into()), ..AppendRow::default() };
             let messages = futures::stream::iter([Ok(auth(2).seal(1, term, Body::Append(row)))]);
             let (sender, receiver) = mpsc::channel(1);
-            let (raft, shared) = (node.raft.clone(), Arc::clone(&node.shared));
+            let raft = node.raft.clone();
+            let shared = Arc::clone(&node.shared);
             (tokio::spawn(serve(raft, shared, auth(1), messages, sender)), receiver)
         };
         let (hangs, _answer) = open(1);

@@ -158,7 +158,8 @@ async fn a_thousand_flipped_bits_are_all_detected() {
     let (detected, state) = open(whole.path()).unwrap();
     assert!(detected.entries.len() > 40 && state.len() > 120, "{} {}", detected.entries.len(), state.len());
     let mut rng = SmallRng::seed_from_u64(0xF11F);
-    let (mut refused, mut repaired) = (BTreeMap::new(), BTreeMap::new());
+    let mut refused = BTreeMap::new();
+    let mut repaired = BTreeMap::new();
     // The log alone.
     for case in 0..500 {
         let (path, bytes) = pick(&mut rng, &files, |path| path.starts_with("log/") && path.ends_with(".wal"));

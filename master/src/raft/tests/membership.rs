@@ -114,7 +114,8 @@ async fn a_leader_hands_over_sooner_than_it_would_be_missed() {
     let first = cluster.leader().await;
     init(&cluster.nodes[&first].0).await;
     cluster.register(1..20).await;
-    let (mut count, mut quickest) = (20, std::time::Duration::MAX);
+    let mut count = 20;
+    let mut quickest = std::time::Duration::MAX;
     for round in 0..6_u64 {
         let leader = cluster.leader().await;
         let node = std::sync::Arc::clone(&cluster.nodes[&leader].0);

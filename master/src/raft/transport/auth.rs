@@ -146,7 +146,8 @@ impl Auth {
             )));
         }
         let committed = check_version(levels.committed.max(1))?;
-        let (newest, ours) = (FeatureLevel::of(levels.newest), self.group.level.get());
+        let newest = FeatureLevel::of(levels.newest);
+        let ours = self.group.level.get();
         if newest < ours {
             return Err(Status::failed_precondition(format!(
                 "master {} supports feature level {newest}, the cluster is at level {ours}: upgrade its dfs-master",
@@ -182,7 +183,8 @@ impl Auth {
         last: bool,
     ) -> v1::SnapshotPart {
         let proof = self.key.mac(PART, &part_bytes(call, offset, &data, last)).to_vec().into();
-        let (version, cluster_id) = (self.group.level.get().get(), self.cluster.clone());
+        let version = self.group.level.get().get();
+        let cluster_id = self.cluster.clone();
         v1::SnapshotPart { version, cluster_id, meta: head, data, last, proof }
     }
 
@@ -265,7 +267,8 @@ mod tests {
 
     #[test]
     fn only_a_master_of_the_cluster_is_accepted() {
-        let (one, two) = (auth(1, b"0123456789abcdef"), auth(2, b"0123456789abcdef"));
+        let one = auth(1, b"0123456789abcdef");
+        let two = auth(2, b"0123456789abcdef");
         let message = one.seal(2, 7, Body::Probe(ProbeRow::default()));
         let envelope = two.open(message.clone()).unwrap();
         assert_eq!((envelope.from, envelope.call), (1, 7));
@@ -280,7 +283,8 @@ mod tests {
 
     #[test]
     fn a_master_without_levels_is_accepted_only_until_the_level_is_raised() {
-        let (one, two) = (auth(1, b"0123456789abcdef"), auth(2, b"0123456789abcdef"));
+        let one = auth(1, b"0123456789abcdef");
+        let two = auth(2, b"0123456789abcdef");
         let probe = || Body::Probe(ProbeRow::default());
         let envelope = Envelope { from: 3, to: 1, call: 7, group: 0, body: Some(probe()) };
         let body = Bytes::from(envelope.encode_to_vec());

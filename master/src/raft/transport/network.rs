@@ -179,7 +179,8 @@ impl Network {
         let mut links = self.shared.links.lock().unwrap_or_else(PoisonError::into_inner);
         let link = links.entry((id, address.to_owned(), connection_kind)).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(CALLS_MAX);
-            let (env, auth) = (self.shared.env.clone(), self.shared.auth.clone());
+            let env = self.shared.env.clone();
+            let auth = self.shared.auth.clone();
             tokio::spawn(run_link(env, auth, id, address.to_owned(), connection_kind, receiver));
             sender
         });
@@ -283,11 +284,13 @@ impl Peer {
         );
         let (sender, receiver) = mpsc::channel(2);
         let feed = async {
-            let (mut head, mut at) = (bytes::Bytes::from(head.encode_to_vec()), 0);
+            let mut head = bytes::Bytes::from(head.encode_to_vec());
+            let mut at = 0;
             loop {
                 let data = snapshot.snapshot.as_ref().clone();
                 let part = env.blocking(move || data.read_at(at, PART_BYTES)).await?;
-                let (length, last) = (part.len() as u64, part.is_empty());
+                let length = part.len() as u64;
+                let last = part.is_empty();
                 let part = auth.seal_part(call, at, part, std::mem::take(&mut head), last);
                 match timeout(PART_TIME + queued, sender.send(part)).await {
                     Ok(Ok(())) => {}
@@ -412,7 +415,9 @@ async fn serve_stream(
 ) -> io::Result<()> {
     // Dropping this on return fails all pending calls.
     let mut waiting: BTreeMap<u64, oneshot::Sender<io::Result<Body>>> = BTreeMap::new();
-    let (mut number, mut next, mut last_contact) = (0, Some(first), Instant::now());
+    let mut number = 0;
+    let mut next = Some(first);
+    let mut last_contact = Instant::now();
     // The transfer time allowed for the messages sent since the stream was last idle.
     let mut in_transit = Duration::ZERO;
     loop {

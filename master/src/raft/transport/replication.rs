@@ -66,7 +66,8 @@ impl Replication {
     /// When the follower cannot be reached or refuses.
     pub async fn append(&mut self, peer: &Peer, row: AppendRow) -> io::Result<Response> {
         let vote = codec::vote(row.vote.as_ref())?;
-        let (previous, last) = (raft_meta::log_id(row.previous.as_ref()), last_of(&row));
+        let previous = raft_meta::log_id(row.previous.as_ref());
+        let last = last_of(&row);
         let is_replication = std::mem::replace(&mut self.used, true);
         let has_entries = !row.entries.is_empty();
         // openraft announces each commit in a message of its own. The next append or heartbeat carries the commit index as well.
@@ -140,7 +141,8 @@ impl Replication {
 pub fn send_heartbeat(heartbeats: &mut JoinSet<()>, peer: &Peer, vote: Vote) {
     while heartbeats.try_join_next().is_some() {}
     if !defect::has(Defect::SilentTransfer) {
-        let (peer, row) = (peer.clone(), AppendRow { vote: Some((&vote).into()), ..AppendRow::default() });
+        let peer = peer.clone();
+        let row = AppendRow { vote: Some((&vote).into()), ..AppendRow::default() };
         heartbeats.spawn(async move { drop(send(&peer, row).await) });
     }
 }
@@ -225,7 +227,9 @@ async fn send(peer: &Peer, mut row: AppendRow) -> io::Result<Outcome> {
     peer.check_may_send()?;
     row.mark = peer.marks().row(peer.id());
     let leader = codec::vote(row.vote.as_ref())?;
-    let (commit, last, bytes) = (raft_meta::log_id(row.commit.as_ref()), last_of(&row), bytes_of(&row));
+    let commit = raft_meta::log_id(row.commit.as_ref());
+    let last = last_of(&row);
+    let bytes = bytes_of(&row);
     let connection_kind = if bytes > BULK_BYTES { ConnectionKind::Bulk } else { ConnectionKind::Control };
     let bound = 2 * SILENCE + transfer_time(bytes as u64);
     let Body::Appended(answer) = peer.call_on(connection_kind, Body::Append(row), bound).await? else {
@@ -254,7 +258,8 @@ mod tests {
     #[test]
     fn only_the_entries_after_the_end_of_the_followers_log_are_sent() {
         let entry = |index| EntryRow { id: Some((&id(2, index)).into()), ..EntryRow::default() };
-        let (previous, entries) = (Some((&id(2, 4)).into()), (5..8).map(entry).collect());
+        let previous = Some((&id(2, 4)).into());
+        let entries = (5..8).map(entry).collect();
         let mut row = AppendRow { previous, entries, ..AppendRow::default() };
         assert_eq!(overlap(&row, None), Overlap::Gap);
         assert_eq!(overlap(&row, Some(id(2, 3))), Overlap::Gap);

@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn a_snapshot_that_is_installed_does_not_speak_for_the_next_one() {
         let elections = Arc::new(Elections::default());
-        let (first, second) = (elections.installing(), elections.installing());
+        let first = elections.installing();
+        let second = elections.installing();
         drop(first);
         assert!(!elections.allowed());
         drop(second);

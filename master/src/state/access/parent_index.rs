@@ -25,7 +25,8 @@ pub fn extend(s: &mut ApplyContext<'_>) -> OpResult<Body> {
     if !index.complete {
         let (first, end) = keys::table(tag::DENTRY);
         let page = s.tx.collect(&(index.next.to_vec().max(first), end), PAGE, |key, value| {
-            let (ino, dir) = (InodeNo(decode::<DentryRow>(key, value)?.ino), InodeNo(number(key, 0)?));
+            let ino = InodeNo(decode::<DentryRow>(key, value)?.ino);
+            let dir = InodeNo(number(key, 0)?);
             Ok((keys::successor(key), keys::parent(ino, dir, keys::tail(key, 2).unwrap_or_default())))
         })?;
         let next = page.get(PAGE - 1).map(|(next, _)| next.clone().into());

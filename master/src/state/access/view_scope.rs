@@ -16,7 +16,8 @@ use std::ops::ControlFlow;
 
 /// Whether a view is in a scope: the live inode that it belongs to is, and the scope's user can get from there to the view.
 pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
-    let (origin, user) = (views::origin(tx, ino)?, scope.user.as_ref());
+    let origin = views::origin(tx, ino)?;
+    let user = scope.user.as_ref();
     let anchor = match (ino.class(), &origin) {
         (InodeClass::Trash(ino) | InodeClass::Listing(ino), _) => ino,
         (_, Some((row, _))) => InodeNo(row.owner),
@@ -53,7 +54,8 @@ pub fn may_open(tx: &Tx<'_>, cred: &Cred, ino: InodeNo) -> io::Result<bool> {
 
 /// Whether a snapshot contains an inode, on a path that `user` could search at that time.
 fn reaches_root(tx: &Tx<'_>, row: &SnapshotRow, start: InodeNo, user: Option<&Cred>) -> io::Result<bool> {
-    let (mut pending, mut seen) = (vec![start], BTreeSet::from([start]));
+    let mut pending = vec![start];
+    let mut seen = BTreeSet::from([start]);
     while let Some(ino) = pending.pop() {
         if let Some(user) = user.filter(|_| ino != start) {
             let dir = tx.find_inode(InodeNo(views::number_in(row, ino.get())))?;

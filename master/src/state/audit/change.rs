@@ -89,15 +89,17 @@ impl<'c> Change<'c> {
             _ => (None, None),
         };
         let ino = if let Op::Tree(change) = self.op { change.ino } else { attr.map_or(0, |attr| attr.ino) };
-        let (mut paths, mut names) =
-            (Paths { tx: &s.tx, directories: &mut s.directories }, self.op.describe().names());
+        let mut paths = Paths { tx: &s.tx, directories: &mut s.directories };
+        let mut names = self.op.describe().names();
         let path = match names.next() {
             Some(name) => paths.of_name(name.parent, name.name)?,
             None => paths.of_inode(InodeNo(ino))?,
         };
         let new_path =
             names.next().map(|name| paths.of_name(name.parent, name.name)).transpose()?.unwrap_or_default();
-        let (actor, op, detail) = (Some(self.actor.clone()), self.op.name().to_owned(), detail(self.op));
+        let actor = Some(self.actor.clone());
+        let op = self.op.name().to_owned();
+        let detail = detail(self.op);
         let detail = if self.is_partial { "partial".to_owned() } else { detail };
         s.audit_records.push(AuditRecord {
             actor,

@@ -31,7 +31,8 @@ fn key(first: u64) -> Vec<u8> {
 pub(super) fn flush(s: &mut ApplyContext<'_>) {
     let mut records = std::mem::take(&mut s.audit_records).into_iter();
     while records.len() > 0 {
-        let (mut block, mut bytes) = (Vec::new(), 0);
+        let mut block = Vec::new();
+        let mut bytes = 0;
         while bytes < BLOCK_BYTES
             && let Some(record) = records.next()
         {

@@ -23,8 +23,8 @@ pub fn state(kv: &dyn Kv) -> io::Result<AuditState> {
 pub fn page(kv: &dyn Kv, from: u64) -> io::Result<AuditPage> {
     at_one_moment(kv, |kv| {
         let state = state(kv)?;
-        let (range, limit) =
-            ((key(from.max(state.first)), key(state.next)), if from < state.next { PAGE + 1 } else { 0 });
+        let range = (key(from.max(state.first)), key(state.next));
+        let limit = if from < state.next { PAGE + 1 } else { 0 };
         let rows = Tx::new(kv)
             .collect(&range, limit, |key, value| Ok((number(key, 0)?, Bytes::copy_from_slice(value))))?;
         let next = rows.get(PAGE).map_or(state.next, |(first, _)| *first);
@@ -45,7 +45,8 @@ pub fn block_of(kv: &dyn Kv, record: u64) -> io::Result<u64> {
 
 /// A number that separates the blocks written before a time from the others, which begin at it or later.
 pub fn seek(kv: &dyn Kv, time_ms: u64) -> io::Result<u64> {
-    let (tx, AuditState { first: mut low, next: mut high, .. }) = (Tx::new(kv), state(kv)?);
+    let tx = Tx::new(kv);
+    let AuditState { first: mut low, next: mut high, .. } = state(kv)?;
     // The retention job usually needs only the oldest block.
     let mut middle = low;
     while low < high {

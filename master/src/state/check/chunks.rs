@@ -103,7 +103,8 @@ pub fn check_replication_factors(found: &Found, cluster: &ClusterRow, violations
         let (Some(inode), Some(chunk)) = (found.inodes.get(ino), found.chunks.get(&slice.chunk)) else {
             continue;
         };
-        let (factor, wanted) = (replication_factor::of(cluster, &inode.attr), chunk.wanted_replicas);
+        let factor = replication_factor::of(cluster, &inode.attr);
+        let wanted = chunk.wanted_replicas;
         if factor > wanted
             && inode.is_file()
             && !found.pending_changes.contains(ino)
@@ -191,7 +192,8 @@ fn check_extents(found: &Found, violations: &mut Violations) {
     for (key @ (chunk, at), extent) in &found.extents {
         let shown = || format!("extent at {at} of chunk {chunk}");
         let subject = || Subject::Extent(*chunk, *at);
-        let (end, counted) = (at + extent.length, others.remove(key).unwrap_or(0));
+        let end = at + extent.length;
+        let counted = others.remove(key).unwrap_or(0);
         violations.unless(counted == extent.others, subject(), || {
             format!("{} counts {} further users of {counted}", shown(), extent.others)
         });

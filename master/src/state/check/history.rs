@@ -92,7 +92,8 @@ pub(super) fn check(found: &Found, cluster: &ClusterRow, violations: &mut Violat
 
 fn check_snapshots(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
     let Ok(hash_key) = cluster.hash_key.as_ref().try_into() else { return };
-    let (mut index, mut owners) = (found.history.snapshot_index.clone(), BTreeSet::new());
+    let mut index = found.history.snapshot_index.clone();
+    let mut owners = BTreeSet::new();
     for (id, row) in &found.history.snapshots {
         let by_root = index.remove(&snapshot_root(InodeNo(row.root), *id)).is_some();
         let by_name = index.remove(&listed(hash_key, row)) == Some(snapshots::entry_of(row).encode_to_vec());
@@ -120,7 +121,8 @@ fn check_snapshots(found: &Found, cluster: &ClusterRow, violations: &mut Violati
 
 /// For each counter: what it counts, its value, and the actual total.
 pub(super) fn counters(found: &Found, cluster: &ClusterRow) -> [(&'static str, u64, u64); 4] {
-    let (tree, rows) = (cluster.tree.clone().unwrap_or_default(), &found.history);
+    let tree = cluster.tree.clone().unwrap_or_default();
+    let rows = &found.history;
     let retained = || found.inodes.values().filter(|inode| inode.is_retained());
     [
         ("snapshots and versions", tree.snapshots, rows.snapshots.len() as u64),
@@ -135,7 +137,8 @@ pub(super) fn counters(found: &Found, cluster: &ClusterRow) -> [(&'static str, u
 }
 
 fn check_counters(found: &Found, cluster: &ClusterRow, violations: &mut Violations) {
-    let (tree, rows) = (cluster.tree.clone().unwrap_or_default(), &found.history);
+    let tree = cluster.tree.clone().unwrap_or_default();
+    let rows = &found.history;
     for (what, counted, there) in counters(found, cluster) {
         violations.unless(counted == there, Subject::Counters, || {
             format!("the cluster counts {counted} {what}, there are {there}")

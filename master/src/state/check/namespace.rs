@@ -122,7 +122,8 @@ fn check_inode(ino: u64, inode: &Inode, found: &Found, counts: &Counts, violatio
         || format!("inode {ino} has nlink {}, which contradicts the orphan index", attr.nlink),
     );
     if inode.is_dir() {
-        let (names, entries) = (counts.names(ino), counts.entries(ino));
+        let names = counts.names(ino);
+        let entries = counts.entries(ino);
         violations.unless(attr.nlink > 0 || entries == 0, subject(), || {
             format!("directory {ino} has no name any more, but {entries} entries")
         });
@@ -151,7 +152,8 @@ fn check_reachable(found: &Found, violations: &mut Violations) {
         if !inode.is_dir() || inode.attr.nlink == 0 {
             continue;
         }
-        let (mut way, mut at) = (BTreeSet::new(), *ino);
+        let mut way = BTreeSet::new();
+        let mut at = *ino;
         while !good.contains(&at) {
             let above = found.inodes.get(&at).map(|inode| inode.attr.parent);
             match above {

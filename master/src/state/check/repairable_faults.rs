@@ -64,7 +64,8 @@ pub fn of(
 
 /// A missing inode of which only slices or only entries remain. One that had neither cannot be recreated.
 fn missing(ino: u64, found: &Found, counts: &Counts, mapped: &Mapped) -> Option<v1::MissingInode> {
-    let (entries, end) = (counts.entries(ino), mapped.ends.get(&ino).copied());
+    let entries = counts.entries(ino);
+    let end = mapped.ends.get(&ino).copied();
     let is_dir = entries > 0 || ino == InodeNo::ROOT.get();
     if found.inodes.contains_key(&ino) || is_dir == end.is_some() {
         return None;

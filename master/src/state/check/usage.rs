@@ -10,7 +10,8 @@ pub(super) fn check(found: &Found, cluster: &v1::ClusterRow, violations: &mut Vi
     let Some(tree) = &cluster.tree else { return };
     // The repair of this key recounts everything.
     let recount = || Subject::Row(vec![tag::DIRECTORY]);
-    let (mut own, mut parents) = (BTreeMap::<u64, Totals>::new(), BTreeMap::new());
+    let mut own = BTreeMap::<u64, Totals>::new();
+    let mut parents = BTreeMap::new();
     for ((dir, _, name), entry) in &found.dentries {
         let is_counted = accounting::is_counted(tree, &keys::parent(InodeNo(entry.ino), InodeNo(*dir), name));
         let Some(inode) = found.inodes.get(&entry.ino).filter(|_| is_counted) else { continue };

@@ -127,10 +127,8 @@ mod tests {
 
     #[test]
     fn data_ages_from_replicas_to_fragments_to_the_tier() {
-        let (time, tier) = (
-            Some(Timestamp { seconds: 1000, nanos: 0 }),
-            TierPolicy { tier: 1, after_s: 30, ..TierPolicy::default() },
-        );
+        let time = Some(Timestamp { seconds: 1000, nanos: 0 });
+        let tier = TierPolicy { tier: 1, after_s: 30, ..TierPolicy::default() };
         let due = |tier, now_s, current| {
             let erasure = Some(ErasurePolicy { data: 4, parity: 2, after_s: 7 });
             let tiers = vec![TierRow { id: 1, ..TierRow::default() }];

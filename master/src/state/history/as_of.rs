@@ -49,7 +49,8 @@ impl AsOf<'_> {
     }
 
     pub fn scan(self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
-        let (mut from, mut limit) = (from.to_vec(), 1);
+        let mut from = from.to_vec();
+        let mut limit = 1;
         loop {
             let page = self.tx.collect(&history_in(&from, to), limit, |key, value| {
                 Ok((key.to_vec(), decode(key, value)?))
@@ -69,7 +70,8 @@ impl AsOf<'_> {
             if let Some(last) = &last {
                 old.insert(last[..].into(), self.get(last)?);
             }
-            let (next, mut flow) = (last.map(|last| [&last[..], &[1]].concat()), ControlFlow::Continue(()));
+            let next = last.map(|last| [&last[..], &[1]].concat());
+            let mut flow = ControlFlow::Continue(());
             Over { layers: &[&old], base: &Views(self.tx) }.scan(
                 &from,
                 next.as_deref().unwrap_or(to),

@@ -39,8 +39,10 @@ pub fn is_current(tx: &Tx<'_>, epoch: u64, cached: Coverage) -> io::Result<bool>
 pub fn newest(tx: &Tx<'_>, ino: InodeNo, ids: Range<u64>) -> io::Result<Option<u64>> {
     let Some((any, _)) = tx.last(&snapshot(ids.start), &snapshot(ids.end))? else { return Ok(None) };
     let any = number(&any, 0)?;
-    let (mut best, mut budget) = (None, LINKS_MAX);
-    let (mut pending, mut visited) = (vec![(ino, ids.start..any + 1)], BTreeSet::new());
+    let mut best = None;
+    let mut budget = LINKS_MAX;
+    let mut pending = vec![(ino, ids.start..any + 1)];
+    let mut visited = BTreeSet::new();
     while let Some((ino, ids)) = pending.pop() {
         let ids = best.map_or(ids.start, |best: u64| ids.start.max(best + 1))..ids.end;
         if ids.is_empty() || !visited.insert((ino, ids.start, ids.end)) {
@@ -69,7 +71,8 @@ fn links(tx: &Tx<'_>, ino: InodeNo, budget: &mut usize) -> io::Result<Vec<(Inode
     })?;
     states.extend(tx.collect(&range, *budget - states.len(), |key, _| Ok((key.to_vec(), NOW, true)))?);
     *budget -= states.len();
-    let (mut links, mut starts) = (Vec::new(), BTreeMap::new());
+    let mut links = Vec::new();
+    let mut starts = BTreeMap::new();
     for (link, end, exists) in states {
         let dir = InodeNo(number(&link, 1)?);
         let start = starts.insert(link, end).unwrap_or(0);

@@ -19,7 +19,8 @@ pub struct Key {
 impl Key {
     #[must_use]
     pub fn from_slice(bytes: &[u8]) -> Self {
-        let (mut head, length) = ([0; INLINE + 1], bytes.len().min(INLINE));
+        let mut head = [0; INLINE + 1];
+        let length = bytes.len().min(INLINE);
         head[..length].copy_from_slice(&bytes[..length]);
         head[INLINE] = u8::try_from(length).expect("at most INLINE");
         Self { head, long: (bytes.len() > INLINE).then(|| Box::new(bytes.to_vec())) }
@@ -35,7 +36,8 @@ impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         for (ours, theirs) in self.head.as_chunks().0.iter().zip(other.head.as_chunks().0) {
-            let (ours, theirs) = (u64::from_be_bytes(*ours), u64::from_be_bytes(*theirs));
+            let ours = u64::from_be_bytes(*ours);
+            let theirs = u64::from_be_bytes(*theirs);
             if ours != theirs {
                 return ours.cmp(&theirs);
             }

@@ -72,7 +72,8 @@ pub trait Kv: Send + Sync {
 
 /// Reads several rows from one consistent view, regardless of concurrent writes.
 pub fn at_one_moment<T>(kv: &dyn Kv, look: impl FnOnce(&dyn Kv) -> T) -> T {
-    let (mut look, mut seen) = (Some(look), None);
+    let mut look = Some(look);
+    let mut seen = None;
     kv.freeze(&mut |kv| seen = look.take().map(|look| look(kv)));
     seen.expect("`freeze` calls it once")
 }

@@ -19,10 +19,12 @@ pub fn of(tx: &Tx<'_>, cluster: &ClusterRow, file: &Attr, slices: &[Placed]) -> 
     let mut policies = Policies::new(row, cluster.now.map_or(0, |now| now.seconds));
     let is_changing = tx.get(&keys::replication_change(InodeNo(file.ino)))?.is_some();
     for (_, slice) in slices {
-        let (id, at) = (ChunkId(slice.chunk), ByteOffset(slice.extent));
+        let id = ChunkId(slice.chunk);
+        let at = ByteOffset(slice.extent);
         let Some((chunk, extent)) = tx.find_chunk(id)?.zip(tx.row(&keys::extent(id, at))?) else { continue };
         add_usage(&mut report.forms, chunk.usage(slice.length, slice.length));
-        let (form, due) = (chunk.form(), policies.of_extent_in(tx, &chunk, at, &extent)?);
+        let form = chunk.form();
+        let due = policies.of_extent_in(tx, &chunk, at, &extent)?;
         let replicas = replication_factor::of(cluster, file) as usize..=chunk.wanted_replicas as usize;
         if due != form || (form.has_replicas() && (is_changing || !replicas.contains(&chunk.nodes.len()))) {
             report.pending_bytes += slice.length;

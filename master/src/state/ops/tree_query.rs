@@ -116,8 +116,8 @@ impl Request<'_> {
 
     fn quotas(&self) -> OpResult<TreeReport> {
         let page = usage::policies(self.tx, InodeNo(keys::number(&self.query.cursor, 0).unwrap_or(0)), PAGE)?;
-        let (mut report, mut directories) =
-            (after(&page, |(dir, _)| usage::policy_key(*dir)), Directories::default());
+        let mut report = after(&page, |(dir, _)| usage::policy_key(*dir));
+        let mut directories = Directories::default();
         let scope = Scope { root: self.inode.attr.ino, user: Some(self.cred.clone()) };
         for (dir, _) in page.iter().filter(|(_, row)| row.quota.is_some()) {
             if let Some(inode) = self.tx.find_inode(*dir)?
@@ -148,7 +148,8 @@ impl Request<'_> {
             PAGE,
             |key, _| Ok(key.to_vec()),
         )?;
-        let (mut report, mut heirs) = (after(&page, Vec::clone), Heirs::of(id));
+        let mut report = after(&page, Vec::clone);
+        let mut heirs = Heirs::of(id);
         for key in &page {
             report.exclusive_bytes +=
                 heirs.exclusive_bytes(self.tx, keys::tail(key, 1).unwrap_or_default())?;

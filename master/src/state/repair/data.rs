@@ -15,7 +15,8 @@ use std::io;
 
 /// Makes a slice exactly one user of its extent, and makes the extent cover it.
 pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
-    let (ino, at) = (InodeNo(op.ino), ByteOffset(op.at));
+    let ino = InodeNo(op.ino);
+    let at = ByteOffset(op.at);
     let Some(row) = slice_at(s, ino, at)? else { return Ok(None) };
     let Some(mut chunk) = s.tx.find_chunk(ChunkId(row.chunk))? else { return Ok(None) };
     let Some(lengthened) = hold(s, &mut chunk, &row)? else { return Ok(None) };
@@ -42,7 +43,8 @@ pub fn slice(s: &mut ApplyContext<'_>, op: &v1::SlicePlace) -> OpResult<Line> {
 /// Extends a slice's extent to cover the slice, if that fits between the neighbouring extents and within the committed length.
 /// Returns whether the extent changed; None if it does not fit.
 fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpResult<Option<bool>> {
-    let (id, at) = (ChunkId(row.chunk), ByteOffset(row.extent));
+    let id = ChunkId(row.chunk);
+    let at = ByteOffset(row.extent);
     let end = match row.chunk_offset.checked_add(row.length) {
         Some(end) if row.chunk_offset >= row.extent && row.length > 0 => end.max(row.extent_range().end),
         _ => return Ok(None),
@@ -77,7 +79,8 @@ fn hold(s: &mut ApplyContext<'_>, chunk: &mut ChunkState, row: &SliceRow) -> OpR
 
 /// Recounts an extent's users. Deletes an extent without users, if the check also saw no slice that refers to it.
 pub fn extent(s: &mut ApplyContext<'_>, op: &v1::ExtentPlace) -> OpResult<Line> {
-    let (id, at) = (ChunkId(op.chunk), ByteOffset(op.at));
+    let id = ChunkId(op.chunk);
+    let at = ByteOffset(op.at);
     let users = s.tx.collect(&keys::users(id, at), REAP_ROWS_MAX + 1, |key, _| Ok(key.to_vec()))?;
     if users.len() > REAP_ROWS_MAX {
         return Ok(None);

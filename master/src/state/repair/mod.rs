@@ -75,13 +75,15 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     let chunk = |s: &ApplyContext<'_>, id: u64| s.tx.find_chunk(ChunkId(id));
     let (stays, what) = match key.first().copied() {
         Some(tag::UNSEALED) => {
-            let (session, id) = (at(0)?, at(1)?);
+            let session = at(0)?;
+            let id = at(1)?;
             let stays =
                 chunk(s, id)?.is_some_and(|state| state.phase() != Phase::Sealed && state.session == session);
             (stays, format!("chunk {id} is no longer indexed as written by session {session}"))
         }
         Some(tag::REPLICA) => {
-            let (node, id) = (at(0)?, at(1)?);
+            let node = at(0)?;
+            let id = at(1)?;
             let stays = chunk(s, id)?.is_some_and(|state| state.nodes.contains(&node));
             (stays, format!("node {node:016x} is no longer indexed as holding chunk {id}"))
         }
@@ -96,12 +98,14 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             (chunk(s, id)?.is_none(), format!("the number of chunk {id} is not reserved any more"))
         }
         Some(tag::PREPARED) => {
-            let (id, ino) = (at(0)?, at(1)?);
+            let id = at(0)?;
+            let ino = at(1)?;
             let stays = prepared::is_there(s.tx.find_inode(InodeNo(ino))?.as_ref(), ChunkId(id));
             (stays, format!("inode {ino} is no longer indexed as having a prepared commit of chunk {id}"))
         }
         Some(tag::ANSWER) => {
-            let (session, seq) = (at(0)?, at(1)?);
+            let session = at(0)?;
+            let seq = at(1)?;
             let running = s.tx.find_session(SessionId(session))?.map(|row| row.lowest_unanswered);
             let ended = s.tx.row::<v1::EndedRow>(&keys::ended(SessionId(session)))?;
             let lowest = running.or(ended.map(|row| row.lowest_unanswered));
@@ -119,7 +123,8 @@ fn row(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
             (stays, format!("the end of session {session} is removed"))
         }
         Some(tag::ENDED_AT) => {
-            let (seconds, session) = (at(0)?, at(1)?);
+            let seconds = at(0)?;
+            let session = at(1)?;
             let row: Option<v1::EndedRow> = s.tx.row(&keys::ended(SessionId(session)))?;
             (
                 row.is_some_and(|row| second_of(&row) == seconds),
@@ -165,7 +170,8 @@ fn list_prepared(s: &mut ApplyContext<'_>, key: &[u8]) -> OpResult<Line> {
     if key.first() != Some(&tag::PREPARED) {
         return Ok(None);
     }
-    let (chunk, ino) = (number(key, 0)?, number(key, 1)?);
+    let chunk = number(key, 0)?;
+    let ino = number(key, 1)?;
     if !prepared::is_there(s.tx.find_inode(InodeNo(ino))?.as_ref(), ChunkId(chunk)) {
         return Ok(None);
     }

@@ -79,7 +79,8 @@ fn lose_entry(s: &mut ApplyContext<'_>, mut dir: Inode, is_dir: bool) {
 
 /// A new inode with a version that no client has cached, owned by root and accessible only to root.
 fn fresh(s: &ApplyContext<'_>, ino: InodeNo, kind: Kind, parent: InodeNo) -> Inode {
-    let (now, is_dir) = (Some(s.now), kind == Kind::Dir);
+    let now = Some(s.now);
+    let is_dir = kind == Kind::Dir;
     let attr = Attr {
         ino: ino.get(),
         generation: dfs_proto::attr::GENERATION,
@@ -146,7 +147,8 @@ pub fn inode(s: &mut ApplyContext<'_>, op: &v1::InodeRepair) -> OpResult<Line> {
     }
     inode.changed(s.now);
     s.tx.put_inode(&inode);
-    let (attr, mapped) = (inode.attr, inode.mapped);
+    let attr = inode.attr;
+    let mapped = inode.mapped;
     Ok(Some(format!("inode {ino} has nlink {}, size {} and {mapped} mapped bytes", attr.nlink, attr.size)))
 }
 

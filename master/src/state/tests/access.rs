@@ -17,7 +17,8 @@ fn dir(w: &World, parent: u64, name: &str) -> u64 {
 #[test]
 fn the_index_is_built_in_pages_while_names_change_and_fsck_repairs_it() {
     let w = World::new();
-    let (low, high) = (dir(&w, ROOT, "low"), dir(&w, ROOT, "high"));
+    let low = dir(&w, ROOT, "low");
+    let high = dir(&w, ROOT, "high");
     let late = dir(&w, high, "late");
     for number in 0..PAGE {
         dir(&w, low, &number.to_string());
@@ -39,7 +40,8 @@ fn the_index_is_built_in_pages_while_names_change_and_fsck_repairs_it() {
 fn a_scope_follows_links_renames_and_removals() {
     let w = World::new();
     index(&w);
-    let (outside, inside) = (dir(&w, ROOT, "outside"), dir(&w, ROOT, "inside"));
+    let outside = dir(&w, ROOT, "outside");
+    let inside = dir(&w, ROOT, "inside");
     let below = dir(&w, inside, "below");
     let file = w.make(&root(), outside, "file", Kind::File, 0o644).unwrap().ino;
     let reaches =

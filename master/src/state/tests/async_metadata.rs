@@ -27,7 +27,8 @@ impl World {
 #[test]
 fn numbers_are_given_in_their_order_by_the_session_that_has_them() {
     let mut w = World::new();
-    let (first, second) = (w.reserve(1), w.reserve(2));
+    let first = w.reserve(1);
+    let second = w.reserve(2);
     assert_eq!(
         (first.from % INODES_PER_BUCKET, first.to - first.from, second.to - second.from),
         (0, INODES_PER_BUCKET, 2 * INODES_PER_BUCKET)
@@ -65,15 +66,19 @@ fn where_leases_were_is_forgotten_unless_the_session_may_make_inodes_there() {
     use crate::state::leased;
     let w = World::new();
     let range = w.reserve(1);
-    let (session, own) = (SessionId(w.session), bucket_of(InodeNo(range.from)));
-    let (near, far) = (own + 1, own + 2);
-    let (read, write) = (v1::LeaseKind::LeaseRead, v1::LeaseKind::LeaseWrite);
+    let session = SessionId(w.session);
+    let own = bucket_of(InodeNo(range.from));
+    let near = own + 1;
+    let far = own + 2;
+    let read = v1::LeaseKind::LeaseRead;
+    let write = v1::LeaseKind::LeaseWrite;
     let noted = |note: v1::LeaseNote| {
         let notes = vec![v1::LeaseNote { session: w.session, ..note }];
         w.system(system::Op::NoteLeases(v1::NoteLeases { notes })).unwrap();
         leased(&w.kv).unwrap()
     };
-    let (read_buckets, write_buckets) = (vec![near, far], vec![near, far]);
+    let read_buckets = vec![near, far];
+    let write_buckets = vec![near, far];
     let before = noted(v1::LeaseNote { read_buckets, write_buckets, ..Default::default() });
     assert_eq!(before.len(), 6);
     let unused = v1::LeaseNote {
@@ -153,7 +158,8 @@ fn a_change_is_held_back_until_the_commit_that_it_needs_is_made() {
     assert!(body(w.run(refused.clone())).is_err());
     // A client that depends on a result has not let the master drop it.
     let remembered = |command| v1::Command { lowest_unanswered: refused.seq, ..command };
-    let (first, change) = (remembered(w.made("b", range.from + 1)), remembered(w.made("a", range.from + 2)));
+    let first = remembered(w.made("b", range.from + 1));
+    let change = remembered(w.made("a", range.from + 2));
     for needs in [refused.seq, first.seq, u64::MAX] {
         assert_eq!(body(w.run(needing(&change, needs))).unwrap_err().code, ErrorCode::ErrorHeldBack);
     }

@@ -252,7 +252,8 @@ fn where_a_session_may_hold_leases_is_noted_until_it_ends() {
         let notes = v1::NoteLeases { notes: vec![note.clone(), nobody.clone()] };
         w.system(system::Op::NoteLeases(notes)).unwrap();
     }
-    let (read, write) = (v1::LeaseKind::LeaseRead, v1::LeaseKind::LeaseWrite);
+    let read = v1::LeaseKind::LeaseRead;
+    let write = v1::LeaseKind::LeaseWrite;
     let noted = [(session, read, 7), (session, read, 4095), (session, write, 7)];
     assert_eq!(leased(&w.kv).unwrap(), noted);
     w.system(system::Op::CloseSession(v1::CloseSession { target: session.get(), ..Default::default() }))

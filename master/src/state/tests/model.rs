@@ -27,7 +27,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (node, name) = (|| any::<prop::sample::Index>().prop_map(|index| index.index(1 << 20)), || 0_u8..4);
+    let node = || any::<prop::sample::Index>().prop_map(|index| index.index(1 << 20));
+    let name = || 0_u8..4;
     prop_oneof![
         4 => (node(), name(), any::<bool>()).prop_map(|(at, name, dir)| Step::Make(at, name, dir)),
         2 => (node(), name(), any::<bool>()).prop_map(|(at, name, dir)| Step::Unlink(at, name, dir)),
@@ -125,7 +126,9 @@ impl Model {
         new_name: &str,
         how: u8,
     ) -> Result<(), ErrorCode> {
-        let (no_replace, exchange, whiteout) = (matches!(how, 1 | 4), how == 2, how >= 3);
+        let no_replace = matches!(how, 1 | 4);
+        let exchange = how == 2;
+        let whiteout = how >= 3;
         self.dir(from)?;
         self.dir(to)?;
         let moved = *self.dir(from)?.get(name).ok_or(ErrorCode::ErrorNotFound)?;
@@ -174,7 +177,8 @@ fn run(w: &World, model: &mut Model, step: &Step) {
     let count = model.nodes.len();
     let (expected, done) = match *step {
         Step::Make(at, name, dir) => {
-            let (at, name) = (at % count, text(name));
+            let at = at % count;
+            let name = text(name);
             let kind = if dir { Kind::Dir } else { Kind::File };
             let made = w.make(&root(), model.inos[at], &name, kind, 0o755);
             let expected = model.make(at, &name, dir);
@@ -184,16 +188,22 @@ fn run(w: &World, model: &mut Model, step: &Step) {
             (expected, made.map(|_| ()))
         }
         Step::Unlink(at, name, dir) => {
-            let (at, name) = (at % count, text(name));
+            let at = at % count;
+            let name = text(name);
             (model.unlink(at, &name, dir), w.unlink(&root(), model.inos[at], &name, dir).map(|_| ()))
         }
         Step::Link(what, at, name) => {
-            let (what, at, name) = (what % count, at % count, text(name));
+            let what = what % count;
+            let at = at % count;
+            let name = text(name);
             let done = w.link(&root(), model.inos[what], model.inos[at], &name);
             (model.link(what, at, &name), done.map(|_| ()))
         }
         Step::Rename(from, name, to, new_name, how) => {
-            let (from, to, name, new_name) = (from % count, to % count, text(name), text(new_name));
+            let from = from % count;
+            let to = to % count;
+            let name = text(name);
+            let new_name = text(new_name);
             let flags = ["", "noreplace", "exchange", "whiteout", "noreplace whiteout"][usize::from(how)];
             let done = w.rename(&root(), (model.inos[from], &name), (model.inos[to], &new_name), flags);
             let expected = model.rename(from, &name, to, &new_name, how);
@@ -254,7 +264,8 @@ proptest! {
     /// One batch of many commands and many batches of one command leave the same bytes behind.
     #[test]
     fn batches_may_be_cut_anywhere(steps in prop::collection::vec(step(), 1..40), cut in 1_usize..10) {
-        let (w, packed) = (World::new(), World::new());
+        let w = World::new();
+        let packed = World::new();
         let mut model = Model { nodes: vec![Node::Dir(BTreeMap::new())], inos: vec![ROOT] };
         w.log.borrow_mut().clear();
         for step in &steps {

@@ -420,7 +420,8 @@ fn each_capability_grants_its_right_and_only_over_mapped_inodes() {
     fn may(w: &World, cred: &Cred, ino: u64, mask: u32) -> bool {
         w.ask(cred, v1::query::Op::Access(v1::Access { ino, mask })).is_ok()
     }
-    let (read, all) = (Capability::DacReadSearch.bit() | Capability::DacOverride.bit(), Capability::ALL);
+    let read = Capability::DacReadSearch.bit() | Capability::DacOverride.bit();
+    let all = Capability::ALL;
     let calls: [(u32, Call); 7] = [
         (Capability::Chown.bit(), |w, by, _, ino| {
             w.set_attr(by, v1::SetAttr { uid: Some(199), ..set(ino) }).is_ok()

@@ -72,7 +72,8 @@ fn link_target(w: &World, dir: u64) -> u64 {
 }
 
 fn rows(kv: &MemKv) -> Rows {
-    let (mut rows, (from, to)) = (Rows::new(), keys::everything());
+    let mut rows = Rows::new();
+    let (from, to) = keys::everything();
     kv.scan(&from, &to, &mut |key, value| {
         rows.insert(key.to_vec(), value.to_vec());
         ControlFlow::Continue(())
@@ -91,7 +92,8 @@ fn the_files_of_a_chunk_are_found_with_their_paths() {
     let files = files_in(&s.w.kv, ChunkId(s.sealed), 10).unwrap();
     assert_eq!(files, BTreeSet::from([InodeNo(s.file), InodeNo(s.copy)]));
     assert_eq!(files_in(&s.w.kv, ChunkId(s.sealed), 1).unwrap().len(), 1);
-    let (copy, nameless) = (InodeNo(s.copy), InodeNo(4711));
+    let copy = InodeNo(s.copy);
+    let nameless = InodeNo(4711);
     let found = paths(&s.w.kv, &BTreeSet::from([copy, nameless])).unwrap();
     assert_eq!(found, BTreeMap::from([(copy, b"/dir/copy".to_vec())]));
 }
@@ -238,7 +240,9 @@ fn the_next_numbers_are_above_all_that_are_taken() {
 #[test]
 fn rows_that_follow_from_others() {
     let s = sample();
-    let (sealed, open, idle) = (ChunkId(s.sealed), ChunkId(s.open), ChunkId(s.idle));
+    let sealed = ChunkId(s.sealed);
+    let open = ChunkId(s.open);
+    let idle = ChunkId(s.idle);
     let session = SessionId(s.w.session);
     let missing: [(&str, Vec<u8>); 3] = [
         ("the replica index lacks it", keys::replica(NodeId(1), sealed)),
@@ -250,7 +254,8 @@ fn rows_that_follow_from_others() {
         s.w.heals(found, &["its index rows are rebuilt"]);
         assert!(s.w.kv.get(&key).unwrap().is_some());
     }
-    let (none, now) = (SessionId(77), s.w.now().encode_to_vec());
+    let none = SessionId(77);
+    let now = s.w.now().encode_to_vec();
     let superfluous: [(&str, Vec<u8>, Vec<u8>, &str); 11] = [
         (
             "wrongly indexed as holding",
@@ -399,7 +404,8 @@ fn inodes_of_which_only_bytes_or_entries_are_left() {
 #[test]
 fn extents_and_their_users() {
     let s = sample();
-    let (before, sealed) = ((s.w.bytes(s.file), s.w.bytes(s.copy)), ChunkId(s.sealed));
+    let before = (s.w.bytes(s.file), s.w.bytes(s.copy));
+    let sealed = ChunkId(s.sealed);
     let extent = keys::extent(sealed, ByteOffset(0));
     let users = of_table(&rows(&s.w.kv), tag::USER);
     assert_eq!(users.len(), 2, "a clone, and the second half of what was cut");

@@ -22,7 +22,8 @@ impl World {
 
     /// Checks files as the leader does, and sets the factors of their chunks.
     pub fn update_files(&self, files: &[PendingChange]) -> Seen {
-        let (mut planner, mut seals) = (ReplicationPlanner::of(files), Vec::new());
+        let mut planner = ReplicationPlanner::of(files);
+        let mut seals = Vec::new();
         while let Some(todo) = block_on(planner.next(&self.kv)).unwrap() {
             seals.extend(todo.seals);
             self.set_factors(todo.wishes).unwrap();
@@ -95,7 +96,9 @@ impl World {
 /// A world with two files in one chunk: a has [0, 100) of it, b [100, 200).
 fn shared() -> (World, u64, u64, u64) {
     let w = World::new();
-    let (a, b, chunk) = (w.file_of("a"), w.file_of("b"), w.alloc(1)[0].chunk);
+    let a = w.file_of("a");
+    let b = w.file_of("b");
+    let chunk = w.alloc(1)[0].chunk;
     w.write(a, 0, chunk, (0, 100));
     w.write(b, 0, chunk, (100, 100));
     assert_eq!((w.wanted(chunk), w.pending_changes()), (3, vec![]));
@@ -148,7 +151,8 @@ fn a_lower_factor_waits_for_the_seal_and_for_all_users_of_the_chunk() {
 #[test]
 fn a_file_with_a_higher_factor_raises_the_chunks_that_it_begins_to_use() {
     let (w, a, _, chunk) = shared();
-    let (more, less) = (w.file_of("more"), w.file_of("less"));
+    let more = w.file_of("more");
+    let less = w.file_of("less");
     w.set(more, 4);
     w.set(less, 1);
     assert_eq!(w.pending_changes(), vec![], "there is nothing to look at");
@@ -438,7 +442,8 @@ enum Race {
 }
 
 fn race() -> impl Strategy<Value = Race> {
-    let (file, at) = (|| 0_usize..4, || 0_u64..40);
+    let file = || 0_usize..4;
+    let at = || 0_u64..40;
     prop_oneof![
         4 => (file(), 1_u32..6).prop_map(|(file, replicas)| Race::Set(file, replicas)),
         4 => (file(), file(), at(), at(), 1_u64..20).prop_map(|(f, t, a, b, l)| Race::Copy(f, t, a, b, l)),
@@ -486,7 +491,8 @@ proptest! {
                 Race::Truncate(file, size) => mutation::Op::SetAttr(v1::SetAttr { ino: inos[file], size: Some(size), ..Default::default() }),
                 Race::Move(file) => {
                     // The first piece of each file, wherever it is: each is an extent of ten bytes.
-                    let (chunk, extent) = (chunks[file % 2], file as u64 * 30);
+                    let chunk = chunks[file % 2];
+                    let extent = file as u64 * 30;
                     let moves = vec![v1::Move { chunk, extent, length: 10, to_offset: extent }];
                     let op = system::Op::Relocate(v1::Relocate { to, new: None, moves });
                     let body = Some(command::Body::System(v1::System { op: Some(op) }));

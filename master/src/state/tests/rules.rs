@@ -271,7 +271,9 @@ fn many_names_are_listed_once_in_stable_pages() {
     for number in 0..names {
         w.make(&root(), ROOT, &format!("file-{number}"), File, 0o644).unwrap();
     }
-    let (mut cookie, mut seen, mut pages) = (0, std::collections::BTreeSet::new(), 0);
+    let mut cookie = 0;
+    let mut seen = std::collections::BTreeSet::new();
+    let mut pages = 0;
     loop {
         let page = w.page(ROOT, cookie, 100);
         pages += 1;

@@ -19,7 +19,8 @@ fn hundred_bytes(chunk: u64) -> Vec<v1::CommitSlice> {
 
 /// Creates a file with its own sealed chunk, and returns the chunk.
 fn stored(w: &World, name: &str) -> u64 {
-    let (file, chunk) = (w.make(&root(), 1, name, Kind::File, 0o644).unwrap(), w.alloc(1)[0].chunk);
+    let file = w.make(&root(), 1, name, Kind::File, 0o644).unwrap();
+    let chunk = w.alloc(1)[0].chunk;
     w.commit(file.ino, hundred_bytes(chunk)).unwrap();
     w.seal(chunk).chunk
 }
@@ -50,7 +51,8 @@ fn kept(w: &World, chunks: &[u64]) -> Vec<u64> {
 #[test]
 fn a_hold_keeps_exactly_the_chunks_that_its_backup_can_refer_to() {
     let w = World::new();
-    let (before, in_first) = (stored(&w, "before"), stored(&w, "first"));
+    let before = stored(&w, "before");
+    let in_first = stored(&w, "first");
     let in_both = stored(&w, "both");
     remove(&w, "before");
     let spare = w.alloc(1)[0].chunk;

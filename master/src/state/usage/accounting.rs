@@ -119,7 +119,9 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, obeys_quotas: bool) 
     if changes.is_empty() {
         return Ok(());
     }
-    let (mut deltas, mut inodes, mut moved_dirs) = (Deltas::new(s), BTreeMap::new(), BTreeMap::new());
+    let mut deltas = Deltas::new(s);
+    let mut inodes = BTreeMap::new();
+    let mut moved_dirs = BTreeMap::new();
     // Inode rows sort before links.
     for (key, before) in changes.iter().filter(|(key, _)| matches!(key[0], tag::INODE | tag::PARENT)) {
         let ino = InodeNo(number(key, 0)?);
@@ -195,7 +197,8 @@ pub fn count_page(s: &mut ApplyContext<'_>) -> OpResult<()> {
     let links = s.tx.collect(&(first.into(), keys::table(tag::PARENT).1), PAGE, |key, _| Ok(key.to_vec()))?;
     for link in &links {
         s.tree().uncounted = Some(keys::successor(link).into());
-        let (ino, dir) = (InodeNo(number(link, 0)?), InodeNo(number(link, 1)?));
+        let ino = InodeNo(number(link, 0)?);
+        let dir = InodeNo(number(link, 1)?);
         let Some(inode) = s.tx.find_inode(ino)?.filter(|_| dir != NO_PARENT) else { continue };
         let mut deltas = Deltas::new(s);
         let weight = deltas.weight(s, ino, Totals::of_inode(&inode))?;

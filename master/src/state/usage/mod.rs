@@ -92,7 +92,9 @@ pub fn quotas(kv: &dyn Kv, limit: usize) -> io::Result<Vec<Limit>> {
 /// The store's.
 pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
     at_one_moment(kv, |kv| {
-        let (tx, mut directories, mut limits) = (Tx::new(kv), Directories::default(), Vec::new());
+        let tx = Tx::new(kv);
+        let mut directories = Directories::default();
+        let mut limits = Vec::new();
         let tree = tx.row::<ClusterRow>(&keys::cluster())?.and_then(|cluster| cluster.tree);
         let Some(tree) = tree.filter(|tree| tree.uses_quotas) else { return Ok(Vec::new()) };
         let mut names_below: BTreeMap<InodeNo, u64> = BTreeMap::new();
@@ -119,7 +121,8 @@ pub fn limits(kv: &dyn Kv, ino: InodeNo) -> io::Result<Vec<Limit>> {
 /// The store's.
 pub fn filter_below(kv: &dyn Kv, top: InodeNo, inos: &[InodeNo]) -> io::Result<Vec<InodeNo>> {
     at_one_moment(kv, |kv| {
-        let (tx, mut inside) = (Tx::new(kv), BTreeSet::from([top]));
+        let tx = Tx::new(kv);
+        let mut inside = BTreeSet::from([top]);
         let starts = inos.iter().map(|ino| nearest_directories(&tx, *ino)).collect::<io::Result<Vec<_>>>()?;
         for (dir, row) in
             Directories::default().ancestry(&tx, starts.iter().flatten().copied())?.into_iter().rev()
@@ -188,7 +191,8 @@ impl Directories {
         tx: &Tx<'_>,
         starts: impl IntoIterator<Item = InodeNo>,
     ) -> io::Result<Vec<(InodeNo, &DirectoryRow)>> {
-        let (mut top_down, mut seen) = (SmallVec::<[InodeNo; 16]>::new(), BTreeSet::from([NO_PARENT]));
+        let mut top_down = SmallVec::<[InodeNo; 16]>::new();
+        let mut seen = BTreeSet::from([NO_PARENT]);
         for mut dir in starts {
             let known = top_down.len();
             while seen.insert(dir) {

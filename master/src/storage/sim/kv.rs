@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn a_digest_depends_on_the_rows_and_not_on_the_way_to_them() {
-        let (one, other) = (SimKv::default(), SimKv::default());
+        let one = SimKv::default();
+        let other = SimKv::default();
         put(&one, b"\x02a", Some(b"1"));
         put(&one, b"\x02b", Some(b"2"));
         put(&one, b"\x02a", None);

@@ -165,7 +165,8 @@ impl Export {
             return Ok(Piece::End);
         }
         let limit = self.end_of_kept(max_bytes);
-        let (mut rows, mut bytes) = (BTreeMap::new(), 0);
+        let mut rows = BTreeMap::new();
+        let mut bytes = 0;
         while bytes < max_bytes && self.cursor < limit {
             let until = self.gaps.keys().next().map_or(&limit, |start| start.min(&limit)).clone();
             let mut reached = None;
@@ -245,7 +246,8 @@ mod tests {
             meanwhile in prop::collection::vec((some_writes(), any::<bool>()), 0..40),
             piece in 1_usize..40,
         ) {
-            let (kv, exports) = (MemKv::new(), Exports::default());
+            let kv = MemKv::new();
+            let exports = Exports::default();
             for writes in before {
                 exports.apply(&kv, writes).unwrap();
             }
@@ -289,7 +291,8 @@ mod tests {
 
     #[test]
     fn rows_that_are_new_are_neither_remembered_one_by_one_nor_read() {
-        let (kv, exports) = (MemKv::new(), Exports::default());
+        let kv = MemKv::new();
+        let exports = Exports::default();
         for tag in [2, 3, 4] {
             exports.apply(&kv, numbered(tag, 0..3, Some(b"old"))).unwrap();
         }
@@ -308,7 +311,8 @@ mod tests {
 
     #[test]
     fn rows_that_were_removed_come_in_pieces_as_all_others() {
-        let (kv, exports) = (MemKv::new(), Exports::default());
+        let kv = MemKv::new();
+        let exports = Exports::default();
         exports.apply(&kv, numbered(2, 1..1000, Some(&[7; 97]))).unwrap();
         let expected = rows(&kv);
         exports.begin(1);
@@ -323,7 +327,8 @@ mod tests {
 
     #[test]
     fn an_export_gives_way_to_changes_unless_it_has_much_to_remember() {
-        let (kv, exports) = (MemKv::new(), Exports::default());
+        let kv = MemKv::new();
+        let exports = Exports::default();
         exports.apply(&kv, numbered(2, 0..40, Some(&vec![7; PAUSE_BYTES_MAX / 32]))).unwrap();
         exports.begin(1);
         assert!(!exports.should_pause(1), "nothing has changed");
@@ -339,7 +344,8 @@ mod tests {
 
     #[test]
     fn exports_side_by_side_show_each_its_own_beginning() {
-        let (kv, exports) = (MemKv::new(), Exports::default());
+        let kv = MemKv::new();
+        let exports = Exports::default();
         let write = |value: u8| write_set([(vec![1, 1], Some(vec![value]))]);
         exports.apply(&kv, write(1)).unwrap();
         exports.begin(1);

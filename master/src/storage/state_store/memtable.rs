@@ -641,7 +641,8 @@ mod tests {
             from in 0_u8..25, to in 0_u8..25,
         ) {
             let dir = tempfile::tempdir().unwrap();
-            let (kv, twin) = (open(dir.path()), MemKv::new());
+            let kv = open(dir.path());
+            let twin = MemKv::new();
             for (batch, event) in batches {
                 let batch = batch.into_iter().map(|(key, value)| (vec![key], value.map(|value| vec![value])));
                 let writes = write_set(batch);

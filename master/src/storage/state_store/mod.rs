@@ -70,7 +70,8 @@ impl StateStore {
             None => Box::new(std::iter::empty()),
             Some(data) => {
                 let reader = data.open()?;
-                let (last, members) = (reader.header.last(), reader.header.membership());
+                let last = reader.header.last();
+                let members = reader.header.membership();
                 let row = raft_meta::applied_row(last.as_ref(), &members).encode_to_vec();
                 Box::new(std::iter::once(Ok((applied_key(), row))).chain(RowIter::from(reader)))
             }

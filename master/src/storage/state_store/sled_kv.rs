@@ -408,7 +408,8 @@ fn take<'r>(opened: &Opened, rows: impl IntoIterator<Item = (&'r Key, &'r Write)
 /// The rows go in one by one, in key order: a split then writes each filled page in one piece. A `sled::Batch` is applied in hash
 /// order, which leaves each page as scattered fragments that a cache miss reads separately.
 fn take_in_parts(opened: &Opened, writes: &WriteSet, taken: &mut dyn FnMut(usize)) -> io::Result<()> {
-    let (mut rows, mut count) = (writes.iter(), 0);
+    let mut rows = writes.iter();
+    let mut count = 0;
     while count < writes.len() {
         for (key, value) in opened.ends.admit(rows.by_ref().take(PART_ROWS)) {
             match value {

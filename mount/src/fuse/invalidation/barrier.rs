@@ -60,7 +60,8 @@ impl MountState {
         let names = &self.inodes.names;
         let Some((mut awaited, task)) = names.stale_in(dir) else { return };
         let mut progress = task.progress.subscribe();
-        let (mut is_checked, mut blocked_since) = (awaited.len() > LOOKUPS_MAX, None);
+        let mut is_checked = awaited.len() > LOOKUPS_MAX;
+        let mut blocked_since = None;
         loop {
             let state = *progress.borrow_and_update();
             awaited.retain(|stale| names.is_pending(dir, stale));

@@ -145,7 +145,8 @@ impl MountState {
                     continue;
                 }
             };
-            let (fs, ranges) = (Arc::clone(self), without(pages, &left_out));
+            let fs = Arc::clone(self);
+            let ranges = without(pages, &left_out);
             let mut pass = tokio::task::spawn_blocking(move || {
                 for (offset, length) in ranges {
                     fs.drop_now(node, offset, length);
@@ -184,7 +185,8 @@ impl MountState {
     /// Invalidates the page at `offset` unless the kernel has it locked for a request; returns whether it did. Only
     /// trying reveals the lock: the thread then sleeps harmlessly in the kernel until that request ends.
     async fn drop_unless_held(self: &Arc<Self>, node: fuser::INodeNo, offset: u64) -> bool {
-        let (fs, thread) = (Arc::clone(self), Arc::new(AtomicU32::new(0)));
+        let fs = Arc::clone(self);
+        let thread = Arc::new(AtomicU32::new(0));
         let own = Arc::clone(&thread);
         let mut dropping = tokio::task::spawn_blocking(move || {
             own.store(procfs::own_thread(), Ordering::Relaxed);

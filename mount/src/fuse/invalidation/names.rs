@@ -72,7 +72,9 @@ impl MountState {
     /// How long the kernel may cache a name. Records the name for a recall.
     fn admit_name(&self, reply: &NameReply, name: LeasedName<'_>, attr: &Attr) -> Duration {
         let LeasedName { dir, name, left } = name;
-        let (ino, names, can_expire) = (InodeNo(attr.ino), &self.inodes.names, self.can_expire());
+        let ino = InodeNo(attr.ino);
+        let names = &self.inodes.names;
+        let can_expire = self.can_expire();
         // A lookup costs less than an invalidation. But paths lead through the subdirectories of a busy directory.
         let users = [ino, dir];
         if names.is_contended(if attr.kind() == Kind::Dir && can_expire { &users[..1] } else { &users }) {
@@ -183,7 +185,8 @@ impl MountState {
     /// The task of one directory. It ends when the directory has no stale names.
     async fn invalidate_stale(self: Arc<Self>, dir: InodeNo, task: Arc<Task>) {
         let names = &self.inodes.names;
-        let (mut invalidated, mut awaited) = (Vec::new(), None);
+        let mut invalidated = Vec::new();
+        let mut awaited = None;
         loop {
             let mut stale = names.remaining(dir, &std::mem::take(&mut invalidated));
             let Some(first_timeout) = stale.iter().map(|stale| stale.cached.until).min() else {
@@ -218,7 +221,8 @@ impl MountState {
     async fn notify(self: &Arc<Self>, dir: InodeNo, stale: &[StaleName], task: &Task) {
         let Ok(node) = self.inodes.node(dir) else { return };
         let names = stale.to_vec();
-        let (fs, thread) = (Arc::clone(self), Arc::new(AtomicU32::new(0)));
+        let fs = Arc::clone(self);
+        let thread = Arc::new(AtomicU32::new(0));
         let own = Arc::clone(&thread);
         let mut sending = tokio::task::spawn_blocking(move || {
             own.store(procfs::own_thread(), Ordering::Relaxed);
@@ -231,7 +235,8 @@ impl MountState {
             }
             own.store(0, Ordering::Relaxed);
         });
-        let (began, mut pause) = (Instant::now(), PAUSE);
+        let began = Instant::now();
+        let mut pause = PAUSE;
         while tokio::time::timeout(pause, &mut sending).await.is_err() {
             let thread = thread.load(Ordering::Relaxed);
             // The time limit applies if /proc does not show the thread.
@@ -259,7 +264,8 @@ fn invalidate_name(kernel: &KernelNotifier, dir: fuser::INodeNo, name: &[u8], ex
 /// Returns when a reply's thread has stored it. A revalidation holds no lock, so a thread that stored its reply after
 /// the notification would renew the time-out (`fuse_dentry_revalidate` in fs/fuse/dir.c).
 async fn stored(delivery: &Delivery) {
-    let (began, mut ran_before) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut ran_before = None;
     while began.elapsed() < DELIVERY_MAX {
         if let Some(age) = delivery.sent.get().map(Instant::elapsed)
             && (age >= DELIVERY_MAX || has_run(delivery.thread, age, &mut ran_before))

@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_close_error_is_reported_again_but_not_for_ever() {
-        let (closed_with, full) = (CloseError::default(), FsError::from(ErrorCode::ErrorNoSpace));
+        let closed_with = CloseError::default();
+        let full = FsError::from(ErrorCode::ErrorNoSpace);
         let close = |delivered: bool| {
             let mut reported = Ok(());
             closed_with.close(Ok(()), |closed| {

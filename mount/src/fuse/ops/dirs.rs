@@ -309,7 +309,9 @@ impl MountState {
 
     /// Until when the kernel has cached most of the page's cacheable entries; None: it has not.
     fn seen_until(&self, dir: &Dir, entries: &[DirEntry]) -> Option<u32> {
-        let (mut seen, mut samples, mut all_until) = (0, 0, u32::MAX);
+        let mut seen = 0;
+        let mut samples = 0;
+        let mut all_until = u32::MAX;
         for entry in entries.iter().step_by((entries.len() / SAMPLES).max(1)) {
             let unexpired = self.inodes.unexpired(InodeNo(entry.ino));
             let has_news = !unexpired.attr && self.client.cached_lookup(dir.ino, &entry.name).is_some();
@@ -331,7 +333,8 @@ impl MountState {
         dots: &[(u64, &'static str, Attr)],
         delivery: &NameReply,
     ) -> usize {
-        let (mut count, thread) = (0, delivery.thread());
+        let mut count = 0;
+        let thread = delivery.thread();
         for (cookie, name, attr) in dots {
             let Ok(node) = self.inodes.node(InodeNo(attr.ino)) else { continue };
             let Ok(shown) = file_attr(attr, node) else { continue };

@@ -136,7 +136,9 @@ impl MountState {
     }
 
     async fn create(&self, caller: Caller, what: v1::Create, flags: i32, answer: Responder<ReplyCreate>) {
-        let (parent, name, anonymous) = (InodeNo(what.parent), what.name.clone(), what.anonymous);
+        let parent = InodeNo(what.parent);
+        let name = what.name.clone();
+        let anonymous = what.anonymous;
         let _locked = self.inodes.names.request_in(parent);
         let made = self.create_unless_fenced(caller, what, open_flags(flags)).await;
         self.changed_by(caller.thread, [parent]);
@@ -192,7 +194,8 @@ impl MountState {
             (false, true) => FopenFlags::FOPEN_KEEP_CACHE,
             (false, false) => FopenFlags::empty(),
         };
-        let (lockers, refusal) = (LockOwners::default(), FailedDirectWrite::default());
+        let lockers = LockOwners::default();
+        let refusal = FailedDirectWrite::default();
         let closed_with = CloseError::default();
         let writes_directly = append || flags & libc::O_DIRECT != 0;
         (
@@ -214,7 +217,8 @@ impl MountState {
         let Ok(file) = self.file(to.handle) else {
             return reply.refuse(Errno::EBADF);
         };
-        let (ino, id) = (file.open.ino, request.request_id().0);
+        let ino = file.open.ino;
+        let id = request.request_id().0;
         let range = to.offset..to.offset.saturating_add(data.len() as u64);
         let pages = WrittenPages { fs: Arc::clone(self), ino, id, range: range.clone() };
         let Some(reply) = WriteReply::begin(reply, &file, to, pages) else { return };
@@ -245,7 +249,8 @@ impl MountState {
                     if write_back || !self.requests.written_at_once(ino, id, &range) {
                         return reply.written(written);
                     }
-                    let (waiting, term) = (self.write_waits(ino, id, &range), self.client.lease_term(ino));
+                    let waiting = self.write_waits(ino, id, &range);
+                    let term = self.client.lease_term(ino);
                     return self.serve(
                         request,
                         reply,
@@ -340,7 +345,8 @@ impl MountState {
         size: u32,
         answer: Responder<ReplyData>,
     ) {
-        let (ino, range) = (file.open.ino, offset..offset.saturating_add(size.into()));
+        let ino = file.open.ino;
+        let range = offset..offset.saturating_add(size.into());
         self.requests.begin_read(ino, id, range.clone());
         // A killed thread gets its reply before the read completes, and then holds no pages.
         let waiting = InflightGuard { fs: Arc::clone(self), ino, id };
@@ -364,7 +370,9 @@ impl MountState {
         range: Range<u64>,
         answer: &Responder<ReplyData>,
     ) {
-        let (ino, id, offset) = (waiting.ino, waiting.id, range.start);
+        let ino = waiting.ino;
+        let id = waiting.id;
+        let offset = range.start;
         let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
         for _ in 0..READS {
             let term = self.client.read_lease(ino).await;
@@ -531,7 +539,8 @@ impl MountState {
         let file = self.file(handle)?;
         let known = libc::FALLOC_FL_KEEP_SIZE | libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
         let has = |flag: i32| mode & flag != 0;
-        let (punch, zero) = (has(libc::FALLOC_FL_PUNCH_HOLE), has(libc::FALLOC_FL_ZERO_RANGE));
+        let punch = has(libc::FALLOC_FL_PUNCH_HOLE);
+        let zero = has(libc::FALLOC_FL_ZERO_RANGE);
         if mode & !known != 0 || (punch && (zero || !has(libc::FALLOC_FL_KEEP_SIZE))) {
             return Err(FsError::new(ErrorCode::ErrorNotSupported, format!("fallocate mode {mode:#x}")));
         }
@@ -601,7 +610,8 @@ impl MountState {
         answer: Responder<ReplyWrite>,
     ) {
         let copied = async {
-            let (source, target) = (self.file(from.0)?, self.file(to.0)?);
+            let source = self.file(from.0)?;
+            let target = self.file(to.0)?;
             let length = length.min(COPY_MAX);
             let ends_privileges = self.may_end_privileges(caller, target.open.ino);
             let cred = caller.cred(self);

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 impl Dfs {
     pub fn serve_getattr(&self, request: &Request, node: fuser::INodeNo, reply: impl AttrReply) {
-        let (ino, fs) = (self.inode(node), &self.0);
+        let ino = self.inode(node);
+        let fs = &self.0;
         fs.inodes.attr_asked(ino, request.pid());
         fs.size_recipients.saw_request(request.pid());
         let refused_at = fs.walks.begin_getattr(request.pid(), ino);

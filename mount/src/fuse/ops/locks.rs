@@ -38,7 +38,8 @@ impl Dfs {
         kind: LockKind,
         reply: ReplyEmpty,
     ) {
-        let (ino, acquires) = (self.inode(node), lock.r#type() != lock::Type::Unlock);
+        let ino = self.inode(node);
+        let acquires = lock.r#type() != lock::Type::Unlock;
         if acquires && self.0.is_fenced(handle) {
             return reply.error(fuser::Errno::EIO);
         }

@@ -14,7 +14,9 @@ use std::os::unix::ffi::OsStrExt;
 
 impl Dfs {
     pub fn serve_lookup(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEntry) {
-        let (parent, child, fs) = (self.inode(parent), child.as_bytes(), &self.0);
+        let parent = self.inode(parent);
+        let child = child.as_bytes();
+        let fs = &self.0;
         let is_dots = matches!(child, b"." | b"..");
         let lookup = fs.walks.begin_lookup(request.pid(), parent, child);
         fs.reach(request.pid(), parent);
@@ -32,7 +34,8 @@ impl Dfs {
         let unanswered = at_once(reply, known, respond);
         METADATA_CACHE.count(unanswered.is_none());
         let Some(reply) = unanswered else { return };
-        let (child, caller) = (bytes::Bytes::copy_from_slice(child), Caller::of(request));
+        let child = bytes::Bytes::copy_from_slice(child);
+        let caller = Caller::of(request);
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let client = &fs.client;
             // With file handles (NFS, open_by_handle_at) the kernel asks for these two as well.

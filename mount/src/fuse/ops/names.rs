@@ -92,7 +92,8 @@ impl Dfs {
                 Ok(what) => what,
                 Err(error) => return answer.fail(&error),
             };
-            let (parent, name) = (InodeNo(what.parent), what.name.clone());
+            let parent = InodeNo(what.parent);
+            let name = what.name.clone();
             let _locked = fs.inodes.names.request_in(parent);
             let made = fs.client.create(&caller.cred(&fs), what).await.map(|made| made.attr);
             fs.changed_by(caller.thread, [parent]);
@@ -110,8 +111,10 @@ impl Dfs {
         owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (parent, new_parent) = (self.inode(parent), self.inode(new_parent));
-        let (child, new_child) = (name(child), name(new_child));
+        let parent = self.inode(parent);
+        let new_parent = self.inode(new_parent);
+        let child = name(child);
+        let new_child = name(new_child);
         let no_replace = flags.contains(RenameFlags::RENAME_NOREPLACE);
         let exchange = flags.contains(RenameFlags::RENAME_EXCHANGE);
         let whiteout = flags.contains(RenameFlags::RENAME_WHITEOUT);
@@ -122,7 +125,8 @@ impl Dfs {
         }
         let caller = Caller::creating(request, owner);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            let (cred, client) = (caller.cred(&fs), &fs.client);
+            let cred = caller.cred(&fs);
+            let client = &fs.client;
             // The times of what is renamed change, too. (Of what is replaced the kernel knows.)
             let known = |dir, name: &[u8]| {
                 let cached = client.looked_up(dir, name).and_then(|(attr, _)| attr);
@@ -149,7 +153,8 @@ impl Dfs {
                 );
                 renamed
             };
-            let (old, new) = ((parent, &child), (new_parent, &new_child));
+            let old = (parent, &child);
+            let new = (new_parent, &new_child);
             let record = || fs.name_moved(old, new, exchange);
             fs.replace_names(&[(parent, &child), (new_parent, &new_child)], &answer, rename, record).await;
         });
@@ -163,7 +168,9 @@ impl Dfs {
         new_child: &OsStr,
         reply: ReplyEntry,
     ) {
-        let (ino, parent, child) = (self.inode(node), self.inode(new_parent), name(new_child));
+        let ino = self.inode(node);
+        let parent = self.inode(new_parent);
+        let child = name(new_child);
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let _locked = fs.inodes.names.request_in(parent);

@@ -139,7 +139,8 @@ impl MountState {
 
     /// Sets the owner and leaves the file its privileges.
     async fn chown_copied_up(&self, cred: &Cred, change: v1::SetAttr, privileged: &Attr) -> FsResult<Attr> {
-        let (ino, mode) = (InodeNo(change.ino), Some(privileged.mode));
+        let ino = InodeNo(change.ino);
+        let mode = Some(privileged.mode);
         if !privileged.has_capability {
             return self.client.setattr(cred, v1::SetAttr { mode, ..change }).await;
         }

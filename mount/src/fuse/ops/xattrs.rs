@@ -24,8 +24,11 @@ impl Dfs {
         flags: i32,
         reply: ReplyEmpty,
     ) {
-        let (ino, key, value) = (self.inode(node), name(key), bytes::Bytes::copy_from_slice(value));
-        let (create, replace) = (flags & libc::XATTR_CREATE != 0, flags & libc::XATTR_REPLACE != 0);
+        let ino = self.inode(node);
+        let key = name(key);
+        let value = bytes::Bytes::copy_from_slice(value);
+        let create = flags & libc::XATTR_CREATE != 0;
+        let replace = flags & libc::XATTR_REPLACE != 0;
         self.change(request, reply, move |fs, caller| async move {
             let _locked = fs.inodes.names.request_in(ino);
             let set =
@@ -43,14 +46,16 @@ impl Dfs {
         buffer_size: u32,
         reply: ReplyXattr,
     ) {
-        let (ino, fs) = (self.inode(node), &self.0);
+        let ino = self.inode(node);
+        let fs = &self.0;
         // As on file systems without SELinux labels: ls(1) requests the label of every file until it gets EOPNOTSUPP.
         let unsupported = !fs.has_selinux && key.as_bytes() == SELINUX_XATTR;
         let none = if unsupported { Errno::EOPNOTSUPP } else { errno(ErrorCode::ErrorNoData) };
         // Of every file that is listed the kernel wants to know the ACL.
         let lacks = || fs.client.lacks_xattr(ino, key.as_bytes()).then_some(());
         let Some(reply) = at_once(reply, lacks, |reply, ()| reply.error(none)) else { return };
-        let (key, caller) = (name(key), Caller::of(request));
+        let key = name(key);
+        let caller = Caller::of(request);
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             match fs.client.getxattr(&caller.reader(&fs), ino, &key).await {
                 Ok(value) => answer.value(&value, buffer_size),
@@ -67,7 +72,8 @@ impl Dfs {
         buffer_size: u32,
         reply: ReplyXattr,
     ) {
-        let (ino, caller) = (self.inode(node), Caller::of(request));
+        let ino = self.inode(node);
+        let caller = Caller::of(request);
         let lacks = || self.0.client.lacks_xattrs(ino).then_some(());
         let respond = |reply, ()| Responder::at_once(request, reply).value(&[], buffer_size);
         let Some(reply) = at_once(reply, lacks, respond) else { return };

@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn a_lock_granted_while_frozen_is_not_reported_before_the_thaw() {
-        let (waits, wait) = (LockWaits::default(), LockWait { unique: 8, ..LockWait::default() });
+        let waits = LockWaits::default();
+        let wait = LockWait { unique: 8, ..LockWait::default() };
         let (grant, granted) = oneshot::channel();
         let mut waiting = pin!(waits.run(wait, granted));
         assert!(waiting.as_mut().now_or_never().is_none());

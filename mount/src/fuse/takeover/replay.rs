@@ -97,7 +97,8 @@ impl Replay {
         for wait in &self.lock_waits {
             // The old process may have read the request's only FUSE_INTERRUPT. EAGAIN makes the kernel send it again, and
             // fails with EINVAL if there was none (`queue_interrupt` in fs/fuse/dev.c).
-            let (length, errno) = (OUT_HEADER.to_ne_bytes(), (-libc::EAGAIN).to_ne_bytes());
+            let length = OUT_HEADER.to_ne_bytes();
+            let errno = (-libc::EAGAIN).to_ne_bytes();
             let again = [&length[..], &errno, &(wait.unique | INT_REQ_BIT).to_ne_bytes()].concat();
             let _not_interrupted = device.write(&again);
         }
@@ -111,7 +112,8 @@ impl Replay {
 fn request(opcode: u32, unique: u64, node: u64, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(IN_HEADER + body.len()).expect("a few bytes");
     let uid = nix::unistd::geteuid().as_raw();
-    let (head, ids) = ([length, opcode].map(u32::to_ne_bytes), [unique, node].map(u64::to_ne_bytes));
+    let head = [length, opcode].map(u32::to_ne_bytes);
+    let ids = [unique, node].map(u64::to_ne_bytes);
     let caller = [uid, 0, 0, 0].map(u32::to_ne_bytes);
     [head.as_flattened(), ids.as_flattened(), caller.as_flattened(), body].concat()
 }

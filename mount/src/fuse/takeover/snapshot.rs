@@ -117,7 +117,8 @@ impl MountState {
     }
 
     fn restore_dir(&self, saved: takeover::DirHandle) -> Dir {
-        let (ino, mut reader) = (InodeNo(saved.ino), DirReader::inherited());
+        let ino = InodeNo(saved.ino);
+        let mut reader = DirReader::inherited();
         // The kernel may still add entries of the old process's last reply to its cache.
         self.listings.answers(ino, &mut reader, None);
         self.atime

@@ -52,7 +52,8 @@ impl Channel {
             self.0.set_write_timeout(Some(time_left(deadline)))?;
             let rights =
                 (sent == 0 && !descriptors.is_empty()).then(|| ControlMessage::ScmRights(&descriptors));
-            let (rest, flags) = ([IoSlice::new(&bytes[sent..])], MsgFlags::MSG_NOSIGNAL);
+            let rest = [IoSlice::new(&bytes[sent..])];
+            let flags = MsgFlags::MSG_NOSIGNAL;
             match socket::sendmsg::<()>(self.0.as_raw_fd(), &rest, rights.as_slice(), flags, None) {
                 Ok(count) => sent += count,
                 Err(errno) => retry_if_interrupted(errno)?,
@@ -96,7 +97,8 @@ impl Channel {
         let mut filled = 0;
         while filled < buffer.len() {
             self.0.set_read_timeout(Some(time_left(deadline)))?;
-            let (mut rest, flags) = ([IoSliceMut::new(&mut buffer[filled..])], MsgFlags::MSG_CMSG_CLOEXEC);
+            let mut rest = [IoSliceMut::new(&mut buffer[filled..])];
+            let flags = MsgFlags::MSG_CMSG_CLOEXEC;
             match socket::recvmsg::<()>(self.0.as_raw_fd(), &mut rest, Some(&mut control), flags) {
                 Ok(message) if message.bytes == 0 => return Err(closed()),
                 Ok(message) => {
@@ -208,7 +210,8 @@ mod tests {
             let names = vec![Name { parent: !ino, name: name.into(), left_ms: 1 }];
             let inodes = vec![Inode { ino, names, ..Inode::default() }; count];
             let body = Body::Snapshot(MountSnapshot { inodes, ..MountSnapshot::default() });
-            let ((sender, receiver), mut descriptors) = (pair(), Vec::new());
+            let (sender, receiver) = pair();
+            let mut descriptors = Vec::new();
             let received = std::thread::scope(|scope| {
                 scope.spawn(|| sender.send_with(body.clone(), &vec![sender.0.as_fd(); fds], soon()));
                 receiver.receive_with(&mut descriptors, soon())

@@ -29,7 +29,8 @@ pub fn run(named: &Path, namespace: &MountNamespace) -> Result<(), Failure> {
     let failure = |cause: &dyn std::fmt::Display| {
         Failure::operation(format!("cannot take over {}: {cause}", named.display()))
     };
-    let (owner, caller) = (mount.owner.unwrap_or(0), nix::unistd::geteuid().as_raw());
+    let owner = mount.owner.unwrap_or(0);
+    let caller = nix::unistd::geteuid().as_raw();
     if caller != 0 && caller != owner {
         return Err(failure(&"only root and the user who mounted it may"));
     }

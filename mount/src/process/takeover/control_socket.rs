@@ -138,7 +138,8 @@ mod tests {
     #[test]
     fn only_a_private_directory_gets_the_socket() {
         let top = tempfile::tempdir().expect("temporary directory");
-        let (dir, link) = (top.path().join("dir"), top.path().join("link"));
+        let dir = top.path().join("dir");
+        let link = top.path().join("link");
         bind_in_private_dir(&dir.join("s")).expect("a new directory");
         std::os::unix::fs::symlink(&dir, &link).expect("made");
         bind_in_private_dir(&link.join("s")).expect_err("a symlink");
@@ -152,7 +153,8 @@ mod tests {
         let path = top.path().join("dir/s");
         let bind =
             || ControlSocket::adopt(bind_in_private_dir(&path).expect("bound").into(), path.clone(), (0, 1));
-        let (earlier, later) = (bind(), bind());
+        let earlier = bind();
+        let later = bind();
         drop(earlier);
         connect_to(&path).expect("the later one listens");
         drop(later);

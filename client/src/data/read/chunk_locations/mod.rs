@@ -59,7 +59,8 @@ impl ChunkLocations {
         let now = self.env.clock.boot();
         let mut known = self.lock();
         for access in chunks.iter().filter(|access| !access.token.is_empty() || !access.ranges.is_empty()) {
-            let (chunk, mut access) = (ChunkId(access.chunk), access.clone());
+            let chunk = ChunkId(access.chunk);
+            let mut access = access.clone();
             if !access.ranges.is_empty() {
                 self.ranges().learn(chunk, &std::mem::take(&mut access.ranges), now);
             }

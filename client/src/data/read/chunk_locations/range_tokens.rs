@@ -45,7 +45,9 @@ mod tests {
 
     #[test]
     fn the_newest_token_that_covers_a_range_is_used() {
-        let (mut tokens, chunk, at) = (RangeTokens::default(), ChunkId(1), Duration::from_secs);
+        let mut tokens = RangeTokens::default();
+        let chunk = ChunkId(1);
+        let at = Duration::from_secs;
         tokens.learn(chunk, &[RangeToken { start: 10, end: 90, token: "wide".into() }], at(1));
         tokens.learn(chunk, &[RangeToken { start: 20, end: 30, token: "part".into() }], at(2));
         let found = [(20..30, 0), (25..90, 0), (25..91, 0), (9..20, 0), (40..50, 2)]

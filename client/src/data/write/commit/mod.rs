@@ -52,8 +52,10 @@ pub(super) fn slices_in(records: &[Record], is_encrypted: impl Fn(ChunkId) -> bo
     for group in
         records.chunk_by(|before, record| is_encrypted(record.chunk) && continues_envelope(before, record))
     {
-        let (record, last) = (&group[0], &group[group.len() - 1]);
-        let (from, to) = (record.offset, last.file_end());
+        let record = &group[0];
+        let last = &group[group.len() - 1];
+        let from = record.offset;
+        let to = last.file_end();
         clear(&mut parts, from, to);
         parts.insert(
             from,

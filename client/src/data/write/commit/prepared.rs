@@ -256,7 +256,8 @@ impl<P: PoolKey> Core<P> {
     ) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
         self.noted += 1;
-        let (lost, ended) = (ahead.fate == Fate::Lost, session < self.session);
+        let lost = ahead.fate == Fate::Lost;
+        let ended = session < self.session;
         let (retained, again) = if lost { (Vec::new(), records) } else { (records, Vec::new()) };
         if ended {
             self.take_out(ino, retained);

@@ -88,7 +88,8 @@ proptest! {
                 Event::Append(nth) => world.deliver_append(nth),
                 Event::Copy(nth) => if !world.appends.is_empty() {
                     let sent = &world.appends[nth % world.appends.len()];
-                    let (chunk, to) = (sent.chunk, sent.to[nth % sent.to.len()].clone());
+                    let chunk = sent.chunk;
+                    let to = sent.to[nth % sent.to.len()].clone();
                     world.deliver_to(chunk, &to);
                 },
                 Event::Commit(nth) => world.deliver_commit(nth),
@@ -164,7 +165,8 @@ fn a_small_synced_write_sends_its_commit_in_parallel_with_the_data() {
     assert!(world.commits[0].2.prepare && world.commits[0].2.confirms.is_none());
     world.deliver_commit(0);
     assert_eq!(world.flushes.len(), 1, "it is not on the disks");
-    let (chunk, last) = (world.appends[0].chunk, world.appends[0].to[1].clone());
+    let chunk = world.appends[0].chunk;
+    let last = world.appends[0].to[1].clone();
     world.deliver_to(chunk, &last);
     assert_eq!(world.flushes.len(), 1, "one disk has it");
     world.deliver_append(0);
@@ -191,7 +193,8 @@ fn a_small_synced_write_sends_its_commit_in_parallel_with_the_data() {
 #[test]
 fn what_is_set_after_a_write_goes_with_its_bytes() {
     let mut world = World::new(1 << 20, 1 << 20);
-    let (ino, root) = (InodeNo(1), v1::Cred::default());
+    let ino = InodeNo(1);
+    let root = v1::Cred::default();
     assert!(!world.set_times(1), "nothing waits to be committed");
     world.write(1, 0, 100);
     assert!(world.set_times(1));
@@ -325,7 +328,8 @@ fn a_small_record_that_is_waited_for_goes_to_every_replica_and_a_stream_to_the_f
     world.flush(1);
     world.deliver_alloc();
     assert_eq!(way(&world, 0), (2, 0));
-    let (chunk, to) = (world.appends[0].chunk, world.appends[0].to.clone());
+    let chunk = world.appends[0].chunk;
+    let to = world.appends[0].to.clone();
     world.deliver_to(chunk, &to[1]);
     assert!(world.commits.is_empty(), "one of them has not answered");
     // More small records join the fan-out. A stream waits until it ends.
@@ -563,7 +567,8 @@ fn a_write_back_error_after_close_is_reported_to_the_next_call() {
 #[test]
 fn an_error_returned_by_a_write_is_also_reported_to_the_next_sync_or_close() {
     let mut world = World::new(1 << 20, 1 << 20);
-    let (ino, time) = (InodeNo(1), Timestamp::default());
+    let ino = InodeNo(1);
+    let time = Timestamp::default();
     for closes in [false, true] {
         world.core.keep_error(ino, ErrorCode::ErrorIo.into(), false, world.now);
         assert!(world.core.write(ino, 0, b"x", time, world.now).expect("room").is_err());

@@ -221,7 +221,8 @@ impl World {
     fn make(&mut self, ino: InodeNo, slices: &[v1::CommitSlice]) {
         let file = self.committed.entry(ino).or_default();
         for slice in slices {
-            let (from, to) = (slice.file_offset as usize, (slice.file_offset + slice.length) as usize);
+            let from = slice.file_offset as usize;
+            let to = (slice.file_offset + slice.length) as usize;
             let data = self.chunks[&slice.chunk].held(slice.chunk_offset, slice.length);
             let end = self.chunks[&slice.chunk].ends.range(slice.chunk_offset + slice.length..).next();
             assert_eq!(Some(&slice.record_end), end, "a replica is cut only between two records");

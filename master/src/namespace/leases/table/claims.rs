@@ -70,7 +70,9 @@ impl LeaseTable {
     /// Passes a claim if nothing conflicts with it; otherwise recalls the conflicting leases.
     fn try_pass(&mut self, id: ClaimId, now: Duration) -> bool {
         let Some(claim) = self.claims.get(&id) else { return false };
-        let (session, what, inos) = (claim.session, claim.what, claim.inos.clone());
+        let session = claim.session;
+        let what = claim.what;
+        let inos = claim.inos.clone();
         let mut passes = true;
         for ino in &inos {
             passes &= self.try_clear(id, session, what, *ino, now);
@@ -120,7 +122,8 @@ impl LeaseTable {
         let Some(claim) = self.claims.get(&id).filter(|claim| claim.inos.len() > FEW_INODES) else {
             return false;
         };
-        let (session, what) = (claim.session, claim.what);
+        let session = claim.session;
+        let what = claim.what;
         let mut rest = claim.inos.partition_point(|other| *other < ino)..claim.inos.len();
         rest.any(|at| !self.try_clear(id, session, what, self.claims[&id].inos[at], now))
     }

@@ -59,7 +59,8 @@ impl LeaseTable {
     /// Whether the log has a hint that covers such a lease. If not, requests one.
     pub fn is_noted(&mut self, session: SessionId, ino: InodeNo, kind: Kind) -> bool {
         let Some(holder) = self.holders.get(&session) else { return true };
-        let (bucket, noted) = (bucket_of(ino), holder.notes.of(kind));
+        let bucket = bucket_of(ino);
+        let noted = holder.notes.of(kind);
         if noted.has(bucket) {
             return true;
         }

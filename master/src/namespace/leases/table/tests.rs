@@ -40,7 +40,9 @@ fn begin(leases: &mut LeaseTable, session: SessionId) {
 
 #[test]
 fn readers_share_and_a_change_waits_until_they_have_given_back() {
-    let (mut leases, [a, b, c], [ino, _]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, b, c] = SESSIONS;
+    let [ino, _] = INOS;
     for session in [a, b] {
         assert!(leases.grant(session, ino, Kind::Read, leases.clock()));
         assert_eq!(leases.sent(session, &[ino]).1, [(ino, Kind::Read)]);
@@ -67,7 +69,8 @@ fn readers_share_and_a_change_waits_until_they_have_given_back() {
 proptest! {
     #[test]
     fn a_batch_passes_with_its_last_lease_in_any_order(order in Just(Vec::from_iter(0..2 * FEW_INODES)).prop_shuffle()) {
-        let (mut leases, [holder, reaper, _]) = (table(), SESSIONS);
+        let mut leases = table();
+        let [holder, reaper, _] = SESSIONS;
         let inos: Vec<_> = (INOS[0].get()..).take(order.len()).map(InodeNo).collect();
         assert!(inos.iter().all(|ino| leases.grant(holder, *ino, Kind::Read, leases.clock())));
         let (grant, _) = leases.sent(holder, &inos);
@@ -83,7 +86,9 @@ proptest! {
 
 #[test]
 fn a_look_leaves_the_writer_a_read_lease_and_a_flush_passes_those_who_wait_for_it() {
-    let (mut leases, [a, b, c], [ino, _]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, b, c] = SESSIONS;
+    let [ino, _] = INOS;
     let (_, passed) = leases.claim(a, What::Take(Kind::Write), vec![ino], NOW);
     assert!(passed && leases.writer(ino) == Some(a));
     let (look, passed) = leases.claim(b, What::See, vec![ino], NOW);
@@ -106,7 +111,9 @@ fn a_look_leaves_the_writer_a_read_lease_and_a_flush_passes_those_who_wait_for_i
 
 #[test]
 fn who_waits_is_not_overtaken() {
-    let (mut leases, [a, b, c], [ino, _]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, b, c] = SESSIONS;
+    let [ino, _] = INOS;
     let (first, _) = leases.claim(a, What::Change, vec![ino], NOW);
     let (take, passed) = leases.claim(b, What::Take(Kind::Read), vec![ino], NOW);
     assert!(!passed);
@@ -122,7 +129,9 @@ fn who_waits_is_not_overtaken() {
 
 #[test]
 fn nobody_sees_what_a_lost_session_has_prepared_before_it_is_decided() {
-    let (mut leases, [a, b, c], [ino, other]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, b, c] = SESSIONS;
+    let [ino, other] = INOS;
     for ino in INOS {
         assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     }
@@ -146,7 +155,9 @@ fn nobody_sees_what_a_lost_session_has_prepared_before_it_is_decided() {
 
 #[test]
 fn an_old_return_does_not_end_a_new_lease() {
-    let (mut leases, [a, ..], [ino, _]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, ..] = SESSIONS;
+    let [ino, _] = INOS;
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
     let (first, _) = leases.sent(a, &[ino]);
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
@@ -162,7 +173,8 @@ fn an_old_return_does_not_end_a_new_lease() {
 #[test]
 fn nothing_is_given_beyond_the_limit_nor_before_the_log_knows() {
     let mut leases = LeaseTable::new(1, []);
-    let ([a, b, _], [ino, other]) = (SESSIONS, INOS);
+    let [a, b, _] = SESSIONS;
+    let [ino, other] = INOS;
     leases.assert_session(a, [], NOW);
     assert!(!leases.grant(a, ino, Kind::Read, leases.clock()));
     let (take, passed) = leases.claim(a, What::Take(Kind::Read), vec![ino], NOW);
@@ -177,7 +189,8 @@ fn nothing_is_given_beyond_the_limit_nor_before_the_log_knows() {
 #[test]
 fn a_session_that_reads_many_buckets_gets_hints_for_whole_groups() {
     let mut leases = LeaseTable::new(9, []);
-    let ([a, ..], far) = (SESSIONS, InodeNo(INODES_PER_BUCKET * u64::from(BUCKETS - 1)));
+    let [a, ..] = SESSIONS;
+    let far = InodeNo(INODES_PER_BUCKET * u64::from(BUCKETS - 1));
     leases.assert_session(a, [], NOW);
     for bucket in 0..MANY_BUCKETS {
         assert!(!leases.is_noted(a, InodeNo(INODES_PER_BUCKET * u64::from(bucket)), Kind::Read));
@@ -196,7 +209,9 @@ fn a_session_that_reads_many_buckets_gets_hints_for_whole_groups() {
 
 #[test]
 fn the_log_forgets_where_nothing_is_held_and_notes_it_before_the_next_lease() {
-    let (mut leases, [a, ..], [ino, other]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, ..] = SESSIONS;
+    let [ino, other] = INOS;
     let [near, far] = INOS.map(bucket_of);
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     assert!(leases.grant(a, other, Kind::Read, leases.clock()));
@@ -239,7 +254,8 @@ fn a_full_table_asks_everybody_for_a_part() {
 
 #[test]
 fn after_an_election_only_what_a_silent_session_may_hold_waits_for_it() {
-    let ([a, b, c], [ino, other]) = (SESSIONS, INOS);
+    let [a, b, c] = SESSIONS;
+    let [ino, other] = INOS;
     let mut notes = LeaseHints::default();
     notes.add(Kind::Read, bucket_of(ino));
     let mut leases = LeaseTable::new(1000, [(a, notes), (c, LeaseHints::default())]);
@@ -263,7 +279,9 @@ fn after_an_election_only_what_a_silent_session_may_hold_waits_for_it() {
 
 #[test]
 fn a_session_that_does_not_give_back_is_overdue_unless_it_is_at_it() {
-    let (mut leases, [a, b, _], [ino, _]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, b, _] = SESSIONS;
+    let [ino, _] = INOS;
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
     leases.sent(a, &[ino]);
     leases.claim(b, What::See, vec![ino], NOW);
@@ -280,7 +298,8 @@ fn a_session_that_does_not_give_back_is_overdue_unless_it_is_at_it() {
 
 #[test]
 fn a_writer_flushes_although_a_silent_session_may_hold_something_near() {
-    let ([a, b, c], [ino, _]) = (SESSIONS, INOS);
+    let [a, b, c] = SESSIONS;
+    let [ino, _] = INOS;
     let mut near = LeaseHints::default();
     near.add(Kind::Read, bucket_of(ino));
     let mut leases = LeaseTable::new(1000, [(a, everywhere()), (c, near)]);
@@ -298,7 +317,9 @@ fn a_writer_flushes_although_a_silent_session_may_hold_something_near() {
 
 #[test]
 fn those_who_flush_before_they_give_back_do_not_wait_for_each_other() {
-    let (mut leases, [a, b, c], [ino, _]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, b, c] = SESSIONS;
+    let [ino, _] = INOS;
     let mut grants = Vec::new();
     for session in [a, b] {
         assert!(leases.grant(session, ino, Kind::Read, leases.clock()));
@@ -323,7 +344,9 @@ fn those_who_flush_before_they_give_back_do_not_wait_for_each_other() {
 
 #[test]
 fn an_undelivered_lease_does_not_block_others_for_ever() {
-    let (mut leases, [a, b, _], [ino, _]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, b, _] = SESSIONS;
+    let [ino, _] = INOS;
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
     let (change, passed) = leases.claim(b, What::Change, vec![ino], NOW);
     assert!(!passed);
@@ -336,7 +359,9 @@ fn an_undelivered_lease_does_not_block_others_for_ever() {
 
 #[test]
 fn a_reclaim_of_a_weaker_lease_unblocks_queries() {
-    let (mut leases, [a, b, _], [ino, _]) = (table(), SESSIONS, INOS);
+    let mut leases = table();
+    let [a, b, _] = SESSIONS;
+    let [ino, _] = INOS;
     assert!(leases.grant(a, ino, Kind::Read, leases.clock()));
     leases.sent(a, &[ino]);
     assert!(leases.grant(a, ino, Kind::Write, leases.clock()));
@@ -352,7 +377,8 @@ fn a_reclaim_of_a_weaker_lease_unblocks_queries() {
 
 #[test]
 fn a_running_query_does_not_cost_a_reader_its_lease_after_an_election() {
-    let ([a, b, c], [ino, _]) = (SESSIONS, INOS);
+    let [a, b, c] = SESSIONS;
+    let [ino, _] = INOS;
     let mut reads = LeaseHints::default();
     reads.add(Kind::Read, bucket_of(ino));
     let mut leases = LeaseTable::new(1000, [(a, everywhere()), (b, reads)]);
@@ -471,7 +497,9 @@ impl World {
         let (who, what, inos, passed) = self.claims.get_mut(&id).expect("only claims that were made pass");
         assert!(!*passed, "passed twice");
         *passed = true;
-        let (who, what, inos) = (*who, *what, inos.clone());
+        let who = *who;
+        let what = *what;
+        let inos = inos.clone();
         if !self.leases.is_claim(id) {
             self.claims.remove(&id);
         }
@@ -555,7 +583,8 @@ impl World {
                 if !self.attached[who] || (belief.recalled.is_none() && !unasked) {
                     return;
                 }
-                let (grant, keep) = (belief.grant, belief.recalled.take().flatten());
+                let grant = belief.grant;
+                let keep = belief.recalled.take().flatten();
                 match keep {
                     Some(keep) => belief.kind = belief.kind.min(keep),
                     None => drop(self.beliefs[who].remove(&ino)),

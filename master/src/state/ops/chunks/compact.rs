@@ -161,7 +161,8 @@ fn move_extent(
     op: &v1::Move,
     budget: usize,
 ) -> OpResult<usize> {
-    let (from, extent) = (ChunkId(op.chunk), ByteOffset(op.extent));
+    let from = ChunkId(op.chunk);
+    let extent = ByteOffset(op.extent);
     let key = keys::extent(from, extent);
     let Some(row) = s.tx.row::<ExtentRow>(&key)? else { return Ok(1) };
     let source = existing(s, op.chunk)?;
@@ -176,10 +177,8 @@ fn move_extent(
     let plaintext = if source.data_key == 0 { op.length } else { plain_len(op.length) };
     let reencrypted =
         (source.data_key != target.data_key).then(|| Envelope::at(target.chunk, op.to_offset, plaintext));
-    let (to, length) = (
-        ByteOffset(op.to_offset),
-        ByteLen(if reencrypted.is_some() { stored_len(plaintext) } else { op.length }),
-    );
+    let to = ByteOffset(op.to_offset);
+    let length = ByteLen(if reencrypted.is_some() { stored_len(plaintext) } else { op.length });
     place_in(s, target, to, length)?;
     target.wanted_replicas = target.wanted_replicas.max(source.wanted_replicas);
     replication_factor::count(s, target);

@@ -33,7 +33,8 @@ pub fn defragment(s: &mut ApplyContext<'_>, op: &v1::Defragment) -> OpResult<Bod
 }
 
 fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) -> OpResult<()> {
-    let (from, place) = (ByteOffset(run.file_offset), ByteOffset(run.to_offset));
+    let from = ByteOffset(run.file_offset);
+    let place = ByteOffset(run.to_offset);
     let length = run.slices.iter().try_fold(0_u64, |sum, slice| sum.checked_add(slice.length)).unwrap_or(0);
     let ends = from.get().checked_add(length).is_some_and(|end| end <= FILE_SIZE_MAX);
     if !(1..=RECORD_MAX as u64).contains(&length) || !ends {
@@ -42,7 +43,8 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
     if run.slices.iter().any(|slice| slice.chunk == target.chunk) {
         return refused(ErrorCode::ErrorConflict, "a run that is in this chunk already");
     }
-    let (ino, length) = (InodeNo(run.ino), ByteLen(length));
+    let ino = InodeNo(run.ino);
+    let length = ByteLen(length);
     let Some(mut inode) = s.tx.find_inode(ino)? else { return Ok(()) };
     let found = slices::overlapping(&s.tx, ino, from, from + length, run.slices.len() + 1)?;
     if !consists_of(&found, from, &run.slices) {
@@ -52,7 +54,8 @@ fn move_run(s: &mut ApplyContext<'_>, target: &mut ChunkState, run: &v1::Run) ->
     place_in(s, target, place, envelope.map_or(length, |envelope| ByteLen(stored_len(envelope.length))))?;
     replication_factor::join(s, target, &inode);
     slices::cut(s, &mut inode, from, from + length)?;
-    let (chunk, at) = (target.chunk, place.get());
+    let chunk = target.chunk;
+    let at = place.get();
     // The inode is not written: its mapped byte count is unchanged.
     slices::insert(
         s,

@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 
 /// Adds the fragments and objects of a new chunk. With fragments, its `nodes` are their holders until then.
 pub(super) fn create(s: &mut ApplyContext<'_>, chunk: &mut ChunkState) -> OpResult<()> {
-    let (form, id) = (chunk.form(), ChunkId(chunk.chunk));
+    let form = chunk.form();
+    let id = ChunkId(chunk.chunk);
     let holders = if form.has_replicas() { Vec::new() } else { std::mem::take(&mut chunk.nodes) };
     if !form.is_valid()
         || holders.len() != form.width()
@@ -61,7 +62,8 @@ pub(in crate::state) fn set_policy(s: &mut ApplyContext<'_>, attr: &mut Attr, op
             return refused(ErrorCode::ErrorInvalid, CODES);
         }
         let nodes = s.tx.collect(&keys::table(tag::NODE), usize::MAX, decode::<NodeRow>)?;
-        let (needed, usable) = (policy.form().width(), nodes.iter().filter(|node| !node.draining).count());
+        let needed = policy.form().width();
+        let usable = nodes.iter().filter(|node| !node.draining).count();
         if usable < needed {
             return refused(
                 ErrorCode::ErrorInvalid,

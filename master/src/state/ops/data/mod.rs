@@ -146,7 +146,8 @@ fn past_or_now(s: &ApplyContext<'_>, time: Option<Timestamp>) -> Timestamp {
 
 /// Marks the inode as changed at `at`: programs saw the change when they wrote, not when the client committed.
 pub fn done(s: &ApplyContext<'_>, inode: &mut Inode, at: Option<Timestamp>) {
-    let (done, before) = (past_or_now(s, at), inode.attr.ctime.unwrap_or_default());
+    let done = past_or_now(s, at);
+    let before = inode.attr.ctime.unwrap_or_default();
     inode.changed(if done.key() > before.key() { done } else { before });
 }
 
@@ -279,7 +280,8 @@ fn preallocate(s: &ApplyContext<'_>, inode: &mut Inode, from: u64, to: u64) -> O
         inode.change_preallocation(|ranges| ranges.add(0..to, written));
         return Ok(());
     }
-    let (limit, inside) = (LAYOUT_SLICES_MAX as usize, to.min(size));
+    let limit = LAYOUT_SLICES_MAX as usize;
+    let inside = to.min(size);
     let found = slices::overlapping(&s.tx, inode.ino(), ByteOffset(from), ByteOffset(inside), limit)?;
     let range_of = |(at, slice): &Placed| at.get().max(from)..(at.get() + slice.length).min(to);
     let written = found.iter().map(|slice| inode.preallocation.outside(&range_of(slice))).sum();
@@ -306,7 +308,8 @@ pub fn copy_range(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::CopyRange)
     if length == 0 {
         return Ok(Body::Copied(v1::Copied { length: 0, attr: Some(target.attr) }));
     }
-    let (from, mut to) = (ByteOffset(op.from_offset), ByteOffset(op.from_offset + length));
+    let from = ByteOffset(op.from_offset);
+    let mut to = ByteOffset(op.from_offset + length);
     let limit = LAYOUT_SLICES_MAX as usize;
     let mut found = slices::overlapping(&Tx::new(&Views(&s.tx)), source.ino(), from, to, limit)?;
     if found.len() == limit
@@ -362,7 +365,8 @@ fn copy_slice(
     (from, to): (ByteOffset, ByteOffset),
     target_from: ByteOffset,
 ) -> OpResult<()> {
-    let (at, end) = (slice.0.max(from), to.min(slice.0 + ByteLen(slice.1.length)));
+    let at = slice.0.max(from);
+    let end = to.min(slice.0 + ByteLen(slice.1.length));
     if at >= end {
         let key = keys::slice(target.ino(), at);
         return Err(corrupt(&key, "a slice outside of the range it was found in").into());

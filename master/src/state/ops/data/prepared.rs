@@ -64,7 +64,8 @@ pub fn of(op: &v1::Commit) -> OpResult<v1::Commit> {
 /// Updates the index of prepared commits to match the inode. `before` is the inode's previous prepared commit.
 pub fn list(s: &mut ApplyContext<'_>, inode: &Inode, before: Option<&v1::Commit>) {
     let chunk_of = |commit: &v1::Commit| place_of(commit).0;
-    let (before, now) = (before.map(chunk_of), inode.prepared.as_ref().map(chunk_of));
+    let before = before.map(chunk_of);
+    let now = inode.prepared.as_ref().map(chunk_of);
     if before == now {
         return;
     }
@@ -103,7 +104,8 @@ pub fn decide(s: &mut ApplyContext<'_>, chunk: ChunkId, length: ByteLen) -> OpRe
 fn are_new(s: &ApplyContext<'_>, commit: &v1::Commit) -> OpResult<bool> {
     for slice in &commit.slices {
         let stored = slice.extent_range();
-        let (at, to) = (ByteOffset(stored.start), ByteOffset(stored.end));
+        let at = ByteOffset(stored.start);
+        let to = ByteOffset(stored.end);
         if slices::extent_before(&s.tx, ChunkId(slice.chunk), to)?.is_some_and(|(_, end)| end > at) {
             return Ok(false);
         }

@@ -75,7 +75,8 @@ pub fn cut(s: &mut ApplyContext<'_>, inode: &mut Inode, from: ByteOffset, to: By
     let ino = inode.ino();
     let mut gone = 0;
     for slice in overlapping(&s.tx, ino, from, to, usize::MAX)? {
-        let (at, slice_end) = (slice.0, end(&slice));
+        let at = slice.0;
+        let slice_end = end(&slice);
         gone += slice.1.length.min(slice_end.min(to).get() - at.max(from).get());
         inode.preallocation.unmapped(&(at.max(from).get()..slice_end.min(to).get()));
         if slice_end > to {
@@ -148,7 +149,8 @@ pub fn extent_before(
 ) -> io::Result<Option<(ByteOffset, ByteOffset)>> {
     let (first, last) = keys::extents(chunk, ByteOffset(0), to);
     let Some((key, value)) = tx.last(&first, &last)? else { return Ok(None) };
-    let (start, extent): (_, ExtentRow) = (ByteOffset(number(&key, 1)?), decode(&key, &value)?);
+    let start = ByteOffset(number(&key, 1)?);
+    let extent: ExtentRow = decode(&key, &value)?;
     Ok(Some((start, start + ByteLen(extent.length))))
 }
 

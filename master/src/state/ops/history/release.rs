@@ -114,7 +114,8 @@ impl Heirs {
     pub fn exclusive_bytes(&mut self, tx: &Tx<'_>, key: &[u8]) -> io::Result<u64> {
         let (Some(holder), at) = (self.holder(tx, key)?, number(key, 1)?) else { return Ok(0) };
         let slice: SliceRow = tx.row(&keys::slice(InodeNo(holder), ByteOffset(at)))?.unwrap_or_default();
-        let (chunk, offset) = (ChunkId(slice.chunk), ByteOffset(slice.extent));
+        let chunk = ChunkId(slice.chunk);
+        let offset = ByteOffset(slice.extent);
         let extent: ExtentRow = tx.row(&keys::extent(chunk, offset))?.unwrap_or_default();
         let mut users = Vec::from_iter(extent.has_first.then_some((extent.first_ino, extent.first_offset)));
         users.extend(tx.collect(&keys::users(chunk, offset), USERS_MAX + 1, |key, _| {

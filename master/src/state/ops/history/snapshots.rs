@@ -111,7 +111,8 @@ pub(in crate::state) fn create(
         Some(schedule) if by.session.get() == 0 => schedule.uid,
         _ => return refused(ErrorCode::ErrorInvalid, "only a schedule takes periodic snapshots"),
     };
-    let (blocks, epoch) = (blocks_in_use(&s.tx)?, coverage::epoch(s.tree()));
+    let blocks = blocks_in_use(&s.tx)?;
+    let epoch = coverage::epoch(s.tree());
     let last = (epoch + blocks.len() as u64) << 32;
     if last >= SNAPSHOT_IDS_END {
         return refused(ErrorCode::ErrorOverflow, "the cluster has used all snapshot ids");
@@ -137,7 +138,8 @@ pub(in crate::state) fn create(
 
 /// The distinct upper halves of all inode numbers. There are few: each restore from a backup adds one.
 fn blocks_in_use(tx: &Tx<'_>) -> io::Result<Vec<u64>> {
-    let (mut blocks, mut from) = (Vec::new(), 0);
+    let mut blocks = Vec::new();
+    let mut from = 0;
     let rest = |from: u64| (keys::inode(InodeNo(from << 32)), keys::inode(InodeNo(LIVE_END)));
     while let Some(ino) = tx.collect(&rest(from), 1, |key, _| number(key, 0))?.pop() {
         blocks.push(ino >> 32);

@@ -99,7 +99,8 @@ fn keep(s: &mut ApplyContext<'_>, file: &mut Inode, is_same: fn(&Attr, &Attr) ->
     let tree = s.tree();
     tree.last_snapshot += 1;
     tree.snapshots += 1;
-    let (id, ino) = (tree.last_snapshot, file.attr.ino);
+    let id = tree.last_snapshot;
+    let ino = file.attr.ino;
     file.coverage = Coverage { epoch: coverage::epoch(tree), snapshot: id, holder: 0 };
     snapshots::put(
         s,

@@ -41,7 +41,8 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     if is_dots(&op.name) || is_dots(&op.new_name) {
         return Err(ErrorCode::ErrorBusy.into());
     }
-    let (moved, target) = (s.find(from.ino(), &op.name)?, s.find(to.ino(), &op.new_name)?);
+    let moved = s.find(from.ino(), &op.name)?;
+    let target = s.find(to.ino(), &op.new_name)?;
     by.expects(moved.as_ref(), |behind| behind.ino)?;
     by.expects(target.as_ref(), |behind| behind.replaced)?;
     let Some(moved) = moved else { return Err(ErrorCode::ErrorNotFound.into()) };
@@ -150,7 +151,8 @@ fn exchange(s: &mut ApplyContext<'_>, op: &v1::Rename, ends: Ends) -> OpResult<B
     s.unindex(target.ino(), to, &op.new_name);
     s.put_dentry(from, &op.name, &target);
     s.put_dentry(to, &op.new_name, &moved);
-    let (moved_dir, target_dir) = (u32::from(moved.is_dir()), u32::from(target.is_dir()));
+    let moved_dir = u32::from(moved.is_dir());
+    let target_dir = u32::from(target.is_dir());
     let now = s.now;
     s.update(from, |dir| {
         if from != to {

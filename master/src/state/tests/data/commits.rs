@@ -6,7 +6,8 @@ use super::*;
 fn commits_are_refused_whole_when_a_chunk_is_fenced() {
     let w = World::new();
     let ino = w.file("f");
-    let (mut good, mut fenced) = (w.writer(), w.writer());
+    let mut good = w.writer();
+    let mut fenced = w.writer();
     w.system(system::Op::FenceChunk(v1::FenceChunk { chunk: fenced.chunk.chunk })).unwrap();
     let slices = vec![good.slice(0, 10), fenced.slice(10, 10)];
     assert_eq!(code(w.commit(ino, slices.clone())), ErrorCode::ErrorStaleEpoch);
@@ -24,7 +25,8 @@ fn commits_are_refused_whole_when_a_chunk_is_fenced() {
 #[test]
 fn append_only_files_accept_commits_past_their_end_and_immutable_ones_none() {
     let w = World::new();
-    let (ino, mut writer) = (w.file("f"), w.writer());
+    let ino = w.file("f");
+    let mut writer = w.writer();
     let mut commit = |places: &[(u64, u64)]| {
         let slices = places.iter().map(|(at, length)| writer.slice(*at, *length)).collect();
         let commit = v1::Commit { ino, slices, ..v1::Commit::default() };
@@ -145,7 +147,8 @@ fn a_small_file_costs_few_rows() {
 #[test]
 fn preallocation_counts_holes_once_and_reads_a_bounded_number_of_slices() {
     let w = World::new();
-    let (ino, mut writer) = (w.file("f"), w.writer());
+    let ino = w.file("f");
+    let mut writer = w.writer();
     let allocate = |offset, length| {
         let op = v1::Fallocate { ino, offset, length, keep_size: true, ..Default::default() };
         attr_of(w.mutate(&root(), mutation::Op::Fallocate(op)).unwrap()).blocks

@@ -60,7 +60,8 @@ fn a_keyring_follows_its_predecessor_keeps_the_current_key_and_excludes_old_clie
 fn an_encrypted_chunk_takes_only_slices_within_whole_envelopes() {
     let w = World::new();
     set_keys(&w, 1, &[1]).unwrap();
-    let (ino, plain) = (w.file("a"), w.writer().slice(0, 100));
+    let ino = w.file("a");
+    let plain = w.writer().slice(0, 100);
     let commit = |envelope| w.commit(ino, vec![CommitSlice { envelope, record_end: 232, ..plain }]);
     let of_length = |length| Some(Envelope::at(plain.chunk, 0, length));
     for wrong in [None, of_length(99), of_length(201), of_length(u64::MAX), Some(Envelope::at(9, 0, 100))] {
@@ -75,7 +76,8 @@ fn an_encrypted_chunk_takes_only_slices_within_whole_envelopes() {
 #[test]
 fn compaction_keeps_the_origin_of_an_envelope_and_reencryption_replaces_it() {
     let w = World::new();
-    let (ino, slice) = (w.file("a"), w.writer().slice(0, 100));
+    let ino = w.file("a");
+    let slice = w.writer().slice(0, 100);
     w.commit(ino, vec![slice]).unwrap();
     w.punch(ino, 0, 30);
     w.seal(slice.chunk);

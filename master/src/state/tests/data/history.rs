@@ -69,7 +69,8 @@ impl World {
         let mut found = vec![(0, String::new(), self.attr(top).unwrap())];
         let mut next = 0;
         while let Some((_, path, attr)) = found.get(next).cloned() {
-            let (mut cookie, mut end) = (0, attr.kind() != Kind::Dir);
+            let mut cookie = 0;
+            let mut end = attr.kind() != Kind::Dir;
             while !end {
                 let page = self.page(attr.ino, cookie, 2);
                 (cookie, end) = (page.entries.last().map_or(0, |last| last.cookie), page.end);
@@ -128,7 +129,8 @@ struct Run {
 impl Run {
     /// Many of these operations are refused, which must change nothing either.
     fn act(&mut self, (kind, a, b, c): (u8, usize, usize, u64)) -> FsResult<()> {
-        let (w, all) = (&self.w, self.w.walk(ROOT));
+        let w = &self.w;
+        let all = self.w.walk(ROOT);
         let pick = |kind, at: usize| {
             all.iter()
                 .filter(|(.., attr)| attr.kind() == kind)
@@ -136,7 +138,9 @@ impl Run {
                 .nth(at)
                 .map_or(ROOT, |(.., attr)| attr.ino)
         };
-        let (dir, file, (parent, path, any)) = (pick(Kind::Dir, b), pick(Kind::File, a), &all[a % all.len()]);
+        let dir = pick(Kind::Dir, b);
+        let file = pick(Kind::File, a);
+        let (parent, path, any) = &all[a % all.len()];
         let name = ["a", "ab", "abc", "b"][usize::try_from(c % 4).unwrap()];
         match kind {
             0..=2 => w.make(&root(), dir, name, Kind::File, 0o644).map(drop)?,
@@ -266,8 +270,9 @@ proptest! {
 fn a_snapshot_keeps_nothing_of_other_trees_or_of_temporary_files() {
     let w = World::new();
     w.settle();
-    let (dir, outside, mut writer) =
-        (w.make(&root(), ROOT, "dir", Kind::Dir, 0o755).unwrap().ino, w.file("outside"), w.writer());
+    let dir = w.make(&root(), ROOT, "dir", Kind::Dir, 0o755).unwrap().ino;
+    let outside = w.file("outside");
+    let mut writer = w.writer();
     w.commit(outside, vec![writer.slice(0, 10)]).unwrap();
     let top = w.snapshot(dir, "s").unwrap();
     w.rename(&root(), (ROOT, "outside"), (dir, "moved in"), "").unwrap();
@@ -302,7 +307,8 @@ fn fsck_finds_each_lost_row_and_rebuilds_the_derived_ones() {
     for table in (tag::DIRECTORY..=tag::TRASH).filter(|table| *table != tag::RELEASE) {
         let w = World::new();
         w.settle();
-        let (dir, file) = (w.make(&root(), ROOT, "dir", Kind::Dir, 0o755).unwrap().ino, w.file("file"));
+        let dir = w.make(&root(), ROOT, "dir", Kind::Dir, 0o755).unwrap().ino;
+        let file = w.file("file");
         w.commit(file, vec![w.writer().slice(0, 10)]).unwrap();
         w.change_tree(dir, Change::SetQuota(v1::Quota { bytes: Some(100), files: None })).unwrap();
         w.change_tree(ROOT, Change::SetTrash(v1::SetTrash { seconds: Some(9) })).unwrap();
@@ -382,8 +388,10 @@ fn a_prepared_commit_uses_its_quota_at_once() {
 fn a_repaired_link_is_repaired_in_snapshots_too() {
     let w = World::new();
     w.settle();
-    let (file, top) = (w.file("file"), w.snapshot(ROOT, "s").unwrap());
-    let (before, link) = (w.dump(top), keys::parent(InodeNo(file), InodeNo::ROOT, b"file"));
+    let file = w.file("file");
+    let top = w.snapshot(ROOT, "s").unwrap();
+    let before = w.dump(top);
+    let link = keys::parent(InodeNo(file), InodeNo::ROOT, b"file");
     w.kv.apply(&write_set([(link.clone(), None)])).unwrap();
     w.system(system::Op::Mend(v1::Mend {
         mended: 0,

@@ -5,7 +5,8 @@ use super::*;
 #[test]
 fn what_is_prepared_is_decided_when_its_chunk_is_sealed() {
     let w = World::new();
-    let (inos, mut writer) = (["a", "b", "c"].map(|name| w.file(name)), w.writer());
+    let inos = ["a", "b", "c"].map(|name| w.file(name));
+    let mut writer = w.writer();
     w.commit(inos[0], vec![writer.slice(0, 10)]).unwrap();
     let written = Some(Timestamp { seconds: 77, nanos: 5 });
     let prepare = |ino, slice| {
@@ -87,7 +88,8 @@ fn sealing_is_refused_below_what_is_committed_and_idle_chunks_are_dropped() {
 #[test]
 fn an_extent_of_many_users_moves_in_steps() {
     let w = World::new();
-    let (ino, mut writer) = (w.file("f"), w.writer());
+    let ino = w.file("f");
+    let mut writer = w.writer();
     w.commit(ino, vec![writer.slice(0, 2)]).unwrap();
     let users = REAP_ROWS_MAX as u64 + 100;
     for at in 1..users {

@@ -57,7 +57,8 @@ impl Writer {
     fn slice(&mut self, file_offset: u64, length: u64) -> v1::CommitSlice {
         let chunk_offset = self.offset;
         self.offset += length;
-        let (chunk, epoch) = (self.chunk.chunk, self.chunk.epoch);
+        let chunk = self.chunk.chunk;
+        let epoch = self.chunk.epoch;
         v1::CommitSlice {
             file_offset,
             chunk,

@@ -37,7 +37,9 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (file, at, len) = (|| 0_usize..3, || 0_u64..120, || 1_u64..60);
+    let file = || 0_usize..3;
+    let at = || 0_u64..120;
+    let len = || 1_u64..60;
     prop_oneof![
         6 => (file(), at(), len()).prop_map(|(f, a, l)| Step::Write(f, a, l)),
         4 => (file(), at(), len(), any::<bool>()).prop_map(|(f, a, l, s)| Step::Prepare(f, a, l, s)),
@@ -218,7 +220,8 @@ impl Files {
         }
         let name =
             |slice: v1::CommitSlice| v1::Confirmed { chunk: slice.chunk, record_end: slice.record_end };
-        let (prepare, confirms) = (prepare.is_some(), confirmed.map(|(slice, _)| name(slice)));
+        let prepare = prepare.is_some();
+        let confirms = confirmed.map(|(slice, _)| name(slice));
         let version = self.w.attr(self.inos[file]).unwrap().version;
         let commit = v1::Commit { ino: self.inos[file], slices, prepare, confirms, ..v1::Commit::default() };
         let attr = attr_of(self.w.mutate(&root(), mutation::Op::Commit(commit)).unwrap());
@@ -251,7 +254,8 @@ impl Files {
             model.resize(end, 0);
         }
         if punch_hole || zero_range {
-            let (from, to) = (usize::try_from(offset).unwrap().min(model.len()), end.min(model.len()));
+            let from = usize::try_from(offset).unwrap().min(model.len());
+            let to = end.min(model.len());
             model[from..to].fill(0);
         }
         let range = offset..offset + length;
@@ -300,7 +304,8 @@ impl Files {
         let Some(chunk) = all.iter().filter(used).nth(which) else { return };
         self.forget();
         let rows = extents(&self.w.kv, ChunkId(chunk.chunk), dfs_proto::ByteOffset(0), 1000).unwrap();
-        let (mut moves, mut length) = (Vec::new(), 0);
+        let mut moves = Vec::new();
+        let mut length = 0;
         for (at, row) in rows {
             moves.push(v1::Move {
                 chunk: chunk.chunk,
@@ -343,9 +348,11 @@ impl Files {
     }
 
     fn rewrite(&mut self, file: usize, from: u64, length: u64) {
-        let (ino, end) = (self.inos[file], from + length);
+        let ino = self.inos[file];
+        let end = from + length;
         let all = slices(&self.w.kv, InodeNo(ino), dfs_proto::ByteOffset(from), 1000).unwrap();
-        let (mut at, mut run) = (None, v1::Run { ino, ..Default::default() });
+        let mut at = None;
+        let mut run = v1::Run { ino, ..Default::default() };
         for (place, slice) in all {
             let place = place.get();
             if place + slice.length > end || at.is_some_and(|at| at != place) {
@@ -373,7 +380,8 @@ impl Files {
     fn defragment(&mut self) {
         let Some(op) = self.defragment.take() else { return };
         let run = &op.runs[0];
-        let (mut to_offset, mut copied) = (0, Vec::new());
+        let mut to_offset = 0;
+        let mut copied = Vec::new();
         for slice in &run.slices {
             copied.push((dfs_proto::ByteOffset(run.file_offset + to_offset), *slice));
             for at in 0..slice.length {
@@ -388,7 +396,8 @@ impl Files {
             slices(&w.kv, InodeNo(run.ino), from, run.slices.len()).unwrap()
         };
         let attr = |w: &World| w.attr(run.ino).ok();
-        let (unchanged, before) = (now(&self.w) == copied, attr(&self.w));
+        let unchanged = now(&self.w) == copied;
+        let before = attr(&self.w);
         self.w.system(system::Op::Defragment(op.clone())).unwrap();
         assert_eq!(before, attr(&self.w), "not even the version");
         let after = now(&self.w);

@@ -26,7 +26,8 @@ fn a_big_file_is_freed_in_steps() {
 #[test]
 fn a_change_that_passed_its_first_step_may_take_all_until_it_is_answered() {
     let w = World::new();
-    let (ino, mut writer) = (w.file("f"), w.writer());
+    let ino = w.file("f");
+    let mut writer = w.writer();
     w.commit(ino, (0..5).map(|at| writer.slice(at * 10, 5)).collect()).unwrap();
     w.chmod(&root(), ino, 0o666).unwrap();
     let cut = |size| mutation::Op::SetAttr(v1::SetAttr { ino, size: Some(size), ..Default::default() });
@@ -63,7 +64,9 @@ fn a_change_that_passed_its_first_step_may_take_all_until_it_is_answered() {
 
 /// A file with twice as many slices as one command removes: a byte, a hole, a byte, and so on.
 fn in_pieces(w: &World) -> u64 {
-    let (ino, mut writer, most) = (w.file("f"), w.writer(), REAP_ROWS_MAX as u64);
+    let ino = w.file("f");
+    let mut writer = w.writer();
+    let most = REAP_ROWS_MAX as u64;
     for first in [0, most] {
         let slices = (first..first + most).map(|at| writer.slice(at * 2, 1)).collect();
         w.commit(ino, slices).unwrap();
@@ -74,7 +77,9 @@ fn in_pieces(w: &World) -> u64 {
 #[test]
 fn a_copy_over_very_many_pieces_ends_early() {
     let w = World::new();
-    let (hole, ino, most) = (w.file("hole"), in_pieces(&w), REAP_ROWS_MAX as u64);
+    let hole = w.file("hole");
+    let ino = in_pieces(&w);
+    let most = REAP_ROWS_MAX as u64;
     let length = most * 4;
     w.set_attr(&root(), v1::SetAttr { ino: hole, size: Some(length), ..Default::default() }).unwrap();
     for (at, left) in [(0, most), (most * 2, 0)] {
@@ -96,7 +101,9 @@ fn a_copy_over_very_many_pieces_ends_early() {
 #[test]
 fn entries_of_before_there_were_steps_remove_as_much_at_once_as_they_did_then() {
     let w = World::new();
-    let (hole, ino, most) = (w.file("hole"), in_pieces(&w), REAP_ROWS_MAX as u64);
+    let hole = w.file("hole");
+    let ino = in_pieces(&w);
+    let most = REAP_ROWS_MAX as u64;
     let live_bytes = || cluster_row(&w.kv).unwrap().unwrap().live_bytes;
     let before = |op| body(w.run_as_of(STEPS_SINCE - 1, w.command(&root(), op))).unwrap();
     // A corrupt file, with slices beyond its size.
